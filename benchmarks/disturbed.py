@@ -9,7 +9,7 @@ healthy: the median over the rounds. Followers would run on other machines, and 
 its own voter only. So the voters have the first processor here for themselves, and all others share
 the rest.
 
-    python benchmarks/disturbed.py [--followers 150] [--commits 300] [--rate 50] [--rounds 5]
+    python -m benchmarks.disturbed [--followers 150] [--commits 300] [--rate 50] [--rounds 5]
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from typing import Literal
 import anyio
 import anyio.to_thread
 
+from benchmarks.processes import OTHERS, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry, parse_cluster
 from trex_paxos.core.host.credentials import Credentials
 from trex_paxos.core.host.fanout import Feed, open_feed
@@ -47,8 +48,6 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.driver import Driver, open_driver
 from trex_paxos.voters.transport import multicast_receiver
 
-FIRST, *REST = sorted(os.sched_getaffinity(0))
-OTHERS = REST or [FIRST]
 START_S = 60.0
 PROCESSES = 4
 SHARE = 0.3
@@ -198,12 +197,6 @@ async def measure(
     return cuts[49], cuts[98]
 
 
-def place(pid: int, processors: Sequence[int]) -> None:
-    """Have all threads of a process run there."""
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        os.sched_setaffinity(int(thread.name), processors)
-
-
 async def main(asked: argparse.Namespace) -> None:
     """Measure, and print one JSON object a line."""
     ways: tuple[Way, ...] = ("multicast", "unicast")
@@ -213,11 +206,7 @@ async def main(asked: argparse.Namespace) -> None:
         LocalCluster(Path(scratch), voters=3) as cluster,
     ):
         cluster.start_voters()
-        for voter in cluster.voter_ids:
-            child = cluster.voter(voter)
-            ready = child.wait_for_line(r'"voter.archive.ready".*"pid": (\d+)', START_S)
-            place(child.pid, [FIRST])
-            place(int(ready[1]), OTHERS)
+        set_voters_apart(cluster)
         config = parse_cluster(cluster.config_path.read_text())
         async with open_driver(config, cluster.credentials(), deadline_s=START_S) as driver:
             await commits(driver, asked.commits, asked.rate)

@@ -1,8 +1,9 @@
 """What followers without multicast cost, and how late they are: both ways of the stream, as JSON.
 
-Three voters, one client that writes at a mean rate, and listeners without stores in at most four
-processes. In turn, in one run: each number of listeners, by multicast and by TLS connections.
-Printed are
+Five voters, one client that writes at a mean rate, and listeners without stores in at most four
+processes. The voting processes have the first processor, and all others share the rest. In turn, in
+one run: each number of listeners, by multicast and by TLS connections; with ``--etcd`` also as many
+watchers of five etcd servers. Printed are
 
 - the time from a write's acknowledgment to its being applied, over all listeners (p50, p99; below
   zero: the listener had it first), and at the last of them (median over the writes);
@@ -11,9 +12,9 @@ Printed are
   multicast to each listener; a network does not.
 
 The last lines are ratios: the voting processes' time at each number of listeners to that at the
-first.
+first, with the lowest and highest of the rounds.
 
-    python benchmarks/unicast.py [--listeners 1 20 60] [--commits 300] [--rate 50] [--rounds 2]
+    python -m benchmarks.unicast [--listeners 1 50 200 500] [--rate 50] [--processes 4] [--etcd]
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ import random
 import tempfile
 import time
 from collections import defaultdict
+from contextlib import ExitStack
 from multiprocessing.connection import Connection
 from pathlib import Path
 from statistics import median, quantiles
@@ -36,6 +38,8 @@ import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
+from benchmarks.peers.systems import SERVERS, Etcd, build, run_load
+from benchmarks.processes import FIRST, OTHERS, cpu_s, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
@@ -43,21 +47,9 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.voters.driver import Driver, open_driver
 
 START_S = 120.0
-PROCESSES_MAX = 4
 PREFIX = "bench/"
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 Mode = Literal["multicast", "unicast"]
-
-
-def cpu_s(pid: int) -> float:
-    """Processor time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def archive_of(voter: int) -> int:
-    """The archive process of the voter with that process id."""
-    return int(Path(f"/proc/{voter}/task/{voter}/children").read_text().split()[0])
 
 
 def follow(config: ClusterConfig, keys: Path, count: int, commits: int, tell: Connection) -> None:
@@ -120,7 +112,7 @@ async def measure(
     config = parse_cluster(cluster.config_path.read_text())
     config = replace(config, stream=replace(config.stream, mode=mode))
     spawn = multiprocessing.get_context("spawn")
-    processes = min(PROCESSES_MAX, listeners)
+    processes = min(asked.processes, listeners)
     ears, children = [], []
     try:
         for number in range(processes):
@@ -136,12 +128,12 @@ async def measure(
         for ear in ears:
             await anyio.to_thread.run_sync(told, ear)
         voters = [cluster.voter(voter).pid for voter in cluster.voter_ids]
-        groups = {"voters": voters, "archives": [archive_of(voter) for voter in voters]}
-        before = {name: sum(map(cpu_s, pids)) for name, pids in groups.items()}
+        groups = {"voters": voters, "archives": set_voters_apart(cluster)}
+        before = {name: cpu_s(pids) for name, pids in groups.items()}
         run = f"{mode}-{listeners}-{time.monotonic_ns()}"
         acknowledged = await write(driver, run, asked.commits, asked.rate)
+        used = {name: cpu_s(pids) - before[name] for name, pids in groups.items()}
         applied = [each for ear in ears for each in await anyio.to_thread.run_sync(told, ear)]
-        used = {name: sum(map(cpu_s, pids)) - before[name] for name, pids in groups.items()}
     finally:
         for child in children:
             child.kill()
@@ -157,13 +149,28 @@ async def measure(
     }
 
 
+def watchers(count: int, asked: argparse.Namespace) -> dict[str, float]:
+    """The same figures for so many watchers of a new etcd cluster."""
+    with tempfile.TemporaryDirectory() as scratch, ExitStack() as opened:
+        etcd = Etcd(Path(scratch) / "etcd", opened, None)
+        for pid in etcd.pids():
+            place(pid, FIRST)
+        everywhere = etcd.endpoints(all_of_them=True)
+        found = run_load(etcd, "watch", everywhere, count, asked.commits, asked.rate)
+    late = {name: found[name] for name in ("p50_ms", "p99_ms", "last_p50_ms")}
+    return late | {"voters_cpu_ms": found["server_us"] / 1000}
+
+
 async def main(asked: argparse.Namespace) -> None:
     """Measure, and print one JSON object a line."""
     modes: tuple[Mode, ...] = ("multicast", "unicast")
-    found: dict[tuple[Mode, int], list[dict[str, float]]] = defaultdict(list)
+    found: dict[tuple[str, int], list[dict[str, float]]] = defaultdict(list)
+    if asked.etcd:
+        build()
+    place(os.getpid(), OTHERS)
     with (
         tempfile.TemporaryDirectory(prefix="trex-unicast-") as scratch,
-        LocalCluster(Path(scratch), voters=3) as cluster,
+        LocalCluster(Path(scratch), voters=SERVERS) as cluster,
     ):
         cluster.start_voters()
         config = parse_cluster(cluster.config_path.read_text())
@@ -175,6 +182,10 @@ async def main(asked: argparse.Namespace) -> None:
                         found[mode, listeners].append(
                             await measure(cluster, driver, mode, listeners, asked)
                         )
+                    if asked.etcd:
+                        found["etcd", listeners].append(
+                            await anyio.to_thread.run_sync(watchers, listeners, asked)
+                        )
     common = {"benchmark": "unicast", "rate": asked.rate}
     figures = {
         case: {name: median(each[name] for each in runs) for name in runs[0]}
@@ -183,19 +194,19 @@ async def main(asked: argparse.Namespace) -> None:
     for (mode, listeners), values in figures.items():
         shown = {name: round(value, 3) for name, value in values.items()}
         print(json.dumps(common | {"mode": mode, "listeners": listeners} | shown), flush=True)
-    for mode in modes:
+    for (mode, listeners), runs in sorted(found.items()):
         first = figures[mode, asked.listeners[0]]["voters_cpu_ms"]
-        ratios = {
-            str(listeners): round(figures[mode, listeners]["voters_cpu_ms"] / first, 2)
-            for listeners in asked.listeners
-        }
-        print(json.dumps(common | {"mode": mode, "what": "voters_cpu_ratio"} | ratios), flush=True)
+        ratios = sorted(round(each["voters_cpu_ms"] / first, 2) for each in runs)
+        shown = {"voters_cpu_ratio": median(ratios), "lowest": ratios[0], "highest": ratios[-1]}
+        print(json.dumps(common | {"mode": mode, "listeners": listeners} | shown), flush=True)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="The stream with and without multicast.")
-    parser.add_argument("--listeners", type=int, nargs="+", default=[1, 20, 60])
+    parser.add_argument("--listeners", type=int, nargs="+", default=[1, 50, 200, 500])
     parser.add_argument("--commits", type=int, default=300)
     parser.add_argument("--rate", type=float, default=50.0)
-    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--processes", type=int, default=4)
+    parser.add_argument("--etcd", action="store_true", help="installs it from Debian")
     anyio.run(main, parser.parse_args(), backend_options=OPTIONS)

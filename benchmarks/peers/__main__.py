@@ -15,8 +15,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
-import subprocess
 import sys
 import tempfile
 import time
@@ -30,19 +28,18 @@ from typing import Any
 from benchmarks.peers.papers import make_papers
 from benchmarks.peers.plot import bars
 from benchmarks.peers.systems import (
+    BUILD,
     START_S,
     Etcd,
     System,
     Trex,
     Zookeeper,
-    cpu_s,
-    memory_mib,
+    build,
+    run_load,
     within,
 )
 
-HERE = Path(__file__).resolve().parent
-BUILD = HERE.parents[1] / "build" / "peers"
-SYSTEMS = ("trex", "etcd", "zookeeper")
+SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper}
 WARM_UP_S = 10.0
 """For ZooKeeper, whose code is compiled while it runs; the others get a second."""
 RATE = 50
@@ -52,39 +49,6 @@ FAILOVER_S = 8.0
 RESTART_S = 4.0
 
 Row = dict[str, Any]
-
-
-def run_load(
-    system: System, *arguments: object, meanwhile: Callable[[], None] | None = None
-) -> Any:  # noqa: ANN401 - JSON
-    """What the load program of ``system`` prints, and the processor time of servers and clients."""
-    command = [*system.load, *map(str, arguments)]
-    environment = {**os.environ, **system.environment}
-    with subprocess.Popen(
-        command,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,  # etcd's client warns of each write that fails
-        text=True,
-        env=environment,
-    ) as load:
-        assert load.stdin is not None
-        assert load.stdout is not None
-        if load.stdout.readline() != "READY\n":
-            raise RuntimeError(f"{command[0]} did not connect")
-        servers = system.pids()
-        before_s, own_s = cpu_s(servers), cpu_s([load.pid])
-        load.stdin.write("\n")
-        load.stdin.flush()
-        if meanwhile is not None:
-            meanwhile()
-        result = json.loads(load.stdout.readline())
-        if meanwhile is None:
-            result["server_us"] = (cpu_s(servers) - before_s) * 1e6 / result["writes"]
-            result["client_us"] = (cpu_s([load.pid]) - own_s) * 1e6 / result["writes"]
-            result["memory_mib"] = memory_mib(servers) / 5
-        load.stdin.close()
-        return result
 
 
 def writes(system: System, name: str, asked: argparse.Namespace) -> Iterator[Row]:
@@ -126,12 +90,7 @@ def measure(asked: argparse.Namespace, tell: Callable[[Row], None]) -> None:
             with tempfile.TemporaryDirectory(dir=asked.dir) as scratch, ExitStack() as opened:
                 place = Path(scratch)
                 papers = make_papers(place / "papers") if asked.tls else None
-                system: System
-                if name == "trex":
-                    system = Trex(place / name, opened, papers)
-                else:
-                    kind = Etcd if name == "etcd" else Zookeeper
-                    system = kind(place / name, opened, papers, BUILD)
+                system = SYSTEMS[name](place / name, opened, papers)
                 for row in writes(system, name, asked):
                     tell({"system": name, "round": number} | row)
                 for row in failovers(system, asked.failovers):
@@ -189,8 +148,8 @@ def main() -> None:
     parser.add_argument("--dir", type=Path, help="where servers write (default: temp directory)")
     parser.add_argument("--out", type=Path, default=BUILD)
     asked = parser.parse_args()
-    if set(asked.systems) > {"trex"} and not (BUILD / "etcdload").exists():
-        subprocess.run([HERE / "setup.sh", BUILD], check=True, stdout=sys.stderr)
+    if set(asked.systems) != {"trex"}:
+        build()
     asked.out.mkdir(parents=True, exist_ok=True)
     rows: list[Row] = []
     with (asked.out / "peers.jsonl").open("w") as file:

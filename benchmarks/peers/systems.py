@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import subprocess
@@ -11,10 +12,11 @@ import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import anyio
 
+from benchmarks.processes import cpu_s, memory_mib, tree
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.ports import PortBlock
 from trex_paxos.voters import open_driver
@@ -34,7 +36,7 @@ JARS = ":".join(
         ],
     )
 )
-_TICKS = os.sysconf("SC_CLK_TCK")
+BUILD = Path(__file__).resolve().parents[2] / "build" / "peers"
 
 
 class System(Protocol):
@@ -61,32 +63,12 @@ class System(Protocol):
         """Start it again."""
 
 
-def tree(pid: int) -> list[int]:
-    """A process and its children."""
-    found = [pid]
-    for task in Path(f"/proc/{pid}/task").iterdir():
-        found += [
-            each for child in (task / "children").read_text().split() for each in tree(int(child))
-        ]
-    return found
-
-
-def cpu_s(pids: Sequence[int]) -> float:
-    """Processor time that these processes have used, in seconds."""
-    ticks = 0
-    for pid in pids:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / _TICKS
-
-
-def memory_mib(pids: Sequence[int]) -> float:
-    """Resident memory of these processes."""
-    found = 0
-    for pid in pids:
-        status = Path(f"/proc/{pid}/status").read_text()
-        found += int(status.partition("VmRSS:")[2].split()[0])
-    return found / 1024
+def build() -> None:
+    """Install the peers and build their load programs, unless those are up to date."""
+    here, made = Path(__file__).parent, BUILD / "zkload" / "ZkLoad.class"
+    changed = max(source.stat().st_mtime for source in here.glob("*load/*"))
+    if not made.exists() or made.stat().st_mtime < changed:
+        subprocess.run([here / "setup.sh", BUILD], check=True, stdout=sys.stderr)
 
 
 def within(seconds: float, ask: Callable[[], int]) -> int:
@@ -99,6 +81,39 @@ def within(seconds: float, ask: Callable[[], int]) -> int:
             if time.monotonic() > end_s:
                 raise
             time.sleep(0.1)
+
+
+def run_load(
+    system: System, *arguments: object, meanwhile: Callable[[], None] | None = None
+) -> Any:  # noqa: ANN401 - JSON
+    """What the load program of ``system`` prints, and the processor time of servers and clients."""
+    command = [*system.load, *map(str, arguments)]
+    environment = {**os.environ, **system.environment}
+    with subprocess.Popen(
+        command,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,  # etcd's client warns of each write that fails
+        text=True,
+        env=environment,
+    ) as load:
+        assert load.stdin is not None
+        assert load.stdout is not None
+        if load.stdout.readline() != "READY\n":
+            raise RuntimeError(f"{command[0]} did not connect")
+        servers = system.pids()
+        before_s, own_s = cpu_s(servers), cpu_s([load.pid])
+        load.stdin.write("\n")
+        load.stdin.flush()
+        if meanwhile is not None:
+            meanwhile()
+        result = json.loads(load.stdout.readline())
+        if meanwhile is None:
+            result["server_us"] = (cpu_s(servers) - before_s) * 1e6 / result["writes"]
+            result["client_us"] = (cpu_s([load.pid]) - own_s) * 1e6 / result["writes"]
+            result["memory_mib"] = memory_mib(servers) / SERVERS
+        load.stdin.close()
+        return result
 
 
 class Trex:
@@ -184,10 +199,10 @@ class _Processes:
 class Etcd(_Processes):
     """etcd of Debian."""
 
-    def __init__(self, place: Path, opened: ExitStack, papers: Path | None, programs: Path) -> None:
+    def __init__(self, place: Path, opened: ExitStack, papers: Path | None) -> None:
         super().__init__(place, opened)
         self._papers = papers
-        self.load = (str(programs / "etcdload"),)
+        self.load = (str(BUILD / "etcdload"),)
         self.environment = {"LOAD_TLS": str(papers)} if papers else {}
         for server in range(SERVERS):
             self._begin(server, "new")
@@ -240,7 +255,7 @@ class Etcd(_Processes):
 class Zookeeper(_Processes):
     """ZooKeeper of Debian."""
 
-    def __init__(self, place: Path, opened: ExitStack, papers: Path | None, programs: Path) -> None:
+    def __init__(self, place: Path, opened: ExitStack, papers: Path | None) -> None:
         super().__init__(place, opened)
         self._papers = papers
         client = ["-Xmx512m"]
@@ -251,7 +266,7 @@ class Zookeeper(_Processes):
                 f"-Dzookeeper.ssl.keyStore.location={papers / 'both.pem'}",
                 f"-Dzookeeper.ssl.trustStore.location={papers / 'ca.pem'}",
             ]
-        self.load = ("java", *client, "-cp", f"{JARS}:{programs / 'zkload'}", "ZkLoad")
+        self.load = ("java", *client, "-cp", f"{JARS}:{BUILD / 'zkload'}", "ZkLoad")
         self.environment: dict[str, str] = {}
         for server in range(SERVERS):
             folder = self._place / str(server)

@@ -2,6 +2,7 @@
 //
 //	etcdload write ENDPOINTS CONNECTIONS WRITERS VALUE_BYTES SECONDS
 //	etcdload failover ENDPOINTS RATE SECONDS
+//	etcdload watch ENDPOINTS WATCHERS WRITES RATE
 //
 // It connects, prints READY, waits for a line, and prints its result as a line of JSON. With the
 // environment variable LOAD_TLS it connects by TLS: a folder with ca.pem, cert.pem and key.pem.
@@ -35,6 +36,12 @@ func die(err error) {
 
 func number(text string) int {
 	n, err := strconv.Atoi(text)
+	die(err)
+	return n
+}
+
+func fraction(text string) float64 {
+	n, err := strconv.ParseFloat(text, 64)
 	die(err)
 	return n
 }
@@ -142,19 +149,67 @@ func failover(endpoints []string, rate, seconds float64) {
 	tell(done)
 }
 
+// watch writes at a fixed rate, and measures the time from each acknowledgment until the watchers
+// have the write. Each watcher has a connection of its own; they are spread over the servers.
+func watch(endpoints []string, watchers, writes int, rate float64) {
+	security, value := secured(), strings.Repeat("x", 256)
+	seen := make([][]time.Time, watchers)
+	var all sync.WaitGroup
+	for i := range seen {
+		client := dial([]string{endpoints[i%len(endpoints)]}, security)
+		events := client.Watch(context.Background(), "w/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		<-events
+		all.Add(1)
+		go func(i int) {
+			defer all.Done()
+			for answer := range events {
+				for range answer.Events {
+					seen[i] = append(seen[i], time.Now())
+				}
+				if len(seen[i]) == writes {
+					return
+				}
+			}
+		}(i)
+	}
+	writer := dial(endpoints, security)
+	begin()
+	acknowledged := make([]time.Time, writes)
+	tick := time.NewTicker(time.Duration(1e9 / rate))
+	for n := range acknowledged {
+		<-tick.C
+		_, err := writer.Put(context.Background(), fmt.Sprintf("w/%d", n), value)
+		die(err)
+		acknowledged[n] = time.Now()
+	}
+	all.Wait()
+	var each, last []float64
+	for n, at := range acknowledged {
+		var late []float64
+		for _, times := range seen {
+			late = append(late, times[n].Sub(at).Seconds()*1000)
+		}
+		sort.Float64s(late)
+		each, last = append(each, late...), append(last, late[watchers-1])
+	}
+	sort.Float64s(each)
+	sort.Float64s(last)
+	tell(map[string]interface{}{
+		"writes": writes, "p50_ms": each[len(each)/2], "p99_ms": each[len(each)*99/100],
+		"last_p50_ms": last[writes/2],
+	})
+}
+
 func main() {
 	a := os.Args
 	endpoints := strings.Split(a[2], ",")
-	if a[1] == "write" {
-		seconds, err := strconv.ParseFloat(a[6], 64)
-		die(err)
-		write(endpoints, number(a[3]), number(a[4]), number(a[5]), seconds)
-	} else {
-		rate, err := strconv.ParseFloat(a[3], 64)
-		die(err)
-		seconds, err := strconv.ParseFloat(a[4], 64)
-		die(err)
-		failover(endpoints, rate, seconds)
+	switch a[1] {
+	case "write":
+		write(endpoints, number(a[3]), number(a[4]), number(a[5]), fraction(a[6]))
+	case "watch":
+		watch(endpoints, number(a[3]), number(a[4]), fraction(a[5]))
+	default:
+		failover(endpoints, fraction(a[3]), fraction(a[4]))
 	}
 	io.Copy(io.Discard, os.Stdin) // its processor time is read first
 }

@@ -1,0 +1,65 @@
+"""Other processes on Linux: their processor time and memory, and on which processor they run."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from trex_paxos.dashboard.local import LocalCluster
+
+START_S = 60.0
+_ALL = sorted(os.sched_getaffinity(0))
+FIRST, OTHERS = _ALL[:1], _ALL[1:] or _ALL
+"""Processors: one for the servers, and the rest for what would run on other machines."""
+
+
+def tree(pid: int) -> list[int]:
+    """A process and its children."""
+    found = [pid]
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        found += [
+            each for child in (task / "children").read_text().split() for each in tree(int(child))
+        ]
+    return found
+
+
+def cpu_s(pids: Iterable[int]) -> float:
+    """Processor time that these processes have used, in seconds."""
+    used, clock = 0.0, ctypes.c_int()
+    for pid in pids:
+        if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+            raise OSError(error, os.strerror(error))
+        used += time.clock_gettime(clock.value)
+    return used
+
+
+def memory_mib(pids: Iterable[int]) -> float:
+    """Resident memory of these processes."""
+    found = 0
+    for pid in pids:
+        status = Path(f"/proc/{pid}/status").read_text()
+        found += int(status.partition("VmRSS:")[2].split()[0])
+    return found / 1024
+
+
+def place(pid: int, processors: Sequence[int]) -> None:
+    """Have all threads of a process run there."""
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        os.sched_setaffinity(int(thread.name), processors)
+
+
+def set_voters_apart(cluster: LocalCluster) -> list[int]:
+    """Give the voting processes the first processor, and their archives the others. Returns the
+    process ids of the archives."""
+    archives = []
+    for voter in cluster.voter_ids:
+        child = cluster.voter(voter)
+        archives.append(
+            int(child.wait_for_line(r'"voter.archive.ready".*"pid": (\d+)', START_S)[1])
+        )
+        place(child.pid, FIRST)
+        place(archives[-1], OTHERS)
+    return archives
