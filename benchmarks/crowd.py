@@ -2,9 +2,12 @@
 
 Three voters with a long log have the first processor, and one client writes at a mean rate. Then
 all listeners start in the same moment, in four processes. Each has its own connections and
-downloads the state itself, as on a machine of its own. Each round prints one JSON line: seconds
-until the first, the median and the last listener is ready, and p50 and p99 of a commit meanwhile,
-as a ratio to those while the same processes only keep their processor busy.
+downloads the state itself, as on a machine of its own. They listen to another group than the
+stream's, and send no reports: one processor cannot open every datagram hundreds of times.
+
+Each round prints one JSON line: seconds until the first, the median and the last listener is ready,
+and p50 and p99 of a commit meanwhile, as a ratio to those while the same processes only keep their
+processor busy.
 
     python -m benchmarks.crowd [--listeners 200] [--slots 50000] [--rounds 3]
 """
@@ -23,6 +26,7 @@ from statistics import median, quantiles
 
 import anyio
 import anyio.to_thread
+from msgspec.structs import replace
 
 from benchmarks.cold import DEADLINE_S, write
 from benchmarks.disturbed import PROCESSES, commits
@@ -31,10 +35,11 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.host.credentials import Credentials
 from trex_paxos.core.host.process import loop_options
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.listeners import open_listener
+from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source import Sockets
 from trex_paxos.voters import Driver, connect, read_cluster
 
+SILENT_GROUP = "239.255.0.255"
 RATE = 50
 BEFORE_S = 10
 
@@ -50,7 +55,9 @@ def start(config: ClusterConfig, keys: Path, count: int, pipe: Connection) -> No
 
     async def one(name: str) -> None:
         own = Sockets(config, held, name, None, None, helps=False)
-        async with open_listener(config, name=name, network=own) as listener:
+        async with open_listener(
+            config, name=name, network=own, options=ListenerOptions(reports=False)
+        ) as listener:
             await listener.wait_ready(DEADLINE_S)
             ready_s.append(time.monotonic() - began_s)
 
@@ -66,6 +73,7 @@ def start(config: ClusterConfig, keys: Path, count: int, pipe: Connection) -> No
 async def measure(cluster: LocalCluster, driver: Driver, listeners: int) -> dict[str, float]:
     """One round."""
     config, _ = read_cluster(cluster.config_path)
+    config = replace(config, stream=replace(config.stream, mode="multicast", group=SILENT_GROUP))
     spawn = multiprocessing.get_context("spawn")
     pipes, children = [], []
     try:

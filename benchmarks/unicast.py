@@ -9,7 +9,9 @@ watchers of five etcd servers. Printed are
   zero: the listener had it first), and at the last of them (median over the writes);
 - processor time for each write: of the voting processes, and of their archives, which carry the
   stream where there is no multicast. On this one machine the kernel bills the voters for delivering
-  multicast to each listener; a network does not.
+  multicast to each listener; a network does not;
+- what the voting processes use while nobody writes (ticks, heartbeats, the listeners' reports),
+  and their time for each write without that.
 
 The last lines are ratios: the voting processes' time at each number of listeners to that at the
 first, with the lowest and highest of the rounds.
@@ -47,6 +49,9 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.voters.driver import Driver, open_driver
 
 START_S = 120.0
+IDLE_S = 3.0
+SETTLE_S = 3.0
+"""After so long the listeners report at their steady rate."""
 PREFIX = "bench/"
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 Mode = Literal["multicast", "unicast"]
@@ -129,6 +134,10 @@ async def measure(
             await anyio.to_thread.run_sync(told, ear)
         voters = [cluster.voter(voter).pid for voter in cluster.voter_ids]
         groups = {"voters": voters, "archives": set_voters_apart(cluster)}
+        await anyio.sleep(SETTLE_S)
+        idle_s = cpu_s(voters)
+        await anyio.sleep(IDLE_S)
+        idle = (cpu_s(voters) - idle_s) / IDLE_S
         before = {name: cpu_s(pids) for name, pids in groups.items()}
         run = f"{mode}-{listeners}-{time.monotonic_ns()}"
         acknowledged = await write(driver, run, asked.commits, asked.rate)
@@ -145,6 +154,8 @@ async def measure(
         "p50_ms": cuts[49] * 1000,
         "p99_ms": cuts[98] * 1000,
         "last_p50_ms": median(last) * 1000,
+        "voters_idle_percent": idle * 100,
+        "voters_net_ms": (used["voters"] / asked.commits - idle / asked.rate) * 1000,
         **{f"{name}_cpu_ms": took / asked.commits * 1000 for name, took in used.items()},
     }
 

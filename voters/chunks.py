@@ -1,0 +1,54 @@
+"""Chunks of the log that an archive has read lately.
+
+Listeners that start together begin with the same snapshot, and then ask for the same chunks. If the
+journal were read for each of them, all would wait beyond their deadline, and ask again. Fixed slots
+never change, so one reading serves them all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Final, TypeAlias
+
+KEPT_S: Final = 30.0
+"""How long a chunk is kept, in seconds."""
+KEPT_BYTES_MAX: Final = 16 << 20
+"""Most bytes of values in all kept chunks."""
+KEPT_SLOTS_MIN: Final = 32
+"""A shorter chunk is not kept: it is cheap to read, and the next reading may give more."""
+
+Chunk: TypeAlias = tuple[bytes, tuple[bytes, ...], bytes]
+"""The chain before its first slot, the values, and the chain at its last slot."""
+
+
+class Chunks:
+    """Reads each chunk once for all who ask for it within KEPT_S."""
+
+    def __init__(self) -> None:
+        self._kept: dict[Hashable, Chunk] = {}
+        self._bytes = 0
+        self._reading: dict[Hashable, asyncio.Event] = {}
+
+    async def get(self, key: Hashable, read: Callable[[], Awaitable[Chunk | None]]) -> Chunk | None:
+        """The chunk that ``key`` names: a kept one, or what ``read`` returns or raises."""
+        while key in self._reading:
+            await self._reading[key].wait()
+        if key in self._kept:
+            return self._kept[key]
+        self._reading[key] = asyncio.Event()
+        try:
+            chunk = await read()
+        finally:
+            self._reading.pop(key).set()
+        if chunk is not None and len(chunk[1]) >= KEPT_SLOTS_MIN:
+            size = sum(map(len, chunk[1]))
+            if self._bytes + size <= KEPT_BYTES_MAX:
+                self._kept[key] = chunk
+                self._bytes += size
+                asyncio.get_running_loop().call_later(KEPT_S, self._forget, key, size)
+        return chunk
+
+    def _forget(self, key: Hashable, size: int) -> None:
+        del self._kept[key]
+        self._bytes -= size
