@@ -70,8 +70,8 @@ class Prometheus:
         with (place / "prometheus.log").open("w") as log:
             self.process = subprocess.Popen(command, stderr=log)
 
-    def hold(self) -> dict[str, list[str]]:
-        """The alerts whose conditions hold now, for however short, and the instances concerned."""
+    def hold(self) -> dict[str, list[dict[str, str]]]:
+        """The alerts whose conditions hold now, for however short, and their labels."""
         found = {}
         groups = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"]
         for rule in (each for group in groups for each in group["rules"]):
@@ -79,7 +79,7 @@ class Prometheus:
             with urllib.request.urlopen(f"{self._url}/query?{asked}") as answer:
                 about = json.load(answer)["data"]["result"]
             if about:
-                found[rule["alert"]] = [each["metric"].get("instance", "") for each in about]
+                found[rule["alert"]] = [each["metric"] for each in about]
         return found
 
     def close(self) -> None:

@@ -19,7 +19,7 @@ UNITS = sorted(DEPLOY.glob("*.service"))
 EXPOSED_MAX = 2.5
 """Of 10, as ``systemd-analyze security`` counts."""
 _NAMES = {metric.name: metric for metric in (*VOTER, *LISTENER)}
-_PROCESS = re.compile(r"process_(cpu_seconds_total|resident_memory_bytes)")
+_PROCESS = re.compile(r"process_(cpu_seconds_total|resident_memory_bytes|start_time_seconds)")
 
 
 def expressions() -> list[str]:

@@ -35,6 +35,29 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} is not ready
           description: 'Its `/readyz` says why.'
+      - alert: TrexVoterCutOff
+        expr: count by (voter) (trex_peer_heard_age_seconds > 3 and on (instance) trex_ready{job="trex-voters"} == 1)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Messages of voter {{ $labels.voter }} do not reach {{ $value }} of the others
+          description: If it runs, check the network and the firewalls between the voters (peer_port, UDP).
+      - alert: TrexVoterRestarts
+        expr: changes(process_start_time_seconds{job="trex-voters"}[10m]) >= 3
+        labels:
+          severity: warning
+        annotations:
+          summary: Voter {{ $labels.instance }} restarts again and again
+          description: The end of its log says why it stops.
+      - alert: TrexMixedVersions
+        expr: count(count by (version) (trex_info)) > 1
+        for: 1d
+        labels:
+          severity: info
+        annotations:
+          summary: Nodes have run different versions for a day
+          description: '`trex upgrade status` says which ones are left to upgrade.'
       - alert: TrexManyLeaderChanges
         expr: increase(trex_leader_changes_total[10m]) > 3
         labels:
@@ -91,6 +114,14 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} is behind or cannot store
           description: 'Its `/readyz` says why.'
+      - alert: TrexListenerLosesPackets
+        expr: rate(trex_nack_sent_total[2m]) * 60 >= 20
+        for: 10m
+        labels:
+          severity: info
+        annotations:
+          summary: Listener {{ $labels.instance }} loses packets
+          description: It keeps up by repairs. Run `trex doctor` on its machine.
   - name: trex-certificates
     rules:
       - alert: TrexCertificateEndsSoon

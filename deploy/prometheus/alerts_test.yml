@@ -97,3 +97,44 @@ tests:
             exp_annotations:
               summary: The disk of voter v1 is nearly full
               description: 300B are free.
+  - name: a voter that hears nobody is cut off, and the others are not
+    interval: 10s
+    input_series:
+      - series: trex_ready{job="trex-voters", instance="v1"}
+        values: 1x30
+      - series: trex_ready{job="trex-voters", instance="v3"}
+        values: 0x30
+      - series: trex_peer_heard_age_seconds{instance="v1", voter="2"}
+        values: 1x30
+      - series: trex_peer_heard_age_seconds{instance="v1", voter="3"}
+        values: 0+10x30
+      - series: trex_peer_heard_age_seconds{instance="v3", voter="1"}
+        values: 0+10x30
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexVoterCutOff
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              voter: "3"
+            exp_annotations:
+              summary: Messages of voter 3 do not reach 1 of the others
+              description: If it runs, check the network and the firewalls between the voters (peer_port, UDP).
+  - name: one restart is no alarm, three are
+    interval: 1m
+    input_series:
+      - series: process_start_time_seconds{job="trex-voters", instance="v1"}
+        values: 1 2 2 3 4
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TrexVoterRestarts
+      - eval_time: 4m
+        alertname: TrexVoterRestarts
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: trex-voters
+              instance: v1
+            exp_annotations:
+              summary: Voter v1 restarts again and again
+              description: The end of its log says why it stops.
