@@ -10,9 +10,8 @@ from typing import Any
 import msgspec
 from typer.main import get_command
 
-from trex_paxos.core.cluster import JournalConfig, StreamConfig, TimingConfig
 from trex_paxos.core.metrics import tables
-from trex_paxos.dashboard.cluster_init import KNOBS, VOTER_KNOBS
+from trex_paxos.dashboard.cluster_init import KNOBS, TABLES, VOTER_KNOBS
 
 COMMON = (
     "| --- | --- | --- |",
@@ -25,17 +24,17 @@ COMMON = (
     "| `--json` | `TREX_JSON` | Print an array of objects. |",
 )
 """Options that have one meaning wherever they are."""
+EMPTY = '""'
 DOCS = Path(__file__).parent.parent / "docs"
-_TABLES = {"stream": StreamConfig, "timing": TimingConfig, "journal": JournalConfig}
 
 
 def settings() -> str:
     """The settings of the cluster file."""
     parts = []
-    for table, kind in _TABLES.items():
+    for table, kind in TABLES.items():
         defaults = {field.name: field.default for field in msgspec.structs.fields(kind)}
         rows = [
-            f"| `{name}` | `{defaults[name]}` | {_line(meaning)} |"
+            f"| `{name}` | `{str(defaults[name]) or EMPTY}` | {_line(meaning)} |"
             for name, meaning in KNOBS[table].items()
         ]
         parts.append(

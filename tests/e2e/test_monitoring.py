@@ -113,6 +113,20 @@ async def test_the_status_is_where_the_rest_is_served(cluster):
     assert (await web.ask("/readyz")).status == (await web.ask("/v1/members")).status == 200
 
 
+async def test_a_listener_serves_where_the_cluster_file_says_unless_an_option_says_otherwise(
+    cluster,
+):
+    where, file = cluster.directory / "m", cluster.directory / "served.toml"
+    table = f'[listeners]\nhttp = "unix:{where}/http"\nhealth = "unix:{where}/unused"\n'
+    file.write_text(cluster.config_path.read_text() + table)
+    options = ("run", "--name", "m", "--dir", where, "--config", file)
+    child = cluster.start("m", "trex_paxos.listeners", *options, "--health", f"unix:{where}/health")
+    await becomes(Web(where / "http"), 200, "/v1/members")
+    await becomes(Web(where / "health"), 200)
+    assert not (where / "unused").exists()
+    assert child.terminate() == 0
+
+
 async def test_systemd_is_told_when_a_voter_runs_lives_and_stops(cluster, tmp_path):
     cluster.voter(2).terminate()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
