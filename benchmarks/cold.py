@@ -2,7 +2,8 @@
 
 One voter writes its log, longer each time. Then a listener with an empty store begins in each of
 the two ways, in turn. Prints one JSON line for each: seconds until it is ready, until SQL on the
-state answers, and until SQL on ``commits`` does; and the processor time of its process.
+state answers, and until SQL on ``commits`` does; and the processor time of its process. Before that
+the voter is killed, and a line says how soon after its start it serves.
 
     .venv/bin/python benchmarks/cold.py [--slots 20000 100000] [--rounds 2]
 """
@@ -76,9 +77,23 @@ async def measure(
             passed[name] = time.monotonic() - began
         assert answer.rows[0][0] >= slots, "every slot has its row"
     passed["cpu_s"] = time.process_time() - cpu
+    passed["slots_per_s"] = slots // passed["history_s"]
     way = "replay" if replays else "snapshot first"
     line = {"slots": slots, "way": way} | {name: round(s, 2) for name, s in passed.items()}
     print(json.dumps(line), flush=True)
+
+
+async def restart(local: LocalCluster, slots: int) -> None:
+    """Kill the voter and start it again; print when it answers, and when it takes a write."""
+    local.voter(1).kill()
+    began = time.monotonic()
+    local.start_voter(1).wait_for_line('"voter.ready"', DEADLINE_S)
+    async with connect(local.config_path, deadline_s=DEADLINE_S) as client:
+        await client.get("key/0", read="local")
+        passed = {"voter_read_s": time.monotonic() - began}
+        await client.put("key/0", "")
+        passed["voter_write_s"] = time.monotonic() - began
+    print(json.dumps({"slots": slots} | {k: round(s, 2) for k, s in passed.items()}), flush=True)
 
 
 async def run(lengths: list[int], rounds: int) -> None:
@@ -92,6 +107,7 @@ async def run(lengths: list[int], rounds: int) -> None:
         for wanted in sorted(lengths):
             async with connect(cluster, local.credentials(), deadline_s=60) as client:
                 slots = await write(client, wanted)
+            await restart(local, slots)
             for number in range(2 * rounds):
                 directory = Path(folder) / f"{slots}-{number}"
                 paper = local.credentials("listener")

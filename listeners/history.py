@@ -25,12 +25,13 @@ from typing import Final
 import anyio
 import msgspec
 
+from trex_paxos.core.delivery import Delivery
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.host.logs import log_event
+from trex_paxos.core.machine import GuardedMachine
 from trex_paxos.core.messages import CatchupEntries, SnapshotOffer, decode_value
-from trex_paxos.core.metadata.commands import Change
-from trex_paxos.core.metadata.state import EMPTY, apply, state_chunks, state_from
-from trex_paxos.core.sessions import NO_SESSIONS, deliver
+from trex_paxos.core.metadata.state import EMPTY, MetadataMachine, state_chunks, state_from
+from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.state import chain_run, chain_start, genesis_of
 from trex_paxos.listeners.catchup import CatchupError
@@ -50,8 +51,10 @@ SLICE_SLOTS: Final = 32
 """Slots applied between two rests: about a millisecond in which the listener cannot go on."""
 FILL_SLOTS: Final = 1024
 """About so many slots are stored in one transaction: newer ones wait for it."""
+STRIDE_WAITED: Final = 4
+"""While a query waits for history, slices and transactions have so many times as many slots."""
 FILL_BYTES: Final = 4 << 20
-"""The same in bytes of values."""
+"""About so many bytes of values are in one transaction at most."""
 SAVE_S: Final = 10.0
 """Seconds between two times that the state is written to its file, at least."""
 SAVE_RATIO: Final = 30.0
@@ -148,7 +151,7 @@ class Filler:
             past, more = await self._thread.run(self._replayed, past, answer.values)
             slots.extend(more)
             size_bytes += sum(map(len, answer.values))
-            is_small = len(slots) < FILL_SLOTS and size_bytes < FILL_BYTES
+            is_small = len(slots) < FILL_SLOTS * self._stride and size_bytes < FILL_BYTES
             if is_small and past.slot < answer.tip.slot and self._writer.is_filled(begin=True):
                 continue
             if not await self._writer.fill(begin, since, slots):
@@ -160,6 +163,10 @@ class Filler:
             return
         await self._thread.run(self._forget)  # the file was of another store
         await anyio.sleep(PAUSE_S)
+
+    @property
+    def _stride(self) -> int:
+        return STRIDE_WAITED if self._writer.hurried else 1
 
     async def _nearer(self, past: Stored) -> Stored:
         """``past``, or the state in a later snapshot if no slot up to that one is wanted."""
@@ -222,27 +229,23 @@ class Filler:
         self, past: Stored, values: tuple[bytes, ...]
     ) -> tuple[Stored, list[AppliedSlot]]:
         """The state once ``values`` are applied after ``past``, and what each of them changed."""
-        state, sessions, changes = past.metadata, past.sessions, tuple[Change, ...]()
-
-        def applied(slot: int, command: bytes) -> tuple[int, bytes]:
-            nonlocal state, changes
-            state, result, changes = apply(state, slot, command)
-            return 0, result
-
+        machine = MetadataMachine(past.metadata)
+        delivery = Delivery(past.sessions, GuardedMachine(machine, total=True).apply)
         self._pace.begin()
         first = past.slot + 1
         chains = chain_run(past.chain, first, values)
-        slots = []
+        slots, slice_slots = [], SLICE_SLOTS * self._stride
         for slot, (value, chain) in enumerate(zip(values, chains, strict=True), first):
-            changes = ()
-            sessions, _ = deliver(sessions, slot, decode_value(value), applied)
-            slots.append(AppliedSlot(slot, value, chain, changes))
-            if slot % SLICE_SLOTS == 0:
+            machine.changes = ()
+            delivery.deliver(slot, decode_value(value))
+            slots.append(AppliedSlot(slot, value, chain, machine.changes))
+            if slot % slice_slots == 0:
                 self._pace.rest()
         formed = None if past.genesis == NOT_FORMED else past.genesis
         genesis = genesis_of(values, formed)
         eras = eras_after(past.eras, genesis, first, values)
         last = past.slot + len(values)
+        sessions, state = delivery.sessions, machine.state
         chain = chains[-1] if chains else past.chain
         return Stored(last, chain, genesis or NOT_FORMED, sessions, state, eras), slots
 

@@ -48,6 +48,13 @@ class Map(Mapping[K, V]):
         """Without ``key``, which must be there: ``KeyError``."""
         return self._edited(key, _GONE)
 
+    def update(self, entries: Mapping[K, V]) -> Map[K, V]:
+        """With all of ``entries``."""
+        after = self
+        for key, value in entries.items():
+            after = after.set(key, value)
+        return after
+
     def _edited(self, key: K, value: object) -> Map[K, V]:
         top = [self._root]  # so that the root is written like any other node
         nodes, at, depth, code = top, 0, 0, hash(key)

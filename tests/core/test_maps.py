@@ -109,3 +109,10 @@ def test_the_core_does_the_same_without_immutables():
         capture_output=True, text=True, cwd=FOLDER.parent.parent,
     )  # fmt: skip
     assert run.returncode == 0, run.stdout + run.stderr
+
+
+@both
+def test_many_entries_at_once(make):
+    before = make({1: "a", 2: "b"})
+    assert dict(before.update({2: "c", 3: "d"})) == {1: "a", 2: "c", 3: "d"}
+    assert dict(before) == {1: "a", 2: "b"}

@@ -8,8 +8,9 @@ size are what costs least for eight edits among 100,000 items (most of it is cou
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Any, Final, Generic, TypeVar
 
 from trex_paxos.core.maps import Map
@@ -18,6 +19,7 @@ CHUNK_MAX: Final = 96
 """Most items in a chunk; one more splits it in two."""
 CHUNK_FILL: Final = 64
 """Items in a chunk when all are given at once."""
+_FIRST: Final = itemgetter(0)
 
 T = TypeVar("T", bound=Any)
 K = TypeVar("K")
@@ -73,6 +75,22 @@ class Ordered(Generic[T]):
             else:
                 chunks[at] = chunk
         return Ordered(chunks, size)
+
+    def merged(self, ascending: Sequence[T]) -> Ordered[T]:
+        """With many more items, none of which may be there: each chunk is copied once."""
+        chunks, end = list(self.chunks), len(ascending)
+        if not chunks:
+            return Ordered.of(ascending)
+        while end:
+            at = max(0, bisect_left(chunks, ascending[end - 1], key=_FIRST) - 1)
+            start = bisect_left(ascending, chunks[at][0], 0, end) if at else 0
+            items = list(chunks[at])
+            for item in ascending[start:end]:
+                insort(items, item)
+            fits = len(items) <= CHUNK_MAX
+            chunks[at : at + 1] = [tuple(items)] if fits else Ordered.of(items).chunks
+            end = start
+        return Ordered(chunks, self.size + len(ascending))
 
     def find(self, item: T) -> tuple[int, int]:
         """(chunk, index) of the first item not below ``item``; (number of chunks, 0) if none."""
