@@ -35,10 +35,9 @@ from trex_paxos.core.wire import (
     Channel,
     FrameBuffer,
     FrameError,
+    Framer,
     Identity,
     decode_reply,
-    encode_body,
-    frame,
 )
 from trex_paxos.voters.errors import (
     NoQuorum,
@@ -52,6 +51,8 @@ from trex_paxos.voters.frames import keep_alive
 
 NEVER_S: Final = 86_400.0
 """Longer than any deadline."""
+Heard = Callable[[list[ClientReply], float], None]
+"""Takes replies, and the loop's time at which they came."""
 
 
 class _LinkLost(Exception):  # noqa: N818 - it says what happened
@@ -67,7 +68,8 @@ class _Link(asyncio.Protocol):
 
     def __init__(self, cluster_id: bytes) -> None:
         self._loop = asyncio.get_running_loop()
-        self._identity = Identity(cluster_id)
+        self.now: Final = self._loop.time
+        self._framer = Framer(Identity(cluster_id), Channel.CLIENT)
         self._buffer = FrameBuffer(cluster_id, Channel.CLIENT)
         self._replies: list[ClientReply] = []
         self._lost = ""
@@ -76,16 +78,16 @@ class _Link(asyncio.Protocol):
         self._drained = asyncio.Event()
         self._drained.set()
         self._abort: Callable[[], None] = lambda: None
-        self._heard: Callable[[list[ClientReply]], None] | None = None
+        self._heard: Heard | None = None
         self._roomy: Callable[[], None] = lambda: None
 
-    def attend(self, heard: Callable[[list[ClientReply]], None], roomy: Callable[[], None]) -> None:
+    def attend(self, heard: Heard, roomy: Callable[[], None]) -> None:
         """From now on ``heard`` is given the replies as they come, and :meth:`receive` none;
         ``roomy`` is called when there is room again for :meth:`write`."""
         self._heard, self._roomy = heard, roomy
         replies, self._replies = self._replies, []
         if replies:
-            heard(replies)
+            heard(replies, self.now())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport: asyncio.Transport = transport  # type: ignore[assignment]  # uvloop's own
@@ -103,7 +105,7 @@ class _Link(asyncio.Protocol):
             self.wake()
             return
         if self._heard is not None:
-            self._heard(replies)
+            self._heard(replies, self.now())
         else:
             self._replies += replies
             self.wake()
@@ -146,8 +148,7 @@ class _Link(asyncio.Protocol):
 
     def write(self, requests: list[ClientRequest]) -> None:
         """Write ``requests`` now. Requires that there is room."""
-        data = [frame(self._identity, Channel.CLIENT, encode_body(each)) for each in requests]
-        self._transport.write(data[0] if len(data) == 1 else b"".join(data))
+        self._transport.write(b"".join(map(self._framer.frame, requests)))
 
     async def receive(self, timeout_s: float = NEVER_S) -> list[ClientReply] | None:
         """The replies that came since the last call: an empty list if only a part of one came, None

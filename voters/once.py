@@ -3,6 +3,46 @@
 from __future__ import annotations
 
 import asyncio
+import math
+from typing import Final
+
+
+class Deadlines:
+    """Ends futures at their deadlines, with one timer for all: nearly none of them reaches its
+    deadline, and a timer for each is a tenth of what a write costs the client."""
+
+    def __init__(self) -> None:
+        self.ends: Final[dict[asyncio.Future[None], float]] = {}
+        """By the loop's clock. Whoever adds a future removes it here when it is done."""
+        self._due = math.inf
+        self._timer: asyncio.TimerHandle | None = None
+
+    def future(self, ends: float) -> asyncio.Future[None]:
+        """One that is done at ``ends``, at the latest."""
+        future: asyncio.Future[None] = asyncio.Future()
+        self.ends[future] = ends
+        if ends < self._due:
+            self._wake_at(ends)
+        return future
+
+    def close(self) -> None:
+        """Cancel the timer."""
+        self._wake_at(math.inf)
+
+    def _wake_at(self, due: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._due = due
+        self._timer = (
+            asyncio.get_running_loop().call_at(due, self._expire) if due < math.inf else None
+        )
+
+    def _expire(self) -> None:
+        now = max(self._due, asyncio.get_running_loop().time())  # a timer may be a little early
+        for future, ends in self.ends.items():
+            if ends <= now:
+                _end(future)
+        self._wake_at(min((ends for ends in self.ends.values() if ends > now), default=math.inf))
 
 
 class Once:
@@ -27,18 +67,16 @@ class Once:
         """Whether it has happened."""
         return self._happened
 
-    async def wait(self, timeout_s: float) -> None:
-        """Wait until it has happened, at most so many seconds."""
+    async def wait(self, deadlines: Deadlines, ends: float) -> None:
+        """Wait until it has happened, or the loop's clock shows ``ends``."""
         if self._happened:
             return
-        loop = asyncio.get_running_loop()
-        future = loop.create_future()
+        future = deadlines.future(ends)
         self._waiting.append(future)
-        timer = loop.call_later(max(0.0, timeout_s), _end, future)
         try:
             await future
         finally:
-            timer.cancel()
+            del deadlines.ends[future]
             self._waiting.remove(future)
 
 
