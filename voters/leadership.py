@@ -65,7 +65,7 @@ ROOM_ACK_HEARTBEATS: Final = 4
 """A voter whose newest answer is older than this many heartbeats is not counted as having room."""
 COMMIT_SAMPLES: Final = 512
 """The newest proposals (each of one slot or more) of which commit times are told."""
-
+_SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
 
 Read: TypeAlias = Query | SessionQuery | Renew | Await | AwaitEnd
 """What is answered once a heartbeat round begun later is acknowledged."""
@@ -150,7 +150,7 @@ class Leadership:
         self._took = took
         self._lease_round = 0
         self._reconcile_ms = 0
-        self._proposed: deque[tuple[int, int, int]] = deque()
+        self._proposed: deque[tuple[int, int, float]] = deque()
         self._commits_us: deque[tuple[int, int]] = deque(maxlen=COMMIT_SAMPLES)
 
     def end(self) -> list[tuple[Caller, Read]]:
@@ -179,7 +179,7 @@ class Leadership:
     ) -> Propose | None:
         """What to propose: the expiry of leases, and the commands submitted. Those that cannot be
         proposed are refused."""
-        time_ms = wall_ms()
+        time_ms, traced = wall_ms(), LOG.isEnabledFor(logging.DEBUG)
         values: list[bytes] = []
         for lease in expired:
             command = encode_command(LeaseExpire(lease))
@@ -188,7 +188,7 @@ class Leadership:
         for caller, submit in submits:
             if not caller.open:
                 continue  # never proposed: who asked is gone, and will ask again elsewhere
-            if submit.kind not in (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE):
+            if submit.kind not in _SUBMITTED:
                 detail = f"kind {submit.kind} cannot be submitted"
                 self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
                 continue
@@ -219,13 +219,13 @@ class Leadership:
             )
             values.append(encode_value(value))
             self.pending[slot] = (caller, submit.id, values[-1])
-            if submit.sequence and LOG.isEnabledFor(logging.DEBUG):
+            if traced and submit.sequence:
                 name = command_id(submit.session, submit.sequence)
                 log(logging.DEBUG, "voter.command.proposed", command=name, slot=slot)
         if not values:
             return None
         last = role.next_slot + len(values) - 1
-        self._proposed.append((last, len(values), time.perf_counter_ns()))
+        self._proposed.append((last, len(values), time.monotonic()))
         return Propose(tuple(values))
 
     def applied(self, slot: int, value: bytes, delivered: Delivered | None) -> None:
@@ -243,16 +243,16 @@ class Leadership:
         else:
             self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
 
-    def committed(self, fixed: int) -> None:
-        """Note how long the proposals took that are fixed by now, all up to ``fixed``."""
-        proposed = self._proposed
-        if proposed and proposed[0][0] <= fixed:
-            now_ns = time.perf_counter_ns()
-            while proposed and proposed[0][0] <= fixed:
-                _, slots, at_ns = proposed.popleft()
-                took = (now_ns - at_ns) // 1000, slots
-                self._commits_us.append(took)
-                self._took(*took)
+    def committed(self, fixed: int) -> float | None:
+        """Note how long the proposals took that are fixed by now, all up to ``fixed``. Returns when
+        the last of them was proposed, by the monotonic clock; None if there is none."""
+        proposed, at_s = self._proposed, None
+        while proposed and proposed[0][0] <= fixed:
+            _, slots, at_s = proposed.popleft()
+            took = int((time.monotonic() - at_s) * 1e6), slots
+            self._commits_us.append(took)
+            self._took(*took)
+        return at_s
 
     def measure(self) -> None:
         """Renew ``commit_figures_us``."""

@@ -17,6 +17,7 @@ from tests.mutants.http import HTTP
 from tests.mutants.listeners import LISTENERS
 from tests.mutants.locks import LOCKS
 from tests.mutants.plans import PLANS
+from tests.mutants.quick import QUICK
 from tests.mutants.reads import READS
 from tests.mutants.recovery import RECOVERY
 from tests.mutants.six import SIX
@@ -80,4 +81,5 @@ MUTANTS: Final = (
     *STATE,
     *LOCKS,
     *PLANS,
+    *QUICK,
 )

@@ -69,6 +69,8 @@ class Options(msgspec.Struct, frozen=True):
     sync_span_us: int = 2_000
     fixed_held_us: int = 0
     """How long records of what is fixed wait for a vote whose sync takes them along."""
+    spares: bool = False
+    """Whether leaders hold and merge Accepts for followers that a commit does not need."""
     boundary_crash: float = 0.0
     """Chance of a crash at an effect boundary, per step that has effects."""
     torn: float = 0.5
@@ -166,6 +168,7 @@ def draw(seed: int, events: int = 2_000) -> Options:
         loss_after=rng.choice((0.0, 0.0, 0.05, 0.15)),
         heal_all=rng.random() < 0.6,
         fixed_held_us=rng.choice((0, 0, 20_000, 60_000)),
+        spares=seed % 2 == 1,
         told_ended=rng.choice((0.0, 0.5, 1.0)),
     )
     if not options.small_limits:  # an era would begin too late to be seen
@@ -189,6 +192,7 @@ SWITCHES = (
     "stream_loss",
     "connection_failure",
     "fixed_held_us",
+    "spares",
     "told_ended",
     "boundary_crash",
     "torn",

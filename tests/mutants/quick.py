@@ -1,0 +1,156 @@
+"""Mutants of what makes commits quick: working copies of the state, merged Accepts, batches."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.mutants.sources import one
+
+DELIVERY: Final = "trex_core/delivery.py"
+MACHINE: Final = "trex_core/metadata/state.py"
+SPARES: Final = "voters/spares.py"
+_SHORT: Final = "core/test_delivery.py::test_every_short_history_of_one_session"
+_SESSIONS: Final = "core/test_delivery.py::test_sessions_at_a_limit"
+_METADATA: Final = "core/test_delivery.py::test_metadata_at_a_limit"
+_ORDER: Final = (
+    "voters/test_spares.py::test_no_value_changes_its_slot_or_ballot_in_any_order_of_sends"
+)
+
+QUICK: Final = (
+    one(
+        "quick-retry-is-applied",
+        "only the next command is applied",
+        DELIVERY,
+        "sequence != session.next",
+        "sequence > session.next",
+        _SHORT,
+    ),
+    one(
+        "quick-skip-is-applied",
+        "a SKIP applies nothing",
+        DELIVERY,
+        " or value.kind != Kind.COMMAND",
+        "",
+        _SHORT,
+    ),
+    one(
+        "quick-command-acknowledges-less",
+        "acknowledged results are dropped",
+        DELIVERY,
+        "min(value.unanswered, sequence)",
+        "min(value.unanswered, sequence - 1)",
+        _SHORT,
+    ),
+    one(
+        "quick-session-over-its-limit",
+        "results of a session are limited",
+        DELIVERY,
+        "len(results) >= SESSION",
+        "len(results) > SESSION",
+        _SESSIONS,
+    ),
+    one(
+        "quick-owner-over-its-limit",
+        "results of an owner are limited",
+        DELIVERY,
+        "totals.results >= rules",
+        "totals.results > rules",
+        _SESSIONS,
+    ),
+    one(
+        "quick-owner-bytes-not-counted",
+        "bytes of an owner are limited",
+        DELIVERY,
+        "        totals.result_bytes += grown\n",
+        "",
+        _SESSIONS,
+    ),
+    one(
+        "quick-applied-twice-at-a-limit",
+        "a command is applied once",
+        DELIVERY,
+        "value, _applied_already(status, body))",
+        "value, self._apply)",
+        _SESSIONS,
+    ),
+    one(
+        "quick-session-looks-unused",
+        "use puts off expiry",
+        DELIVERY,
+        "        session.used_slot = slot\n",
+        "",
+        _SHORT,
+    ),
+    one(
+        "quick-keys-not-counted",
+        "collected keys count",
+        MACHINE,
+        "len(config) + len(self._added)",
+        "len(config)",
+        _METADATA,
+    ),
+    one(
+        "quick-bytes-not-counted",
+        "collected bytes count",
+        MACHINE,
+        "self._row_bytes + grown >",
+        "self._state.row_bytes + grown >",
+        _METADATA,
+    ),
+    one(
+        "quick-key-stays-on-its-lease",
+        "a plain write ends a key's lease",
+        MACHINE,
+        "elif type(old) is ConfigEntry:",
+        "elif old.value is not None:",
+        _METADATA,
+    ),
+    one(
+        "quick-setting-unchecked",
+        "settings of the ring are checked",
+        MACHINE,
+        "_MAX or key.startswith(SETTING_PREFIX):",
+        "_MAX:",
+        _METADATA,
+    ),
+    one(
+        "quick-any-encoding",
+        "a command has one encoding",
+        "trex_core/metadata/commands.py",
+        "put if _encoder.encode(put) == body else None",
+        "put",
+        _METADATA,
+    ),
+    one(
+        "merged-over-a-gap",
+        "a value keeps its slot",
+        SPARES,
+        "if held and not _continues(held[-1], message):",
+        "if False:",
+        _ORDER,
+    ),
+    one(
+        "merged-what-was-held-is-lost",
+        "a follower that becomes needed gets what was held",
+        SPARES,
+        "message = merged([*self._held.pop(to), message])",
+        "del self._held[to]",
+        _ORDER,
+    ),
+    one(
+        "merged-after-the-heartbeat",
+        "messages keep their order",
+        SPARES,
+        "elif to in self._held:",
+        "elif False:",
+        "voters/test_spares.py::test_a_heartbeat_does_not_overtake",
+    ),
+    one(
+        "gathering-holds-up-everybody",
+        "only regulars wait",
+        "voters/gathering.py",
+        " and not self._is_urgent",
+        "",
+        "voters/test_gathering.py::test_any_other_client_ends_the_wait",
+    ),
+)
