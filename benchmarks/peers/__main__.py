@@ -44,9 +44,9 @@ WARM_UP_S = 10.0
 """For ZooKeeper, whose code is compiled while it runs; the others get a second."""
 RATE = 50
 """Writes begun a second while a leader is killed."""
-BEFORE_KILL_S = 2.0
-FAILOVER_S = 8.0
-RESTART_S = 4.0
+BEFORE_KILL_S = 1.0
+FAILOVER_S = 5.0
+RESTART_S = 2.0
 
 Row = dict[str, Any]
 
@@ -129,7 +129,8 @@ def table(rows: list[Row], systems: list[str]) -> str:
             p99 = quantiles(known, n=100, method="inclusive")[98] if len(known) > 1 else known[0]
             lines.append(
                 f"\n{name}: the next write after a killed leader took {median(known):.2f} s "
-                f"(median), {p99:.2f} s (p99) of {len(took)}"
+                f"(median), {p99:.2f} s (p99) of {len(took)}; "
+                f"{len(took) - len(known)} times none was acknowledged"
             )
     return "\n".join(lines) + "\n"
 

@@ -15,11 +15,13 @@ from typing import Any
 import anyio
 
 from trex_paxos import connect
+from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX
 from trex_paxos.voters import Client, TrexError
 
 DEADLINE_S = 30.0
 FAILOVER_DEADLINE_S = 2.0
 KEYS = 1000
+"""Of each writer, as long as all of them together are within the limit of a cluster."""
 
 
 async def begin() -> None:
@@ -31,6 +33,7 @@ async def begin() -> None:
 async def write(cluster: str, connections: int, writers: int, size: int, seconds: float) -> None:
     """Each of ``writers`` writes one value after another, waiting for each."""
     value, took = "x" * size, list[float]()
+    keys = min(KEYS, CONFIG_KEYS_MAX * 3 // 4 // writers)
     async with AsyncExitStack() as opened:
         clients: list[Client] = []
         for number in range(connections):
@@ -44,7 +47,7 @@ async def write(cluster: str, connections: int, writers: int, size: int, seconds
             client, count = clients[number % connections], 0
             while (began_s := time.perf_counter()) - start_s < seconds:
                 count += 1
-                await client.put(f"{number}/{count % KEYS}", value)
+                await client.put(f"{number}/{count % keys}", value)
                 took.append(time.perf_counter() - began_s)
 
         async with anyio.create_task_group() as writing:

@@ -12,15 +12,17 @@ import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import anyio
 
 from benchmarks.processes import cpu_s, memory_mib, tree
+from trex_paxos.core.messages import Status
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.ports import PortBlock
 from trex_paxos.voters import open_driver
 
+T = TypeVar("T")
 SERVERS = 5
 START_S = 60.0
 _JAVA = Path("/usr/share/java")
@@ -71,7 +73,7 @@ def build() -> None:
         subprocess.run([here / "setup.sh", BUILD], check=True, stdout=sys.stderr)
 
 
-def within(seconds: float, ask: Callable[[], int]) -> int:
+def within(seconds: float, ask: Callable[[], T]) -> T:
     """What ``ask`` returns once it raises no more."""
     end_s = time.monotonic() + seconds
     while True:
@@ -132,11 +134,15 @@ class Trex:
 
     def leader(self) -> int:
         """Which server leads."""
+        return self.status().voter - 1
 
-        async def ask() -> int:
+    def status(self) -> Status:
+        """That of the leader."""
+
+        async def ask() -> Status:
             path, admin = self._cluster.config_path, self._cluster.credentials()
             async with open_driver(path, admin) as driver:
-                return (await driver.find_leader(START_S)).voter - 1
+                return await driver.find_leader(START_S)
 
         return anyio.run(ask)
 
