@@ -18,6 +18,22 @@ _ORDER: Final = (
 
 QUICK: Final = (
     one(
+        "stream-falls-off-the-shelf",
+        "every fixed slot is streamed",
+        "voters/publisher.py",
+        ">= BACKLOG_SLOTS_MAX:",
+        ">= 1 << 20:",
+        "voters/test_publisher.py::test_no_slot_is_left_out_when_more_are_fixed_than_bursts_send",
+    ),
+    one(
+        "delivered-runs-fill-the-buffer",
+        "only what waits counts against the buffer",
+        "trex_core/learner.py",
+        "self.count_kept(piece, -1)",
+        "pass",
+        "core/test_learner.py::test_early_runs_in_any_order_are_counted_while_they_wait_and_delivered_once",
+    ),
+    one(
         "quick-retry-is-applied",
         "only the next command is applied",
         DELIVERY,
