@@ -16,12 +16,13 @@ DOWN = ("TrexVoterDown", "TrexListenerDown")
 NOT_READY = ("TrexVoterNotReady", "TrexListenerNotReady")
 
 
-def essence(judged: Health) -> tuple[object, ...]:
-    """In what status and dashboard must agree: who leads, whether writes fail, who is no help."""
+def essence(judged: Health, restarting: Collection[str]) -> tuple[object, ...]:
+    """In what status and dashboard must agree: who leads, whether writes fail, who is no help.
+    Status looks once, so it cannot know that a voter which runs now has been ``restarting``."""
     return (
         judged.leader,
         judged.writes is False,
-        frozenset(each.voter for each in judged.voters if not each.counts),
+        {f"voter {each.voter}" for each in judged.voters if not each.counts}.union(restarting),
     )
 
 

@@ -161,9 +161,10 @@ VOTER: Final = (
     Metric(
         "trex_peer_heard_age_seconds",
         "gauge",
-        "Time since it heard from another voter; missing: never",
+        "Time since it heard from another voter; if it never did, since it started",
         lambda v, _: {
-            str(peer.voter): peer.heard_ms / 1000 for peer in v.status.peers if peer.heard_ms >= 0
+            str(peer.voter): peer.heard_ms / 1000 if peer.heard_ms >= 0 else v.status.uptime_s
+            for peer in v.status.peers
         },
         "voter",
     ),

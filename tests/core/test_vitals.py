@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from trex_paxos.core.host.http.monitor import Monitor
 from trex_paxos.core.messages import NO_BALLOT, Ballot, PeerView, Status
 from trex_paxos.core.metrics import LISTENER, VOTER, tables
 from trex_paxos.core.vitals import (
@@ -118,7 +119,7 @@ def test_the_metrics_of_a_voter():
     assert slots == [10, 11, 12]
     assert found["trex_reject_total"] == {"busy": 3, "tls_refused": 1}
     assert found["trex_repair_total"] == {"sent": 5}
-    assert found["trex_peer_heard_age_seconds"] == {"1": 0.02}
+    assert found["trex_peer_heard_age_seconds"] == {"1": 0.02, "3": 1}, "3 was never heard from"
     assert found["trex_snapshot_age_seconds"] == 10
     assert found["trex_quorum_age_seconds"] == 0.01
     new = replace(VOTER_2, snapshot_ms=0, quorum_age_ms=-1)
@@ -143,3 +144,8 @@ def test_names_follow_the_conventions_of_prometheus():
         assert len(set(names)) == len(names)
         assert all(m.name.endswith("_total") == (m.kind == "counter") for m in metrics)
     assert all(metric.name in tables() for metric in (*VOTER, *LISTENER))
+
+
+async def test_before_the_first_report_no_other_process_is_taken_for_the_node():
+    """Its start time would count as one more restart."""
+    assert b"process_" not in (await Monitor().metrics(None)).body

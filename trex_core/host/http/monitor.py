@@ -53,10 +53,6 @@ class Monitor(Collector):
         self.vitals: Vitals | None = None
         self._figures = CollectorRegistry()
         self._figures.register(self)
-        ProcessCollector(pid=self._pid, registry=self._figures)
-
-    def _pid(self) -> int | str:
-        return self.vitals.pid if self.vitals is not None else "self"
 
     # --- metrics ----------------------------------------------------------------------------
 
@@ -68,6 +64,7 @@ class Monitor(Collector):
         """All metrics, for Prometheus' client library."""
         vitals, now_s = self.vitals, time.monotonic()
         if vitals is not None:
+            yield from ProcessCollector(pid=lambda: vitals.pid, registry=None).collect()
             for metric in VOTER if isinstance(vitals, VoterVitals) else LISTENER:
                 value = metric.of(vitals, now_s)
                 if value is not None:
