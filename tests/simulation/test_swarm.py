@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.simulator.options import FAULTS, SWITCHES
+from tests.simulator.options import FAULTS, SWITCHES, draw_spares
 from tests.simulator.swarm import run_seeds, summary
 from tests.simulator.world import BROKEN
 
@@ -113,3 +113,9 @@ def test_swarm(request, capsys, part):
     for switch in (*(f"on_fault_{fault}" for fault in FAULTS), *(f"on_{o}" for o in SWITCHES)):
         off = runs - totals[switch]
         assert off >= OFF_AT_LEAST * runs // SEEDS, f"one fault masks others: {switch}"
+
+
+def test_swarm_with_accepts_held_for_spare_followers():
+    totals, failures = run_seeds(0, 30, EVENTS, drawn=draw_spares)
+    assert not failures, failures[0]
+    assert totals["accepts_after_their_commit"] >= 10

@@ -13,7 +13,7 @@ import time
 from collections import Counter
 
 from tests.simulator.observer import Violation
-from tests.simulator.options import draw, draw_locks
+from tests.simulator.options import draw, draw_locks, draw_spares
 from tests.simulator.swarm import run_seeds, summary
 from tests.simulator.world import World
 
@@ -60,11 +60,12 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds")
     parser.add_argument("--events", type=int, default=2_000, help="events of the safety phase")
     parser.add_argument("--locks", action="store_true", help="mostly locks and elections")
+    parser.add_argument("--spares", action="store_true", help="hold and merge Accepts")
     parser.add_argument("--jobs", type=int, default=2, help="processes")
     parser.add_argument("--trace", action="store_true", help="one line per event (one seed)")
     parser.add_argument("--digest", action="store_true", help="print the digest of each history")
     args = parser.parse_args()
-    drawn = draw_locks if args.locks else draw
+    drawn = draw_locks if args.locks else draw_spares if args.spares else draw
     if args.seeds == 1 or args.digest:
         for seed in range(args.seed, args.seed + args.seeds):
             try:

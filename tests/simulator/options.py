@@ -168,12 +168,16 @@ def draw(seed: int, events: int = 2_000) -> Options:
         loss_after=rng.choice((0.0, 0.0, 0.05, 0.15)),
         heal_all=rng.random() < 0.6,
         fixed_held_us=rng.choice((0, 0, 20_000, 60_000)),
-        spares=seed % 2 == 1,
         told_ended=rng.choice((0.0, 0.5, 1.0)),
     )
     if not options.small_limits:  # an era would begin too late to be seen
         return options
     return msgspec.structs.replace(options, change_every_us=rng.choice((0, 100_000, 250_000)))
+
+
+def draw_spares(seed: int, events: int = 2_000) -> Options:
+    """The same faults, and leaders treat spare followers as they do under load."""
+    return msgspec.structs.replace(draw(seed, events), spares=True)
 
 
 def draw_locks(seed: int, events: int = 2_000) -> Options:
@@ -192,7 +196,6 @@ SWITCHES = (
     "stream_loss",
     "connection_failure",
     "fixed_held_us",
-    "spares",
     "told_ended",
     "boundary_crash",
     "torn",
