@@ -45,7 +45,7 @@ HISTORY_FILE: Final = "history.state"
 """Beside the store, while its history is being filled: a snapshot of the state reached."""
 REST_RATIO: Final = 2.0
 """It rests so many times as long as it worked: it takes a third of a core."""
-REST_RATIO_WAITED: Final = 0.25
+REST_RATIO_WAITED: Final = 0.1
 """The same while a query waits for history."""
 SLICE_SLOTS: Final = 32
 """Slots applied between two rests: about a millisecond in which the listener cannot go on."""
