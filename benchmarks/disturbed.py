@@ -6,7 +6,7 @@ and 30 % disturbed, of which a third stand still (they read nothing), a third ar
 word (their machine answers no packet), and a third ask archives for the whole log without end.
 Printed are p50 and p99 of a commit for each way of the stream, and the ratio of disturbed to
 healthy: the median over the rounds. Followers would run on other machines, and each archive beside
-its own voter only. So the voters have the first processor here for themselves, and all others share
+its own voter only. So the voters and the client have the first processor here, and all others share
 the rest.
 
     python -m benchmarks.disturbed [--followers 150] [--commits 300] [--rate 50] [--rounds 5]
@@ -37,7 +37,7 @@ from typing import Literal
 import anyio
 import anyio.to_thread
 
-from benchmarks.processes import OTHERS, set_voters_apart
+from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry, parse_cluster
 from trex_paxos.core.host.credentials import Credentials
 from trex_paxos.core.host.fanout import Feed, open_feed
@@ -189,8 +189,10 @@ async def measure(
         for child in children:
             child.start()
         await anyio.to_thread.run_sync(begun.wait, START_S)
+        place(os.getpid(), FIRST)  # the client is not to wait for the followers' processor
         cuts = quantiles(await commits(driver, asked.commits, asked.rate), n=100)
     finally:
+        place(os.getpid(), FIRST + OTHERS)
         for child in children:
             child.kill()
             child.join()
@@ -226,7 +228,8 @@ async def main(asked: argparse.Namespace) -> None:
             name: round(median(sick[at] / well[at] for sick, well in pairs), 2)
             for at, name in enumerate(("p50_ratio", "p99_ratio"))
         }
-        print(json.dumps(common | ratios), flush=True)
+        each_round = sorted(round(sick[1] / well[1], 2) for sick, well in pairs)
+        print(json.dumps(common | ratios | {"p99_ratios": each_round}), flush=True)
 
 
 if __name__ == "__main__":
