@@ -1,15 +1,23 @@
 """What followers that misbehave cost a commit: the figure behind "a listener never slows a commit".
 
 Three voters, one client that writes at a mean rate, and many followers, which take the stream by
-multicast or through connections and do nothing with it. In turn, in one run: all of them healthy;
-and 30 % disturbed, of which a third stand still (they read nothing), a third are gone without a
-word (their machine answers no packet), and a third ask archives for the whole log without end.
-Printed are p50 and p99 of a commit for each way of the stream, and the ratio of disturbed to
-healthy: the median over the rounds. Followers would run on other machines, and each archive beside
-its own voter only. So the voters and the client have the first processor here, and all others share
-the rest.
+multicast or through connections and do nothing with it. Followers would run on other machines, so
+the voters and the client have the first processor, and followers and archives share the rest.
 
-    python -m benchmarks.disturbed [--followers 150] [--commits 300] [--rate 50] [--rounds 5]
+Each round has these cases, in a random order:
+
+- healthy: all followers take the stream.
+- again: the same. Its ratio to healthy shows the noise.
+- busy: the same, and a busy loop uses the time that is left on the followers' processor. Its ratio
+  shows how much the processors of this machine slow each other.
+- disturbed: 30 % misbehave. A third of them read nothing, a third answer no packet, and a third ask
+  archives for the whole log without end.
+
+Printed are p50 and p99 of a commit (geometric means over the rounds), and their ratios with 95 %
+confidence intervals. Short rounds keep the drift of the machine out of the ratios. With
+``--commits 3000`` a case lasts until buffers are full and subscriptions end.
+
+    python -m benchmarks.disturbed [--followers 200] [--commits 200] [--rate 200] [--rounds 60]
 """
 
 from __future__ import annotations
@@ -24,18 +32,18 @@ import os
 import random
 import socket
 import struct
+import subprocess
+import sys
 import tempfile
 import time
-from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import suppress
-from multiprocessing.synchronize import Barrier
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from multiprocessing.connection import Connection
 from pathlib import Path
-from statistics import median, quantiles
-from typing import Literal
+from statistics import geometric_mean, quantiles
+from typing import Literal, get_args
 
 import anyio
-import anyio.to_thread
 
 from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry, parse_cluster
@@ -54,10 +62,14 @@ SHARE = 0.3
 """Of the followers that are disturbed."""
 AGAIN_S = 0.2
 """Pause of a follower after its connection ended."""
+SETTLE_S = 0.5
+"""Followers that changed their role have connected again after so long."""
+RESAMPLES = 2000
 SO_ATTACH_FILTER = 26
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 Way = Literal["multicast", "unicast"]
 Role = Literal["healthy", "stopped", "gone", "asks"]
+Case = Literal["healthy", "again", "busy", "disturbed"]
 DISTURBED: tuple[Role, ...] = ("stopped", "gone", "asks")
 
 
@@ -75,17 +87,31 @@ class Followers:
         self._config = config
         self._context = Credentials(keys, config.cluster_id_bytes).client
         self._who = Identity(config.cluster_id_bytes)
-        self._sockets: list[socket.socket] = []
 
-    def hear(self, role: Role) -> None:
-        """Join the group."""
-        stream = self._config.stream
-        sock = multicast_receiver(stream, stream.port, 1 << 20)
-        self._sockets.append(sock)
-        if role == "gone":
-            vanish(sock)
-        elif role != "stopped":
-            asyncio.get_running_loop().add_reader(sock, lambda: sock.recv(2048))
+    async def be(self, way: Way, roles: dict[int, Role]) -> None:
+        """Be the followers with these numbers, until cancelled."""
+        async with anyio.create_task_group() as group:
+            for number, role in roles.items():
+                entry = self._config.voters[number // len(DISTURBED) % len(self._config.voters)]
+                if way == "multicast":
+                    group.start_soon(self.hear, role)
+                else:
+                    group.start_soon(self.follow, role, entry, (os.getpid() << 20) + number)
+                if role == "asks":
+                    group.start_soon(self.ask, entry)
+
+    async def hear(self, role: Role) -> None:
+        """Be in the multicast group."""
+        stream, loop = self._config.stream, asyncio.get_running_loop()
+        with multicast_receiver(stream, stream.port, 1 << 20) as sock:
+            if role == "gone":
+                vanish(sock)
+            elif role != "stopped":
+                loop.add_reader(sock, lambda: sock.recv(2048))
+            try:
+                await anyio.sleep_forever()
+            finally:
+                loop.remove_reader(sock)
 
     async def follow(self, role: Role, entry: VoterEntry, instance: int) -> None:
         """Follow an archive, again and again."""
@@ -130,26 +156,58 @@ class Followers:
             await anyio.sleep(AGAIN_S)
 
 
-def run(config: ClusterConfig, keys: Path, way: Way, roles: Sequence[Role], begun: Barrier) -> None:
-    """One process of followers, until it is killed."""
+def run(
+    config: ClusterConfig, keys: Path, way: Way, numbers: range, sick: int, orders: Connection
+) -> None:
+    """One process of followers, until it is killed. ``orders`` says whether those with numbers
+    below ``sick`` are to misbehave now. They connect anew at each order, also to stay healthy."""
 
     async def main() -> None:
         followers = Followers(config, keys)
         async with anyio.create_task_group() as group:
-            for number, role in enumerate(roles):
-                entry = config.voters[number % len(config.voters)]
-                if way == "multicast":
-                    followers.hear(role)
-                else:
-                    instance = (os.getpid() << 20) + number
-                    group.start_soon(followers.follow, role, entry, instance)
-                if role == "asks":
-                    group.start_soon(followers.ask, entry)
-            await anyio.sleep(2)  # whoever is to stand still has had something to take by now
-            await anyio.to_thread.run_sync(begun.wait, START_S)
+            group.start_soon(followers.be, way, {at: "healthy" for at in numbers if at >= sick})
+            roles: Sequence[Role] = ("healthy",)
+            while True:
+                async with anyio.create_task_group() as case:
+                    mine = {at: roles[at % len(roles)] for at in numbers if at < sick}
+                    case.start_soon(followers.be, way, mine)
+                    await anyio.wait_readable(orders.fileno())
+                    case.cancel_scope.cancel()
+                roles = DISTURBED if orders.recv() else ("healthy",)
+                orders.send(None)
 
     os.sched_setaffinity(0, OTHERS)
     anyio.run(main, backend_options=OPTIONS)
+
+
+@contextmanager
+def following(cluster: LocalCluster, way: Way, count: int) -> Iterator[list[Connection]]:
+    """Processes with so many followers in all; yields where each takes its orders."""
+    config, keys = parse_cluster(cluster.config_path.read_text()), cluster.credentials("listener")
+    spawn = multiprocessing.get_context("spawn")
+    orders = []
+    with ExitStack() as opened:
+        for at in range(PROCESSES):
+            here, there = spawn.Pipe()
+            share = range(at, count, PROCESSES), round(count * SHARE)
+            child = spawn.Process(target=run, args=(config, keys, way, *share, there))
+            child.start()
+            opened.callback(child.join)
+            opened.callback(child.kill)
+            orders.append(here)
+        yield orders
+
+
+@contextmanager
+def busy_loop() -> Iterator[None]:
+    """Use the time that followers and archives leave on a processor."""
+    with subprocess.Popen([sys.executable, "-c", "while True: pass"]) as child:
+        try:
+            place(child.pid, OTHERS)
+            os.sched_setscheduler(child.pid, os.SCHED_IDLE, os.sched_param(0))
+            yield
+        finally:
+            child.kill()
 
 
 async def commits(driver: Driver, count: int, rate: float) -> list[float]:
@@ -171,38 +229,45 @@ async def commits(driver: Driver, count: int, rate: float) -> list[float]:
 
 
 async def measure(
-    cluster: LocalCluster, driver: Driver, way: Way, disturbed: bool, asked: argparse.Namespace
-) -> tuple[float, float]:
+    driver: Driver, orders: list[Connection], case: Case, asked: argparse.Namespace
+) -> dict[str, float]:
     """p50 and p99 of a commit, in milliseconds."""
-    config = parse_cluster(cluster.config_path.read_text())
-    sick = round(asked.followers * SHARE) if disturbed else 0
-    roles: list[Role] = [DISTURBED[number % len(DISTURBED)] for number in range(sick)]
-    roles += ["healthy"] * (asked.followers - sick)
-    spawn = multiprocessing.get_context("spawn")
-    begun = spawn.Barrier(PROCESSES + 1)
-    keys = cluster.credentials("listener")
-    children = [
-        spawn.Process(target=run, args=(config, keys, way, roles[at::PROCESSES], begun))
-        for at in range(PROCESSES)
-    ]
-    try:
-        for child in children:
-            child.start()
-        await anyio.to_thread.run_sync(begun.wait, START_S)
-        place(os.getpid(), FIRST)  # the client is not to wait for the followers' processor
-        cuts = quantiles(await commits(driver, asked.commits, asked.rate), n=100)
-    finally:
-        place(os.getpid(), FIRST + OTHERS)
-        for child in children:
-            child.kill()
-            child.join()
-    return cuts[49], cuts[98]
+    for each in orders:
+        each.send(case == "disturbed")
+    for each in orders:
+        with anyio.fail_after(START_S):
+            await anyio.wait_readable(each.fileno())
+        each.recv()
+    with busy_loop() if case == "busy" else nullcontext():
+        await anyio.sleep(SETTLE_S)
+        took_ms = await commits(driver, asked.commits, asked.rate)
+    cuts = quantiles(took_ms, n=100, method="inclusive")
+    return {"p50": cuts[49], "p99": cuts[98]}
+
+
+def interval(ratios: list[float]) -> list[float]:
+    """The 95 % confidence interval of their geometric mean, by bootstrap."""
+    draw = random.Random(0).choices
+    cuts = quantiles([geometric_mean(draw(ratios, k=len(ratios))) for _ in range(RESAMPLES)], n=40)
+    return [round(cuts[0], 2), round(cuts[-1], 2)]
+
+
+def report(way: Way, rounds: list[dict[Case, dict[str, float]]]) -> None:
+    """Print one JSON object for each comparison."""
+    pairs: list[tuple[Case, Case]] = [(case, "healthy") for case in get_args(Case)[1:]]
+    for case, base in [*pairs, ("disturbed", "busy")]:
+        shown: dict[str, object] = {"benchmark": "disturbed", "way": way, "case": case, "to": base}
+        for name in ("p50", "p99"):
+            ratios = [each[case][name] / each[base][name] for each in rounds]
+            shown[f"{name}_ms"] = round(geometric_mean(each[case][name] for each in rounds), 2)
+            shown[f"{name}_ratio"] = round(geometric_mean(ratios), 2)
+            shown[f"{name}_interval"] = interval(ratios)
+        print(json.dumps(shown), flush=True)
 
 
 async def main(asked: argparse.Namespace) -> None:
-    """Measure, and print one JSON object a line."""
-    ways: tuple[Way, ...] = ("multicast", "unicast")
-    found: dict[tuple[Way, bool], list[tuple[float, float]]] = defaultdict(list)
+    """Measure both ways of the stream."""
+    cases = list(get_args(Case))
     with (
         tempfile.TemporaryDirectory(prefix="trex-disturbed-") as scratch,
         LocalCluster(Path(scratch), voters=3) as cluster,
@@ -211,31 +276,22 @@ async def main(asked: argparse.Namespace) -> None:
         set_voters_apart(cluster)
         config = parse_cluster(cluster.config_path.read_text())
         async with open_driver(config, cluster.credentials(), deadline_s=START_S) as driver:
-            await commits(driver, asked.commits, asked.rate)
-            for _ in range(asked.rounds):
-                for way in ways:
-                    for disturbed in (False, True):
-                        figures = await measure(cluster, driver, way, disturbed, asked)
-                        found[way, disturbed].append(figures)
-    for way in ways:
-        common = {"benchmark": "disturbed", "way": way, "followers": asked.followers}
-        for disturbed in (False, True):
-            p50, p99 = (median(each) for each in zip(*found[way, disturbed], strict=True))
-            shown = {"p50_ms": round(p50, 2), "p99_ms": round(p99, 2)}
-            print(json.dumps(common | {"disturbed": disturbed} | shown), flush=True)
-        pairs = list(zip(found[way, True], found[way, False], strict=True))
-        ratios = {
-            name: round(median(sick[at] / well[at] for sick, well in pairs), 2)
-            for at, name in enumerate(("p50_ratio", "p99_ratio"))
-        }
-        each_round = sorted(round(sick[1] / well[1], 2) for sick, well in pairs)
-        print(json.dumps(common | ratios | {"p99_ratios": each_round}), flush=True)
+            for way in get_args(Way):
+                place(os.getpid(), FIRST + OTHERS)  # children find their processors from this
+                with following(cluster, way, asked.followers) as orders:
+                    place(os.getpid(), FIRST)
+                    await measure(driver, orders, "healthy", asked)
+                    rounds = []
+                    for _ in range(asked.rounds):
+                        random.shuffle(cases)
+                        rounds.append({c: await measure(driver, orders, c, asked) for c in cases})
+                report(way, rounds)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="What disturbed followers cost a commit.")
-    parser.add_argument("--followers", type=int, default=150)
-    parser.add_argument("--commits", type=int, default=300)
-    parser.add_argument("--rate", type=float, default=50.0)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--followers", type=int, default=200)
+    parser.add_argument("--commits", type=int, default=200, help="in one case of one round")
+    parser.add_argument("--rate", type=float, default=200.0)
+    parser.add_argument("--rounds", type=int, default=60)
     anyio.run(main, parser.parse_args(), backend_options=OPTIONS)

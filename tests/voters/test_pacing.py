@@ -1,0 +1,55 @@
+"""What listeners can make an archive send."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.voters.test_archive import SIGNER, play, scene
+from trex_paxos.core.messages import RUN_BYTES_MAX, CatchupEntries, SnapshotChunk
+from trex_paxos.listeners.catchup import ANSWER_DEADLINE_S
+from trex_paxos.voters import pacing
+from trex_paxos.voters.archive import CONNECTIONS_MAX
+from trex_paxos.voters.pacing import BYTES_PER_S_MAX, LARGE_BYTES, REPEAT_S, Bandwidth, Pace
+
+TIP = SIGNER.signed_tip(1, bytes(32))
+
+
+def entries(first):
+    return CatchupEntries(first, b"", (), TIP, TIP)
+
+
+def test_new_connections_get_no_more_than_the_limit_and_all_get_it_in_time():
+    shared = Bandwidth()
+    waits = [Pace(shared).wait_s(entries(1), RUN_BYTES_MAX, 7.0) for _ in range(1000)]
+    each_s = RUN_BYTES_MAX / BYTES_PER_S_MAX
+    assert waits[:CONNECTIONS_MAX] == pytest.approx([n * each_s for n in range(CONNECTIONS_MAX)])
+    assert max(waits) < ANSWER_DEADLINE_S
+    assert Pace(shared).wait_s(entries(1), LARGE_BYTES - 1, 7.0) == 0
+    assert Pace(shared).wait_s(entries(1), RUN_BYTES_MAX, 7.0 + ANSWER_DEADLINE_S) == 0
+
+
+@pytest.mark.parametrize("answer", [entries, lambda at: SnapshotChunk(9, at, b"")])
+def test_only_a_step_that_leads_no_further_waits(answer):
+    pace = Pace(Bandwidth())
+    waits = [pace.wait_s(answer(at), LARGE_BYTES, s) for s, at in enumerate((1, 9, 9, 2, 3))]
+    assert waits == [0, 0, REPEAT_S, REPEAT_S, 0]
+
+
+def test_a_listener_that_repeats_itself_waits_and_nobody_else_does(tmp_path, monkeypatch):
+    monkeypatch.setattr(pacing, "REPEAT_S", 3600.0)
+
+    async def story():
+        async with scene(tmp_path) as stage:
+            stage.voter.fix(40, 1000)
+            greedy, voter = await stage.follower(), await stage.follower("voter-1")
+            first = await greedy.entries(1)
+            again = asyncio.create_task(greedy.entries(1))
+            for _ in range(3):
+                assert await voter.entries(1) == first
+                assert await (await stage.follower()).entries(1) == first
+            assert not again.done()
+            again.cancel()
+
+    play(story())
