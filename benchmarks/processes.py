@@ -36,13 +36,15 @@ def cpu_s(pids: Iterable[int]) -> float:
     return used
 
 
-def memory_mib(pids: Iterable[int]) -> float:
-    """Resident memory of these processes."""
-    found = 0
-    for pid in pids:
-        status = Path(f"/proc/{pid}/status").read_text()
-        found += int(status.partition("VmRSS:")[2].split()[0])
-    return found / 1024
+def memory_mib(pids: Iterable[int], servers: int = 1) -> float:
+    """Resident memory of one of so many servers, which have these processes. The processes of a
+    server map the same libraries, so those count once."""
+    texts = [Path(f"/proc/{pid}/status").read_text() for pid in pids]
+    whole, files = (
+        [int(text.partition(name)[2].split()[0]) for text in texts]
+        for name in ("VmRSS:", "RssFile:")
+    )
+    return (sum(whole) - sum(sorted(files)[:-servers])) / servers / 1024
 
 
 def place(pid: int, processors: Sequence[int]) -> None:

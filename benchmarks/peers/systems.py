@@ -113,7 +113,7 @@ def run_load(
         if meanwhile is None:
             result["server_us"] = (cpu_s(servers) - before_s) * 1e6 / result["writes"]
             result["client_us"] = (cpu_s([load.pid]) - own_s) * 1e6 / result["writes"]
-            result["memory_mib"] = memory_mib(servers) / SERVERS
+            result["memory_mib"] = memory_mib(servers, SERVERS)
         load.stdin.close()
         return result
 
