@@ -51,6 +51,9 @@ from trex_paxos.voters.frames import keep_alive
 
 NEVER_S: Final = 86_400.0
 """Longer than any deadline."""
+READ_BYTES: Final = 64 << 10
+"""Of a connection's buffer for reading. Without one the event loop allocates 256 KiB for each read,
+which glibc may map and unmap each time."""
 Heard = Callable[[list[ClientReply], float], None]
 """Takes replies, and the loop's time at which they came."""
 
@@ -59,7 +62,7 @@ class _LinkLost(Exception):  # noqa: N818 - it says what happened
     """The connection cannot be used any more; the message says why."""
 
 
-class _Link(asyncio.Protocol):
+class _Link(asyncio.BufferedProtocol):
     """One connection to one voter: requests out, replies in. Raises :class:`_LinkLost` only.
 
     It uses the event loop's own TLS: a stream of coroutines around that costs more than all else
@@ -71,6 +74,7 @@ class _Link(asyncio.Protocol):
         self.now: Final = self._loop.time
         self._framer = Framer(Identity(cluster_id), Channel.CLIENT)
         self._buffer = FrameBuffer(cluster_id, Channel.CLIENT)
+        self._read = memoryview(bytearray(READ_BYTES))
         self._replies: list[ClientReply] = []
         self._lost = ""
         """Why it cannot be used any more."""
@@ -95,6 +99,12 @@ class _Link(asyncio.Protocol):
         keep_alive(transport)
         if (sock := transport.get_extra_info("socket")) is not None:
             keep_from_children(sock.fileno())
+
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002
+        return self._read
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self.data_received(self._read[:nbytes].tobytes())
 
     def data_received(self, data: bytes) -> None:
         try:
