@@ -3,19 +3,21 @@
 Most of what a commit costs is paid once for a batch. Clients that write again as soon as they have
 their answer would otherwise drift apart into many small batches. Such a client is a *regular*. The
 command of a regular waits until the other regulars are back too, but no longer after the newest
-commit than that commit took. The command of any other client ends the wait at once, and a single
-connection never waits.
+commit than that commit took, and CLIENT_S for each of its clients. The command of any other client
+ends the wait at once, and a single connection never waits.
 
 No sockets and no clock: calls are given the time, in seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Collection, Hashable
 from typing import Final
 
-WAIT_S_MAX: Final = 0.02
+WAIT_S_MAX: Final = 0.04
 """Longest wait after a commit, however long that took."""
+CLIENT_S: Final = 0.0001
+"""About what it takes to send and read one request, in seconds."""
 _REGULAR: Final = (0b011, 0b101, 0b110, 0b111)
 """A regular was back in time for two of its last three commands."""
 
@@ -59,9 +61,9 @@ class Gathering:
         self._here.clear()
         self._is_urgent = some_left
 
-    def answered(self, clients: Iterable[Hashable], now_s: float, took_s: float) -> None:
+    def answered(self, clients: Collection[Hashable], now_s: float, took_s: float) -> None:
         """These clients have the answers of a commit that ``took_s``."""
-        self._until_s = now_s + min(took_s, WAIT_S_MAX)
+        self._until_s = now_s + min(took_s + len(clients) * CLIENT_S, WAIT_S_MAX)
         self._due_s.update(dict.fromkeys(clients, self._until_s))
 
     def gone(self, client: Hashable) -> None:

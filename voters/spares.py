@@ -26,7 +26,7 @@ from trex_paxos.core.messages import (
 )
 from trex_paxos.core.state import Leader
 
-BUSY_S: Final = 0.010
+BUSY_S: Final = 0.020
 """An Accept is held only if it follows the one before within so many seconds."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trex_paxos.voters.gathering import WAIT_S_MAX, Gathering
+from trex_paxos.voters.gathering import CLIENT_S, WAIT_S_MAX, Gathering
 
 TOOK_S = 0.004
 
@@ -25,7 +25,7 @@ def waits(gathering, clients):
 
 
 def test_the_last_regular_that_comes_back_ends_the_wait():
-    assert waits(answered("abc"), "aabc") == [TOOK_S, TOOK_S, TOOK_S, 0]
+    assert waits(answered("abc"), "aabc") == [TOOK_S + 3 * CLIENT_S] * 3 + [0]
 
 
 def test_one_connection_never_waits():
@@ -33,14 +33,14 @@ def test_one_connection_never_waits():
 
 
 def test_any_other_client_ends_the_wait():
-    assert waits(answered("abc"), "axb") == [TOOK_S, 0, 0]
+    assert waits(answered("abc"), "axb") == [TOOK_S + 3 * CLIENT_S, 0, 0]
 
 
 def test_clients_that_pause_between_writes_are_not_waited_for():
     assert waits(answered("abc", think_s=2 * TOOK_S), "abc") == [0, 0, 0]
 
 
-@pytest.mark.parametrize(("took_s", "wait_s"), [(TOOK_S, TOOK_S), (60, WAIT_S_MAX)])
+@pytest.mark.parametrize(("took_s", "wait_s"), [(TOOK_S, TOOK_S + 2 * CLIENT_S), (60, WAIT_S_MAX)])
 def test_a_regular_that_stays_away_is_waited_for_once(took_s, wait_s):
     gathering = answered("ab", took_s=took_s)
     assert waits(gathering, "a") == [wait_s]
