@@ -77,17 +77,18 @@ class Delivery:
             or totals.result_bytes + grown > rules.OWNER_RESULT_BYTES_MAX
         ):
             return self._by_definition(slot, value, _applied_already(status, body))
-        if value.unanswered > session.unanswered:
-            session.unanswered = min(value.unanswered, sequence)
+        unanswered, kept = value.unanswered, len(results)
+        if unanswered > session.unanswered:
+            session.unanswered = unanswered if unanswered < sequence else sequence  # noqa: FURB136 - quicker
             while len(results) > sequence - session.unanswered:
                 grown -= len(results.popleft()[2])
-                totals.results -= 1
         results.append((slot, status, body))
         session.next = sequence + 1
         session.used_slot = slot
-        session.result_bytes += grown
-        totals.result_bytes += grown
-        totals.results += 1
+        if grown or len(results) != kept:  # mostly one result takes the place of another
+            session.result_bytes += grown
+            totals.result_bytes += grown
+            totals.results += len(results) - kept
         return Delivered(slot, status, body)
 
     def _by_definition(self, slot: int, value: Value, apply: Apply) -> Delivered | None:

@@ -24,10 +24,14 @@ def tally(
 ) -> Tally:
     """Weigh votes: WIN at ``needed`` weight of yes; LOSE once yes can no longer reach it (so also
     when all voted and the vote is split); WAIT otherwise. Voters unknown to ``weights`` count 0."""
-    for_it = sum([weights.get(v, 0) for v in set(yes)])
+    for_it = undecided = 0
+    for voter, weight in weights.items():
+        if voter in yes:
+            for_it += weight
+        elif voter not in no:
+            undecided += weight
     if for_it >= needed:
         return Tally.WIN
-    undecided = sum(w for v, w in weights.items() if v not in yes and v not in no)
     return Tally.WAIT if for_it + undecided >= needed else Tally.LOSE
 
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+from functools import cached_property
 from typing import Final
+
+import msgspec
 
 
 class Deadlines:
@@ -17,9 +20,13 @@ class Deadlines:
         self._due = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()  # a system call each time, before Python 3.12
+
     def future(self, ends: float) -> asyncio.Future[None]:
         """One that is done at ``ends``, at the latest."""
-        future: asyncio.Future[None] = asyncio.Future()
+        future: asyncio.Future[None] = asyncio.Future(loop=self._loop)
         self.ends[future] = ends
         if ends < self._due:
             self._wake_at(ends)
@@ -33,35 +40,31 @@ class Deadlines:
         if self._timer is not None:
             self._timer.cancel()
         self._due = due
-        self._timer = (
-            asyncio.get_running_loop().call_at(due, self._expire) if due < math.inf else None
-        )
+        self._timer = self._loop.call_at(due, self._expire) if due < math.inf else None
 
     def _expire(self) -> None:
-        now = max(self._due, asyncio.get_running_loop().time())  # a timer may be a little early
+        now = max(self._due, self._loop.time())  # a timer may be a little early
         for future, ends in self.ends.items():
-            if ends <= now:
-                _end(future)
+            if ends <= now and not future.done():
+                future.set_result(None)
         self._wake_at(min((ends for ends in self.ends.values() if ends > now), default=math.inf))
 
 
-class Once:
+class Once(msgspec.Struct, eq=False):
     """Happens once. Any number of tasks may wait for it, each for a time of its own.
 
     An event of anyio and a deadline around it do the same, and cost a write as much as all the rest
     that the client does for it."""
 
-    __slots__ = ("_happened", "_waiting")
-
-    def __init__(self) -> None:
-        self._happened = False
-        self._waiting: list[asyncio.Future[None]] = []
+    _happened: bool = False
+    _waiting: list[asyncio.Future[None]] = []
 
     def set(self) -> None:
         """It happens now."""
         self._happened = True
         for future in self._waiting:
-            _end(future)
+            if not future.done():
+                future.set_result(None)
 
     def is_set(self) -> bool:
         """Whether it has happened."""
@@ -78,8 +81,3 @@ class Once:
         finally:
             del deadlines.ends[future]
             self._waiting.remove(future)
-
-
-def _end(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)

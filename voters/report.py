@@ -48,7 +48,7 @@ def role_name(state: State) -> str:
 
 
 def _own_ballot(role: Role) -> Ballot:
-    return role.ballot if isinstance(role, Leader | Candidate) else NO_BALLOT
+    return role.ballot if type(role) is Leader or type(role) is Candidate else NO_BALLOT
 
 
 class RoleChange(msgspec.Struct, frozen=True):
@@ -67,8 +67,6 @@ def difference(before: State, after: State) -> RoleChange | None:
     """How the role or the leader changed from one state to another, and why; None if neither
     did."""
     role, was = after.role, before.role
-    if role is was and after.leader is before.leader:
-        return None
     same_role = type(role) is type(was) and _own_ballot(role) == _own_ballot(was)
     if same_role and after.leader == before.leader:
         return None

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.test_metadata import check
-from trex_paxos.core import delivery, sessions
+from trex_paxos.core import delivery, paxos, sessions
 from trex_paxos.core.delivery import Delivery
 from trex_paxos.core.messages import NO_BALLOT, Kind, Value
 from trex_paxos.core.metadata import commands, ordered, state
@@ -147,3 +147,13 @@ def test_every_merge_of_two_small_sequences(monkeypatch):
         after = before.merged([item for item in range(9) if is_new[item]])
         assert (list(after), len(after), list(before)) == (list(range(9)), 9, old)
         assert all(0 < len(chunk) <= 3 for chunk in after.chunks)
+
+
+def test_every_short_run_is_clipped_at_its_limits(monkeypatch):
+    monkeypatch.setattr(paxos, "RUN_BYTES_MAX", 3)
+    monkeypatch.setattr(paxos, "RUN_SLOTS_MAX", 3)
+    assert paxos.clip(()) == ()
+    for sizes in itertools.product(range(5), repeat=4):
+        values = tuple(map(bytes, sizes))
+        longest = max(count for count in (1, 2, 3) if count == 1 or sum(sizes[:count]) <= 3)
+        assert paxos.clip(values) == values[:longest]

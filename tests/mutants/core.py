@@ -131,8 +131,8 @@ _WHO_VOTES = (
         "vote-of-a-coming-voter",
         "a vote counts only if its sender's disk has a seat in the era in force",
         PAXOS,
-        "        if isinstance(message, _ANSWERS) and not self.has_seat(sender, incarnation):\n",
-        "        if isinstance(message, _ANSWERS) and not incarnation:\n",
+        "        if type(message) in _ANSWERS and not self.has_seat(sender, incarnation):\n",
+        "        if type(message) in _ANSWERS and not incarnation:\n",
         _BORDER,
     ),
     one(
@@ -182,8 +182,8 @@ _ALGORITHM = (
         "D9-a-vote-counted-twice",
         "a voter named twice weighs once",
         QUORUM,
-        "for v in set(yes)])",
-        "for v in yes])",
+        "for_it += weight",
+        "for_it += weight * list(yes).count(voter)",
         "core/test_quorum.py::test_a_voter_named_twice_counts_once",
     ),
     one(
@@ -214,8 +214,8 @@ _ALGORITHM = (
         "a-no-is-not-counted",
         "a vote is lost once the others cannot win it",
         QUORUM,
-        "if v not in yes and v not in no)",
-        "if v not in yes)",
+        "elif voter not in no:",
+        "else:",
         "core/test_quorum.py::test_a_split_vote_loses_and_an_open_one_waits",
     ),
     one(
@@ -989,8 +989,8 @@ _SHELF = (
         "shelf-without-bounds",
         "what is kept to be told again is bounded",
         SHELF,
-        "        while self._bytes > self._bytes_max or at < oldest:\n",
-        "        while at < oldest:\n",
+        "        while self._bytes > self._bytes_max:\n",
+        "        while False:\n",
         "voters/test_publisher.py::test_memory_is_bounded_and_the_oldest_goes",
     ),
     one(

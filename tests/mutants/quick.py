@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.mutants.sources import one
+from tests.mutants.sources import PAXOS, WIRE, one
 
 DELIVERY: Final = "trex_core/delivery.py"
 MACHINE: Final = "trex_core/metadata/state.py"
@@ -15,8 +15,73 @@ _METADATA: Final = "core/test_delivery.py::test_metadata_at_a_limit"
 _ORDER: Final = (
     "voters/test_spares.py::test_no_value_changes_its_slot_or_ballot_in_any_order_of_sends"
 )
+_FRAMES: Final = "core/test_wire.py::test_later_frames_of_a_connection_are_checked_like_the_first"
 
 QUICK: Final = (
+    one(
+        "later-frame-any-header",
+        "each header is checked",
+        WIRE,
+        "start == self._start and",
+        "self._start and",
+        _FRAMES,
+    ),
+    one(
+        "later-frame-any-tag",
+        "the checksum covers the tag",
+        WIRE,
+        " and tag == _NO_TAG",
+        "",
+        _FRAMES,
+    ),
+    one(
+        "later-frame-any-length",
+        "each frame has a limit",
+        WIRE,
+        " and length <= self._body_bytes_max",
+        "",
+        _FRAMES,
+    ),
+    one(
+        "later-frame-any-checksum",
+        "each checksum is compared",
+        WIRE,
+        "self._crc)) != crc:",
+        "self._crc)) < 0:",
+        _FRAMES,
+    ),
+    one(
+        "quick-empty-results-not-counted",
+        "results of an owner are limited",
+        DELIVERY,
+        "if grown or len(results) != kept:",
+        "if grown:",
+        _SESSIONS,
+    ),
+    one(
+        "quick-letters-for-bytes",
+        "values are measured in bytes",
+        MACHINE,
+        "if old.value.isascii()",
+        "if True",
+        _METADATA,
+    ),
+    one(
+        "run-ends-one-value-early",
+        "a run is as long as it may be",
+        PAXOS,
+        "bisect.bisect(",
+        "bisect.bisect_left(",
+        "core/test_delivery.py::test_every_short_run_is_clipped_at_its_limits",
+    ),
+    one(
+        "archive-without-a-pace",
+        "a listener never slows a commit",
+        "voters/archive.py",
+        "self._send(writer, answer, pace)",
+        "self._send(writer, answer)",
+        "voters/test_pacing.py::test_a_listener_that_repeats_itself_waits_and_nobody_else_does",
+    ),
     one(
         "stream-falls-off-the-shelf",
         "every fixed slot is streamed",
@@ -53,8 +118,8 @@ QUICK: Final = (
         "quick-command-acknowledges-less",
         "acknowledged results are dropped",
         DELIVERY,
-        "min(value.unanswered, sequence)",
-        "min(value.unanswered, sequence - 1)",
+        "if unanswered < sequence else sequence",
+        "if unanswered < sequence else sequence - 1",
         _SHORT,
     ),
     one(
@@ -77,7 +142,7 @@ QUICK: Final = (
         "quick-owner-bytes-not-counted",
         "bytes of an owner are limited",
         DELIVERY,
-        "        totals.result_bytes += grown\n",
+        "            totals.result_bytes += grown\n",
         "",
         _SESSIONS,
     ),

@@ -150,7 +150,7 @@ class _Datagrams(socket.socket):
 
     def sendto(self, data: bytes, address: tuple[str, int]) -> int:  # type: ignore[override]
         if is_ipv6(address[0]) == self._is_ipv6:
-            return super().sendto(data, address)
+            return socket.socket.sendto(self, data, address)
         if self._other is None:
             self._other = socket_for(address[0])
             self._other.setblocking(False)
