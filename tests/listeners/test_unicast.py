@@ -120,13 +120,12 @@ async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypa
 async def test_who_brings_nothing_that_voters_say_is_left_for_another(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.following, "UNFED_S", 0.3)
     monkeypatch.setattr(trex_paxos.listeners.following, "PAUSE_S", 0.05)
-    carry = backbone.fanouts[1].carry
-    monkeypatch.setattr(backbone.fanouts[1], "carry", lambda *_, **own: carry((b"x" * 99,), **own))
-    async with AsyncExitStack() as stack:
-        for name in "abcdef":  # each begins with another voter
-            await stack.enter_async_context(following(backbone, name))
-        await until(backbone, lambda: backbone.fanouts[1].followers)
-        await until(backbone, lambda: backbone.followers == 6 and not backbone.fanouts[1].followers)
+    async with following(backbone):
+        await until(backbone, lambda: backbone.followers == 1)
+        (first,) = [each for each in backbone.fanouts.values() if each.followers]
+        carry = first.carry
+        monkeypatch.setattr(first, "carry", lambda *_, **own: carry((b"x" * 99,), **own))
+        await until(backbone, lambda: backbone.followers == 1 and not first.followers)
 
 
 async def test_who_gets_the_stream_through_this_listener_is_left_for_another(backbone):
