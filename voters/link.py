@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable
@@ -51,9 +52,10 @@ from trex_paxos.voters.frames import keep_alive
 
 NEVER_S: Final = 86_400.0
 """Longer than any deadline."""
-READ_BYTES: Final = 64 << 10
+READ_BYTES: Final = 512 << 10
 """Of a connection's buffer for reading. Without one the event loop allocates 256 KiB for each read,
-which glibc may map and unmap each time."""
+which glibc may map and unmap each time. It holds more than TLS takes from the socket at once: the
+rest would be lost when the connection ends."""
 Heard = Callable[[list[ClientReply], float], None]
 """Takes replies, and the loop's time at which they came."""
 
@@ -74,7 +76,7 @@ class _Link(asyncio.BufferedProtocol):
         self.now: Final = self._loop.time
         self._framer = Framer(Identity(cluster_id), Channel.CLIENT)
         self._buffer = FrameBuffer(cluster_id, Channel.CLIENT)
-        self._read = memoryview(bytearray(READ_BYTES))
+        self._read = memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
         self._replies: list[ClientReply] = []
         self._lost = ""
         """Why it cannot be used any more."""
