@@ -7,17 +7,24 @@ import asyncio
 import pytest
 
 from tests.voters.test_archive import SIGNER, play, scene
-from trex_paxos.core.messages import RUN_BYTES_MAX, CatchupEntries, SnapshotChunk
+from trex_paxos.core.messages import (
+    RUN_BYTES_MAX,
+    AskOther,
+    CatchupEntries,
+    SnapshotChunk,
+    SnapshotRequest,
+)
 from trex_paxos.listeners.catchup import ANSWER_DEADLINE_S
-from trex_paxos.voters import pacing
+from trex_paxos.voters import downloads, pacing
 from trex_paxos.voters.archive import CONNECTIONS_MAX
 from trex_paxos.voters.pacing import BYTES_PER_S_MAX, LARGE_BYTES, REPEAT_S, Bandwidth, Pace
 
 TIP = SIGNER.signed_tip(1, bytes(32))
+LATER = SIGNER.signed_tip(2, bytes(32))
 
 
-def entries(first):
-    return CatchupEntries(first, b"", (), TIP, TIP)
+def entries(first, tip=LATER):
+    return CatchupEntries(first, b"", (), TIP, tip)
 
 
 def test_new_connections_get_no_more_than_the_limit_and_all_get_it_in_time():
@@ -25,6 +32,8 @@ def test_new_connections_get_no_more_than_the_limit_and_all_get_it_in_time():
     waits = [Pace(shared).wait_s(entries(1), RUN_BYTES_MAX, 7.0) for _ in range(1000)]
     each_s = RUN_BYTES_MAX / BYTES_PER_S_MAX
     assert waits[:CONNECTIONS_MAX] == pytest.approx([n * each_s for n in range(CONNECTIONS_MAX)])
+    urgent = [Pace(shared).wait_s(entries(1, TIP), RUN_BYTES_MAX, 7.0) for _ in range(2)]
+    assert urgent == pytest.approx([0, each_s])
     assert max(waits) < ANSWER_DEADLINE_S
     assert Pace(shared).wait_s(entries(1), LARGE_BYTES - 1, 7.0) == 0
     assert Pace(shared).wait_s(entries(1), RUN_BYTES_MAX, 7.0 + ANSWER_DEADLINE_S) == 0
@@ -51,5 +60,24 @@ def test_a_listener_that_repeats_itself_waits_and_nobody_else_does(tmp_path, mon
                 assert await (await stage.follower()).entries(1) == first
             assert not again.done()
             again.cancel()
+        assert not stage.server._tasks, "no wait outlives the archive"
+
+    play(story())
+
+
+def test_downloads_outlive_their_files_within_a_limit(tmp_path):
+    async def story():
+        async with scene(tmp_path) as stage:
+            stage.voter.fix(9)
+            follower, slots = await stage.follower(), range(1, downloads.OPEN_MAX + 2)
+            await follower.entries(1)
+            data = {slot: stage.voter.snapshot(slot, 1000) for slot in (*slots, 9)}
+            for slot in slots:
+                await follower.ask(SnapshotRequest(slot, 0))
+            stage.voter.snapshots.keep(1)
+            *kept, last = [await follower.ask(SnapshotRequest(slot, 7)) for slot in slots]
+            assert kept == [SnapshotChunk(slot, 7, data[slot][7:]) for slot in slots[:-1]]
+            assert isinstance(last, AskOther)
+            assert isinstance(await follower.ask(SnapshotRequest(1, 0)), AskOther)
 
     play(story())
