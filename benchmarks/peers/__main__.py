@@ -25,6 +25,7 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
 
+from benchmarks.peers.load import KEYS
 from benchmarks.peers.papers import make_papers
 from benchmarks.peers.plot import bars
 from benchmarks.peers.systems import (
@@ -55,10 +56,12 @@ def writes(system: System, name: str, asked: argparse.Namespace) -> Iterator[Row
     """One row for each number of clients."""
     leader = system.endpoints(all_of_them=False)
     warm_up_s = WARM_UP_S if name == "zookeeper" else 1.0
-    run_load(system, "write", leader, 16, 16, asked.bytes, warm_up_s)
+    run_load(system, "write", leader, 16, 16, asked.bytes, warm_up_s, asked.keys)
     loads = [(count, count) for count in asked.clients] + [(1, count) for count in asked.shared]
     for connections, writers in loads:
-        found = run_load(system, "write", leader, connections, writers, asked.bytes, asked.seconds)
+        found = run_load(
+            system, "write", leader, connections, writers, asked.bytes, asked.seconds, asked.keys
+        )
         found["commits_per_s"] = found["writes"] / found["seconds"]
         yield {"what": "writes", "connections": connections, "writers": writers} | found
 
@@ -144,6 +147,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--bytes", type=int, default=256)
+    parser.add_argument("--keys", type=int, default=KEYS, help="of each writer, made beforehand")
     parser.add_argument("--failovers", type=int, default=0, help="leaders killed in each round")
     parser.add_argument("--tls", action="store_true", help="for etcd and ZooKeeper too")
     parser.add_argument("--dir", type=Path, help="where servers write (default: temp directory)")

@@ -1,6 +1,6 @@
 """Writes to TRex, as the other load programs here write to their systems.
 
-python -m benchmarks.peers.load write CLUSTER_FILE CONNECTIONS WRITERS VALUE_BYTES SECONDS
+python -m benchmarks.peers.load write CLUSTER_FILE CONNECTIONS WRITERS VALUE_BYTES SECONDS [KEYS]
 python -m benchmarks.peers.load failover CLUSTER_FILE RATE SECONDS
 """
 
@@ -15,13 +15,12 @@ from typing import Any
 import anyio
 
 from trex_paxos import connect
-from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX
 from trex_paxos.voters import Client, TrexError
 
 DEADLINE_S = 30.0
 FAILOVER_DEADLINE_S = 2.0
-KEYS = 1000
-"""Of each writer, as long as all of them together are within the limit of a cluster."""
+KEYS = 100
+"""Of each writer."""
 
 
 async def begin() -> None:
@@ -30,16 +29,25 @@ async def begin() -> None:
     await anyio.to_thread.run_sync(sys.stdin.readline)
 
 
-async def write(cluster: str, connections: int, writers: int, size: int, seconds: float) -> None:
+async def write(
+    cluster: str, connections: int, writers: int, size: int, seconds: float, keys: int = KEYS
+) -> None:
     """Each of ``writers`` writes one value after another, waiting for each."""
     value, took = "x" * size, list[float]()
-    keys = min(KEYS, CONFIG_KEYS_MAX * 3 // 4 // writers)
     async with AsyncExitStack() as opened:
         clients: list[Client] = []
         for number in range(connections):
             client = await opened.enter_async_context(connect(cluster, deadline_s=DEADLINE_S))
             await client.put(f"{number}/0", value)
             clients.append(client)
+
+        async def make_keys(number: int) -> None:
+            for key in range(keys):
+                await clients[number % connections].put(f"{number}/{key}", value)
+
+        async with anyio.create_task_group() as making:
+            for number in range(writers):
+                making.start_soon(make_keys, number)
         await begin()
         start_s = time.perf_counter()
 

@@ -1,6 +1,6 @@
 // Writes to etcd, for benchmarks/peers. Built by setup.sh from Debian's golang-etcd-server-dev.
 //
-//	etcdload write ENDPOINTS CONNECTIONS WRITERS VALUE_BYTES SECONDS
+//	etcdload write ENDPOINTS CONNECTIONS WRITERS VALUE_BYTES SECONDS KEYS
 //	etcdload failover ENDPOINTS RATE SECONDS
 //	etcdload watch ENDPOINTS WATCHERS WRITES RATE
 //
@@ -77,14 +77,24 @@ func tell(result interface{}) {
 	fmt.Println(string(line))
 }
 
-func write(endpoints []string, connections, writers, size int, seconds float64) {
+func write(endpoints []string, connections, writers, size int, seconds float64, keys int) {
 	security, value := secured(), strings.Repeat("x", size)
 	clients := make([]*clientv3.Client, connections)
 	for i := range clients {
 		clients[i] = dial(endpoints, security)
-		_, err := clients[i].Put(context.Background(), fmt.Sprintf("%d/0", i), value)
-		die(err)
 	}
+	var made sync.WaitGroup
+	for i := 0; i < writers; i++ {
+		made.Add(1)
+		go func(i int) {
+			defer made.Done()
+			for n := 0; n < keys; n++ {
+				_, err := clients[i%connections].Put(context.Background(), fmt.Sprintf("%d/%d", i, n), value)
+				die(err)
+			}
+		}(i)
+	}
+	made.Wait()
 	begin()
 	took := make([][]int64, writers)
 	start := time.Now()
@@ -100,7 +110,7 @@ func write(endpoints []string, connections, writers, size int, seconds float64) 
 				if began.After(stop) {
 					return
 				}
-				_, err := client.Put(context.Background(), fmt.Sprintf("%d/%d", i, n%1000), value)
+				_, err := client.Put(context.Background(), fmt.Sprintf("%d/%d", i, n%keys), value)
 				die(err)
 				took[i] = append(took[i], int64(time.Since(began)))
 			}
@@ -205,7 +215,7 @@ func main() {
 	endpoints := strings.Split(a[2], ",")
 	switch a[1] {
 	case "write":
-		write(endpoints, number(a[3]), number(a[4]), number(a[5]), fraction(a[6]))
+		write(endpoints, number(a[3]), number(a[4]), number(a[5]), fraction(a[6]), number(a[7]))
 	case "watch":
 		watch(endpoints, number(a[3]), number(a[4]), fraction(a[5]))
 	default:

@@ -12,7 +12,7 @@ import org.apache.zookeeper.ZooKeeper;
 /**
  * Writes to ZooKeeper, for benchmarks/peers. Built by setup.sh.
  *
- * <p>ZkLoad write ENDPOINTS CONNECTIONS WRITERS VALUE_BYTES SECONDS
+ * <p>ZkLoad write ENDPOINTS CONNECTIONS WRITERS VALUE_BYTES SECONDS KEYS
  *
  * <p>ZkLoad failover ENDPOINTS RATE SECONDS
  *
@@ -20,8 +20,6 @@ import org.apache.zookeeper.ZooKeeper;
  * set by system properties.
  */
 public class ZkLoad {
-    static final int KEYS = 100;
-
     static ZooKeeper connect(String hosts) throws Exception {
         CountDownLatch up = new CountDownLatch(1);
         ZooKeeper client = new ZooKeeper(hosts, 10000, event -> {
@@ -44,13 +42,14 @@ public class ZkLoad {
         while (System.in.read() != '\n') { }
     }
 
-    static void write(String hosts, int connections, int writers, int size, double seconds) throws Exception {
+    static void write(String hosts, int connections, int writers, int size, double seconds, int keys)
+        throws Exception {
         byte[] value = new byte[size];
         ZooKeeper[] clients = new ZooKeeper[connections];
         for (int i = 0; i < connections; i++) clients[i] = connect(hosts);
         Semaphore room = new Semaphore(256);
         for (int i = 0; i < writers; i++) {
-            for (int k = 0; k < KEYS; k++) {
+            for (int k = 0; k < keys; k++) {
                 room.acquire();
                 clients[i % connections].create("/w" + i + "-" + k, value, ZooDefs.Ids.OPEN_ACL_UNSAFE,
                     CreateMode.PERSISTENT, (rc, path, context, name) -> room.release(), null);
@@ -71,7 +70,7 @@ public class ZkLoad {
                     long began = System.nanoTime();
                     if (began > stop) return;
                     try {
-                        client.setData("/w" + me + "-" + n % KEYS, value, -1);
+                        client.setData("/w" + me + "-" + n % keys, value, -1);
                     } catch (Exception error) {
                         throw new RuntimeException(error);
                     }
@@ -112,7 +111,8 @@ public class ZkLoad {
 
     public static void main(String[] a) throws Exception {
         if (a[0].equals("write")) {
-            write(a[1], Integer.parseInt(a[2]), Integer.parseInt(a[3]), Integer.parseInt(a[4]), Double.parseDouble(a[5]));
+            write(a[1], Integer.parseInt(a[2]), Integer.parseInt(a[3]), Integer.parseInt(a[4]), Double.parseDouble(a[5]),
+                Integer.parseInt(a[6]));
         } else {
             failover(a[1], Double.parseDouble(a[2]), Double.parseDouble(a[3]));
         }
