@@ -23,8 +23,9 @@ CHUNK_BYTES_MAX: Final = 256 << 10
 WAIT_S_MAX: Final = 3.0
 """Longest that an answer waits: enough for the largest answer on each connection of an archive.
 Listeners wait longer than this."""
-REPEAT_S: Final = 1.0
-"""How long an answer waits that does not lead further than the one before on its connection."""
+REPEAT_S: Final = 0.4
+"""An answer *repeats* if it does not lead further than the one before on its connection. Such
+answers leave so many seconds apart, for all connections together."""
 
 
 class Bandwidth:
@@ -33,6 +34,12 @@ class Bandwidth:
     def __init__(self) -> None:
         self._free_s = {False: 0.0, True: 0.0}
         """When all reserved bytes are sent, and when the urgent ones are."""
+        self._repeat_s = 0.0
+
+    def repeat_wait_s(self, now_s: float) -> float:
+        """Reserve a time for an answer that repeats. Returns how long it is until that time."""
+        self._repeat_s = min(max(self._repeat_s, now_s) + REPEAT_S, now_s + WAIT_S_MAX)
+        return self._repeat_s - now_s
 
     def wait_s(self, size_bytes: int, now_s: float, *, urgent: bool) -> float:
         """Reserve the time to send so many bytes. Returns how long it is until that time."""
@@ -61,4 +68,4 @@ class Pace:
         repeats = place <= self._places.get(type(answer), (0, 0))
         self._places[type(answer)] = place
         wait_s = self._bandwidth.wait_s(size_bytes, now_s, urgent=urgent)
-        return max(wait_s, REPEAT_S if repeats else 0.0)
+        return max(wait_s, self._bandwidth.repeat_wait_s(now_s) if repeats else 0.0)

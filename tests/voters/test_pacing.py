@@ -43,11 +43,18 @@ def test_new_connections_get_no_more_than_the_limit_and_all_get_it_in_time():
 def test_only_a_step_that_leads_no_further_waits(answer):
     pace = Pace(Bandwidth())
     waits = [pace.wait_s(answer(at), LARGE_BYTES, s) for s, at in enumerate((1, 9, 9, 2, 3))]
-    assert waits == [0, 0, REPEAT_S, REPEAT_S, 0]
+    assert waits == pytest.approx([0, 0, REPEAT_S, REPEAT_S, 0])
+
+
+def test_answers_that_repeat_do_not_leave_in_a_burst():
+    shared = Bandwidth()
+    waits = [shared.repeat_wait_s(7.0) for _ in range(CONNECTIONS_MAX)]
+    assert waits[:2] == pytest.approx([REPEAT_S, 2 * REPEAT_S]) and max(waits) < ANSWER_DEADLINE_S
 
 
 def test_a_listener_that_repeats_itself_waits_and_nobody_else_does(tmp_path, monkeypatch):
     monkeypatch.setattr(pacing, "REPEAT_S", 3600.0)
+    monkeypatch.setattr(pacing, "WAIT_S_MAX", 3600.0)
 
     async def story():
         async with scene(tmp_path) as stage:
