@@ -35,7 +35,7 @@ STEPS = {
     "seal and send to voters": ("Transport.send",),
     "write and sync the journal": ("Voter._write",),
     "apply": ("Voter._apply", "Follower._apply"),
-    "write TLS and TCP": ("Gateway.flush", "_Link.write"),
+    "write TLS and TCP": ("Gateway.flush", "Client.flush", "_Link.write"),
     "sign and multicast": ("Voter._publish",),
     "the rest of a turn": ("Voter._turn", "Follower._turn"),
 }
