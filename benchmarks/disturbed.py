@@ -160,7 +160,7 @@ def run(
     config: ClusterConfig, keys: Path, way: Way, numbers: range, sick: int, orders: Connection
 ) -> None:
     """One process of followers, until it is killed. ``orders`` says whether those with numbers
-    below ``sick`` are to misbehave now. They connect anew at each order, also to stay healthy."""
+    below ``sick`` should misbehave now. They reconnect at each order, even if they stay healthy."""
 
     async def main() -> None:
         followers = Followers(config, keys)
