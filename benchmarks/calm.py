@@ -16,7 +16,8 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.peers.systems import START_S, Trex, run_load
+from benchmarks.peers.systems import START_S, Trex
+from benchmarks.peers.turns import run_load
 
 CLIENTS = 64
 BUSY = "import time\nend = time.monotonic() + {}\nwhile time.monotonic() < end: pass"

@@ -40,7 +40,8 @@ import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
-from benchmarks.peers.systems import SERVERS, Etcd, build, run_load
+from benchmarks.peers.systems import SERVERS, Etcd, build
+from benchmarks.peers.turns import run_load
 from benchmarks.processes import FIRST, OTHERS, cpu_s, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command

@@ -2,10 +2,10 @@
 
     just bench-peers [--clients 1 16 64 256] [--shared 64 256] [--rounds 3] [--tls] [--out FOLDER]
 
-Each has five servers on this machine, with its default durability. They take turns; each round
-starts a new cluster of each. A *client* is one connection with one write in flight, at the leader;
-``--shared`` has so many writes in flight on one connection. The load programs of the peers are
-compiled (Go, Java). TRex always has TLS, and the others with ``--tls``.
+Each has five servers on this machine, with its default durability. They take turns of a second;
+each round starts a new cluster of each. A *client* is one connection with one write in flight, at
+the leader; ``--shared`` has so many writes in flight on one connection. The load programs of the
+peers are compiled (Go, Java). TRex always has TLS, and the others with ``--tls``.
 
 It prints JSON lines, then the medians of all rounds with the ratio of TRex to the better peer, and
 writes ``peers.jsonl``, ``peers.md`` and ``peers.svg`` into ``--out``.
@@ -15,15 +15,15 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import sys
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median, quantiles
-from typing import Any
 
 from benchmarks.peers.load import KEYS
 from benchmarks.peers.papers import make_papers
@@ -36,34 +36,44 @@ from benchmarks.peers.systems import (
     Trex,
     Zookeeper,
     build,
-    run_load,
     within,
 )
+from benchmarks.peers.turns import Load, Row, run_load, write_in_turns
 
 SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper}
 WARM_UP_S = 10.0
 """For ZooKeeper, whose code is compiled while it runs; the others get a second."""
+TURN_S_MAX = 1.0
 RATE = 50
 """Writes begun a second while a leader is killed."""
 BEFORE_KILL_S = 1.0
 FAILOVER_S = 5.0
 RESTART_S = 2.0
 
-Row = dict[str, Any]
+
+@contextmanager
+def clusters(names: list[str], asked: argparse.Namespace) -> Iterator[dict[str, System]]:
+    """A new cluster of each of these systems."""
+    with tempfile.TemporaryDirectory(dir=asked.dir) as scratch, ExitStack() as opened:
+        place = Path(scratch)
+        papers = make_papers(place / "papers") if asked.tls else None
+        yield {name: SYSTEMS[name](place / name, opened, papers) for name in names}
 
 
-def writes(system: System, name: str, asked: argparse.Namespace) -> Iterator[Row]:
-    """One row for each number of clients."""
-    leader = system.endpoints(all_of_them=False)
-    warm_up_s = WARM_UP_S if name == "zookeeper" else 1.0
-    run_load(system, "write", leader, 16, 16, asked.bytes, warm_up_s, asked.keys)
+def writes(systems: dict[str, System], asked: argparse.Namespace) -> Iterator[Row]:
+    """One row for each system and number of clients."""
+    for name, system in systems.items():
+        leader = system.endpoints(all_of_them=False)
+        warm_up_s = WARM_UP_S if name == "zookeeper" else 1.0
+        run_load(system, "write", leader, 16, 16, asked.bytes, warm_up_s, asked.keys)
     loads = [(count, count) for count in asked.clients] + [(1, count) for count in asked.shared]
+    turns = math.ceil(asked.seconds / TURN_S_MAX)
     for connections, writers in loads:
-        found = run_load(
-            system, "write", leader, connections, writers, asked.bytes, asked.seconds, asked.keys
-        )
-        found["commits_per_s"] = found["writes"] / found["seconds"]
-        yield {"what": "writes", "connections": connections, "writers": writers} | found
+        what = {"what": "writes", "connections": connections, "writers": writers}
+        load = connections, writers, asked.bytes, asked.seconds / turns, asked.keys
+        for name, found in write_in_turns(systems, turns, *load).items():
+            found["commits_per_s"] = found["writes"] / found["seconds"]
+            yield {"system": name} | what | found
 
 
 def failovers(system: System, times: int) -> Iterator[Row]:
@@ -78,7 +88,8 @@ def failovers(system: System, times: int) -> Iterator[Row]:
             system.kill(leader)
 
         everywhere = system.endpoints(all_of_them=True)
-        done = run_load(system, "failover", everywhere, RATE, FAILOVER_S, meanwhile=kill)
+        with ExitStack() as opened:
+            done = Load(system, ("failover", everywhere, RATE, FAILOVER_S), opened).turn(kill)
         leader, at_ns = killed[0]
         ends = [end for begin, end in done if begin > at_ns]
         yield {"what": "failover", "seconds": (min(ends) - at_ns) / 1e9 if ends else None}
@@ -89,15 +100,14 @@ def failovers(system: System, times: int) -> Iterator[Row]:
 def measure(asked: argparse.Namespace, tell: Callable[[Row], None]) -> None:
     """All rounds."""
     for number in range(asked.rounds):
-        for name in asked.systems:
-            with tempfile.TemporaryDirectory(dir=asked.dir) as scratch, ExitStack() as opened:
-                place = Path(scratch)
-                papers = make_papers(place / "papers") if asked.tls else None
-                system = SYSTEMS[name](place / name, opened, papers)
-                for row in writes(system, name, asked):
-                    tell({"system": name, "round": number} | row)
-                for row in failovers(system, asked.failovers):
-                    tell({"system": name, "round": number} | row)
+        if asked.clients or asked.shared:
+            with clusters(asked.systems, asked) as systems:
+                for row in writes(systems, asked):
+                    tell({"round": number} | row)
+        for name in asked.systems if asked.failovers else ():
+            with clusters([name], asked) as systems:
+                for row in failovers(systems[name], asked.failovers):
+                    tell({"round": number, "system": name} | row)
 
 
 def table(rows: list[Row], systems: list[str]) -> str:

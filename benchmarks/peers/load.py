@@ -2,6 +2,9 @@
 
 python -m benchmarks.peers.load write CLUSTER_FILE CONNECTIONS WRITERS VALUE_BYTES SECONDS [KEYS]
 python -m benchmarks.peers.load failover CLUSTER_FILE RATE SECONDS
+
+It connects and prints READY. For each line of its input it then writes for SECONDS, and prints the
+result of all those turns together as JSON. ``failover`` has one turn.
 """
 
 from __future__ import annotations
@@ -23,10 +26,9 @@ KEYS = 100
 """Of each writer."""
 
 
-async def begin() -> None:
-    """Say that all is connected, and wait for a line."""
-    print("READY", flush=True)
-    await anyio.to_thread.run_sync(sys.stdin.readline)
+async def next_turn() -> bool:
+    """Wait for a line; False at the end of the input."""
+    return bool(await anyio.to_thread.run_sync(sys.stdin.readline))
 
 
 async def write(
@@ -48,28 +50,30 @@ async def write(
         async with anyio.create_task_group() as making:
             for number in range(writers):
                 making.start_soon(make_keys, number)
-        await begin()
-        start_s = time.perf_counter()
+        counts, took_s = [0] * writers, 0.0
 
-        async def writer(number: int) -> None:
-            client, count = clients[number % connections], 0
-            while (began_s := time.perf_counter()) - start_s < seconds:
-                count += 1
-                await client.put(f"{number}/{count % keys}", value)
+        async def writer(number: int, end_s: float) -> None:
+            client = clients[number % connections]
+            while (began_s := time.perf_counter()) < end_s:
+                counts[number] += 1
+                await client.put(f"{number}/{counts[number] % keys}", value)
                 took.append(time.perf_counter() - began_s)
 
-        async with anyio.create_task_group() as writing:
-            for number in range(writers):
-                writing.start_soon(writer, number)
-        took_s = time.perf_counter() - start_s
-        took.sort()
-        result = {
-            "writes": len(took),
-            "seconds": took_s,
-            "p50_ms": took[len(took) // 2] * 1000,
-            "p99_ms": took[len(took) * 99 // 100] * 1000,
-        }
-        print(json.dumps(result), flush=True)
+        print("READY", flush=True)
+        while await next_turn():
+            start_s = time.perf_counter()
+            async with anyio.create_task_group() as writing:
+                for number in range(writers):
+                    writing.start_soon(writer, number, start_s + seconds)
+            took_s += time.perf_counter() - start_s
+            took.sort()
+            result = {
+                "writes": len(took),
+                "seconds": took_s,
+                "p50_ms": took[len(took) // 2] * 1000,
+                "p99_ms": took[len(took) * 99 // 100] * 1000,
+            }
+            print(json.dumps(result), flush=True)
 
 
 async def failover(cluster: str, rate: float, seconds: float) -> None:
@@ -77,7 +81,8 @@ async def failover(cluster: str, rate: float, seconds: float) -> None:
     done: list[tuple[int, int]] = []
     async with connect(cluster, deadline_s=FAILOVER_DEADLINE_S) as client:
         await client.put("failover", "x", deadline_s=DEADLINE_S)
-        await begin()
+        print("READY", flush=True)
+        await next_turn()
 
         async def once() -> None:
             began_ns = time.time_ns()
@@ -101,7 +106,6 @@ def main() -> None:
     arguments: tuple[Any, ...] = tuple(float(n) if "." in n else int(n) for n in numbers)
     work = write if kind == "write" else failover
     anyio.run(work, cluster, *arguments, backend_options={"use_uvloop": True})
-    sys.stdin.read()  # its processor time is read first
 
 
 if __name__ == "__main__":

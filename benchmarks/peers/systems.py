@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
 import socket
 import subprocess
 import sys
@@ -12,11 +10,11 @@ import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import anyio
 
-from benchmarks.processes import cpu_s, memory_mib, tree
+from benchmarks.processes import tree
 from trex_paxos.core.messages import Status
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.ports import PortBlock
@@ -83,39 +81,6 @@ def within(seconds: float, ask: Callable[[], T]) -> T:
             if time.monotonic() > end_s:
                 raise
             time.sleep(0.1)
-
-
-def run_load(
-    system: System, *arguments: object, meanwhile: Callable[[], None] | None = None
-) -> Any:  # noqa: ANN401 - JSON
-    """What the load program of ``system`` prints, and the processor time of servers and clients."""
-    command = [*system.load, *map(str, arguments)]
-    environment = {**os.environ, **system.environment}
-    with subprocess.Popen(
-        command,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,  # etcd's client warns of each write that fails
-        text=True,
-        env=environment,
-    ) as load:
-        assert load.stdin is not None
-        assert load.stdout is not None
-        if load.stdout.readline() != "READY\n":
-            raise RuntimeError(f"{command[0]} did not connect")
-        servers = system.pids()
-        before_s, own_s = cpu_s(servers), cpu_s([load.pid])
-        load.stdin.write("\n")
-        load.stdin.flush()
-        if meanwhile is not None:
-            meanwhile()
-        result = json.loads(load.stdout.readline())
-        if meanwhile is None:
-            result["server_us"] = (cpu_s(servers) - before_s) * 1e6 / result["writes"]
-            result["client_us"] = (cpu_s([load.pid]) - own_s) * 1e6 / result["writes"]
-            result["memory_mib"] = memory_mib(servers, SERVERS)
-        load.stdin.close()
-        return result
 
 
 class Trex:

@@ -4,7 +4,7 @@
 //	etcdload failover ENDPOINTS RATE SECONDS
 //	etcdload watch ENDPOINTS WATCHERS WRITES RATE
 //
-// It connects, prints READY, waits for a line, and prints its result as a line of JSON. With the
+// Its input and output are those of load.py. With the
 // environment variable LOAD_TLS it connects by TLS: a folder with ca.pem, cert.pem and key.pem.
 package main
 
@@ -66,9 +66,11 @@ func dial(endpoints []string, security *tls.Config) *clientv3.Client {
 	return client
 }
 
-func begin() {
+var input = bufio.NewScanner(os.Stdin)
+
+func begin() bool {
 	fmt.Println("READY")
-	bufio.NewReader(os.Stdin).ReadString('\n')
+	return input.Scan()
 }
 
 func tell(result interface{}) {
@@ -95,38 +97,40 @@ func write(endpoints []string, connections, writers, size int, seconds float64, 
 		}(i)
 	}
 	made.Wait()
-	begin()
 	took := make([][]int64, writers)
-	start := time.Now()
-	stop := start.Add(time.Duration(seconds * 1e9))
-	var all sync.WaitGroup
-	for i := range took {
-		all.Add(1)
-		go func(i int) {
-			defer all.Done()
-			client := clients[i%connections]
-			for n := 0; ; n++ {
-				began := time.Now()
-				if began.After(stop) {
-					return
+	took_s := 0.0
+	for more := begin(); more; more = input.Scan() {
+		start := time.Now()
+		stop := start.Add(time.Duration(seconds * 1e9))
+		var all sync.WaitGroup
+		for i := range took {
+			all.Add(1)
+			go func(i int) {
+				defer all.Done()
+				client := clients[i%connections]
+				for n := len(took[i]); ; n++ {
+					began := time.Now()
+					if began.After(stop) {
+						return
+					}
+					_, err := client.Put(context.Background(), fmt.Sprintf("%d/%d", i, n%keys), value)
+					die(err)
+					took[i] = append(took[i], int64(time.Since(began)))
 				}
-				_, err := client.Put(context.Background(), fmt.Sprintf("%d/%d", i, n%keys), value)
-				die(err)
-				took[i] = append(took[i], int64(time.Since(began)))
-			}
-		}(i)
+			}(i)
+		}
+		all.Wait()
+		took_s += time.Since(start).Seconds()
+		var each []int64
+		for _, some := range took {
+			each = append(each, some...)
+		}
+		sort.Slice(each, func(a, b int) bool { return each[a] < each[b] })
+		tell(map[string]interface{}{
+			"writes": len(each), "seconds": took_s,
+			"p50_ms": float64(each[len(each)/2]) / 1e6, "p99_ms": float64(each[len(each)*99/100]) / 1e6,
+		})
 	}
-	all.Wait()
-	took_s := time.Since(start).Seconds()
-	var each []int64
-	for _, some := range took {
-		each = append(each, some...)
-	}
-	sort.Slice(each, func(a, b int) bool { return each[a] < each[b] })
-	tell(map[string]interface{}{
-		"writes": len(each), "seconds": took_s,
-		"p50_ms": float64(each[len(each)/2]) / 1e6, "p99_ms": float64(each[len(each)*99/100]) / 1e6,
-	})
 }
 
 // failover begins a write at a fixed rate and tells of each that was acknowledged when it began and

@@ -16,8 +16,7 @@ import org.apache.zookeeper.ZooKeeper;
  *
  * <p>ZkLoad failover ENDPOINTS RATE SECONDS
  *
- * <p>It connects, prints READY, waits for a line, and prints its result as a line of JSON. TLS is
- * set by system properties.
+ * <p>Its input and output are those of load.py. TLS is set by system properties.
  */
 public class ZkLoad {
     static ZooKeeper connect(String hosts) throws Exception {
@@ -37,9 +36,13 @@ public class ZkLoad {
         }
     }
 
-    static void begin() throws Exception {
+    static boolean nextTurn() throws Exception {
+        return System.in.read() == '\n';
+    }
+
+    static boolean begin() throws Exception {
         System.out.println("READY");
-        while (System.in.read() != '\n') { }
+        return nextTurn();
     }
 
     static void write(String hosts, int connections, int writers, int size, double seconds, int keys)
@@ -56,35 +59,51 @@ public class ZkLoad {
             }
         }
         room.acquire(256);
-        begin();
         List<List<Long>> took = new ArrayList<>();
-        Thread[] threads = new Thread[writers];
-        long start = System.nanoTime(), stop = start + (long) (seconds * 1e9);
-        for (int i = 0; i < writers; i++) {
-            int me = i;
-            List<Long> mine = new ArrayList<>();
-            took.add(mine);
-            threads[i] = new Thread(() -> {
-                ZooKeeper client = clients[me % connections];
-                for (int n = 0;; n++) {
-                    long began = System.nanoTime();
-                    if (began > stop) return;
-                    try {
-                        client.setData("/w" + me + "-" + n % keys, value, -1);
-                    } catch (Exception error) {
-                        throw new RuntimeException(error);
+        for (int i = 0; i < writers; i++) took.add(new ArrayList<>());
+        double tookS = 0;
+        for (boolean more = begin(); more; more = nextTurn()) {
+            Thread[] threads = new Thread[writers];
+            long start = System.nanoTime(), stop = start + (long) (seconds * 1e9);
+            for (int i = 0; i < writers; i++) {
+                int me = i;
+                List<Long> mine = took.get(i);
+                threads[i] = new Thread(() -> {
+                    ZooKeeper client = clients[me % connections];
+                    for (int n = mine.size();; n++) {
+                        long began = System.nanoTime();
+                        if (began > stop) return;
+                        try {
+                            client.setData("/w" + me + "-" + n % keys, value, -1);
+                        } catch (Exception error) {
+                            throw new RuntimeException(error);
+                        }
+                        mine.add(System.nanoTime() - began);
                     }
-                    mine.add(System.nanoTime() - began);
+                });
+            }
+            for (Thread thread : threads) thread.start();
+            for (Thread thread : threads) thread.join();
+            tookS += (System.nanoTime() - start) / 1e9;
+            long[] each = took.stream().flatMap(List::stream).mapToLong(Long::longValue).toArray();
+            Arrays.sort(each);
+            System.out.printf("{\"writes\": %d, \"seconds\": %.3f, \"p50_ms\": %.3f, \"p99_ms\": %.3f}%n", each.length,
+                tookS, each[each.length / 2] / 1e6, each[each.length * 99 / 100] / 1e6);
+        }
+        // Sessions that are left would expire during the next load. Each close takes a while.
+        Thread[] closing = new Thread[connections];
+        for (int i = 0; i < connections; i++) {
+            ZooKeeper client = clients[i];
+            closing[i] = new Thread(() -> {
+                try {
+                    client.close();
+                } catch (InterruptedException error) {
+                    throw new RuntimeException(error);
                 }
             });
+            closing[i].start();
         }
-        for (Thread thread : threads) thread.start();
-        for (Thread thread : threads) thread.join();
-        double tookS = (System.nanoTime() - start) / 1e9;
-        long[] each = took.stream().flatMap(List::stream).mapToLong(Long::longValue).toArray();
-        Arrays.sort(each);
-        System.out.printf("{\"writes\": %d, \"seconds\": %.3f, \"p50_ms\": %.3f, \"p99_ms\": %.3f}%n", each.length,
-            tookS, each[each.length / 2] / 1e6, each[each.length * 99 / 100] / 1e6);
+        for (Thread thread : closing) thread.join();
     }
 
     /** Begins a write at a fixed rate; tells of each that was acknowledged when it began and ended. */
@@ -117,7 +136,6 @@ public class ZkLoad {
             failover(a[1], Double.parseDouble(a[2]), Double.parseDouble(a[3]));
         }
         System.out.flush();
-        while (System.in.read() >= 0) { } // its processor time is read first
         Runtime.getRuntime().halt(0);
     }
 }
