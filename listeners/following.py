@@ -152,7 +152,7 @@ class Following:
 
     async def run(self, revoked: Revoked) -> None:
         """Follow somebody whenever the stream is to come by unicast, until cancelled. Who was
-        followed last still is then, for a last report, until :meth:`leave`."""
+        followed last still is then, until :meth:`leave`."""
         pause_s = PAUSE_S
         while True:
             if not self._is_unicast():

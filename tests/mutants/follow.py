@@ -64,9 +64,9 @@ FOLLOW: Final = (
     one(
         "last-report-is-lost",
         "by unicast, too, voters hear that a listener leaves",
-        FOLLOWING,
-        "        self.feed = None\n        await feed.aclose()\n",
-        "        finally:\n            self.feed = None\n            feed.leave()\n",
+        SOURCE,
+        "            feed.send((data,))\n",
+        "            feed.send(() if getattr(message, 'leaving', False) else (data,))\n",
         _UNICAST + "test_it_says_who_carries_the_stream_and_voters_hear_its_reports_to_the_last",
         dies_of="TimeoutError",
     ),
