@@ -1,0 +1,58 @@
+"""The harness of ``just bench-peers``. A second TRex stands in for the peers."""
+
+import os
+import signal
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from benchmarks.peers.systems import Trex
+from benchmarks.peers.turns import Load, write_in_turns
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+TURN_S = 0.1
+WRITES = (2, 4, 256, TURN_S, 3)
+
+
+@pytest.fixture
+def systems(tmp_path, monkeypatch):
+    monkeypatch.setattr("benchmarks.peers.systems.SERVERS", 1)
+    with ExitStack() as opened:
+        yield {name: Trex(tmp_path / name, opened, None) for name in "ab"}
+
+
+@pytest.fixture
+def stopped(monkeypatch):
+    pids, kill = set(), os.kill
+
+    def noting(pid, number):
+        (pids.add if number == signal.SIGSTOP else pids.discard)(pid)
+        kill(pid, number)
+
+    monkeypatch.setattr(os, "kill", noting)
+    return pids
+
+
+def test_one_system_runs_at_a_time_and_all_its_turns_count(systems, stopped, monkeypatch):
+    running, measure = [], Load.measure
+
+    def noting(load):
+        running.append([name for name, each in systems.items() if each.pids()[0] not in stopped])
+        return measure(load)
+
+    monkeypatch.setattr(Load, "measure", noting)
+    found = write_in_turns(systems, 3, *WRITES)
+    assert running == [["a"], ["b"]] * 3
+    assert not stopped
+    for name, system in systems.items():
+        assert found[name]["seconds"] >= 3 * TURN_S
+        # The other slots are those of sessions, and of the keys that were made beforehand.
+        assert 12 <= system.status().fixed - found[name]["writes"] <= 24
+
+
+def test_a_load_that_fails_is_named_and_leaves_no_server_stopped(systems, stopped):
+    systems["b"].load = (sys.executable, "-c", "print('READY'); input()")
+    with pytest.raises(RuntimeError, match=r"ended early: .*READY"):
+        write_in_turns(systems, 1, *WRITES)
+    assert not stopped
