@@ -623,7 +623,7 @@ VOTERS: Final = (
         "                await _release(client, name, lease, claim, patience_s)\n",
         "                pass\n",
         "voters/test_locks.py::test_who_gives_up_leaves_the_queue_at_once",
-        dies_of="ExceptionGroup",
+        dies_of="TimeoutError",
     ),
     one(
         "loss-is-told-afterwards",

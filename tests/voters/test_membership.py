@@ -218,6 +218,7 @@ async def test_the_same_request_again_is_answered_as_done(three):
     fixed = max(voter.state.fixed for voter in three.running.values())
     assert fixed >= first.now.first, "though no client writes"
     again = await asked(three, remove=(3,), after=0)
+    assert isinstance(again, Answer), again
     assert msgspec.msgpack.decode(again.body, type=Eras) == first
     other = await asked(three, remove=(2,), after=0)
     assert other.detail == (
