@@ -37,7 +37,7 @@ def main() -> int:
             loop = subprocess.Popen([sys.executable, "-c", BUSY.format(seconds + START_S)])
             opened.callback(opened.enter_context(loop).kill)
         where = trex.endpoints(all_of_them=False)
-        found = run_load(trex, "write", where, CLIENTS, CLIENTS, 256, seconds)
+        found = run_load(trex, "write", where, CLIENTS, CLIENTS, 256, seconds, turn_s=seconds)
         after = trex.status().ballot
     shown = {name: round(value, 1) for name, value in found.items()}
     print(json.dumps({"ballot_before": str(before), "ballot_after": str(after)} | shown))

@@ -168,7 +168,8 @@ def watchers(count: int, asked: argparse.Namespace) -> dict[str, float]:
         for pid in etcd.pids():
             place(pid, FIRST)
         everywhere = etcd.endpoints(all_of_them=True)
-        found = run_load(etcd, "watch", everywhere, count, asked.commits, asked.rate)
+        load = everywhere, count, asked.commits, asked.rate
+        found = run_load(etcd, "watch", *load, turn_s=asked.commits / asked.rate)
     late = {name: found[name] for name in ("p50_ms", "p99_ms", "last_p50_ms")}
     return late | {"voters_cpu_ms": found["server_us"] / 1000}
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import json
 import math
+import signal
 import sys
 import tempfile
 import time
@@ -38,11 +39,12 @@ from benchmarks.peers.systems import (
     build,
     within,
 )
-from benchmarks.peers.turns import Load, Row, run_load, write_in_turns
+from benchmarks.peers.turns import Load, LoadError, Row, run_load, write_in_turns
 
 SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper}
-WARM_UP_S = 10.0
-"""For ZooKeeper, whose code is compiled while it runs; the others get a second."""
+WARM_UP_S = 45.0
+"""For ZooKeeper, whose code is compiled while it runs: on two cores it gets faster for about 35 s.
+The others get a second."""
 TURN_S_MAX = 1.0
 RATE = 50
 """Writes begun a second while a leader is killed."""
@@ -64,8 +66,10 @@ def writes(systems: dict[str, System], asked: argparse.Namespace) -> Iterator[Ro
     """One row for each system and number of clients."""
     for name, system in systems.items():
         leader = system.endpoints(all_of_them=False)
-        warm_up_s = WARM_UP_S if name == "zookeeper" else 1.0
-        run_load(system, "write", leader, 16, 16, asked.bytes, warm_up_s, asked.keys)
+        warm_up_s = asked.warm_up if name == "zookeeper" else 1.0
+        run_load(
+            system, "write", leader, 16, 16, asked.bytes, warm_up_s, asked.keys, turn_s=warm_up_s
+        )
     loads = [(count, count) for count in asked.clients] + [(1, count) for count in asked.shared]
     turns = math.ceil(asked.seconds / TURN_S_MAX)
     for connections, writers in loads:
@@ -156,6 +160,7 @@ def main() -> None:
     parser.add_argument("--shared", type=int, nargs="*", default=[64, 256])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5.0)
+    parser.add_argument("--warm-up", type=float, default=WARM_UP_S, help="seconds, of ZooKeeper")
     parser.add_argument("--bytes", type=int, default=256)
     parser.add_argument("--keys", type=int, default=KEYS, help="of each writer, made beforehand")
     parser.add_argument("--failovers", type=int, default=0, help="leaders killed in each round")
@@ -163,6 +168,14 @@ def main() -> None:
     parser.add_argument("--dir", type=Path, help="where servers write (default: temp directory)")
     parser.add_argument("--out", type=Path, default=BUILD)
     asked = parser.parse_args()
+    asked.systems = list(dict.fromkeys(asked.systems))
+    if (
+        min(asked.seconds, asked.warm_up, asked.rounds, asked.keys, *asked.clients, *asked.shared)
+        <= 0
+    ):
+        parser.error("seconds, rounds, keys and numbers of clients must be above 0")
+    for ending in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # leave no server behind
+        signal.signal(ending, lambda number, _frame: sys.exit(128 + number))
     if set(asked.systems) != {"trex"}:
         build()
     asked.out.mkdir(parents=True, exist_ok=True)
@@ -175,7 +188,10 @@ def main() -> None:
             for stream in (file, sys.stdout):
                 print(json.dumps(short), file=stream, flush=True)
 
-        measure(asked, tell)
+        try:
+            measure(asked, tell)
+        except LoadError as error:
+            sys.exit(str(error))
     text = table(rows, asked.systems)
     (asked.out / "peers.md").write_text(text)
     (asked.out / "peers.svg").write_text(bars(rows, asked.systems))

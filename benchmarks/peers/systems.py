@@ -149,7 +149,7 @@ class _Processes:
 
     def pids(self) -> list[int]:
         """Of its servers that run."""
-        return [process.pid for process in self._running.values()]
+        return [process.pid for process in self._running.values() if process.poll() is None]
 
     def kill(self, server: int) -> None:
         """End a server at once."""

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from benchmarks.peers.systems import Trex
-from benchmarks.peers.turns import Load, write_in_turns
+from benchmarks.peers.turns import Load, LoadError, write_in_turns
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 TURN_S = 0.1
@@ -51,8 +51,17 @@ def test_one_system_runs_at_a_time_and_all_its_turns_count(systems, stopped, mon
         assert 12 <= system.status().fixed - found[name]["writes"] <= 24
 
 
-def test_a_load_that_fails_is_named_and_leaves_no_server_stopped(systems, stopped):
-    systems["b"].load = (sys.executable, "-c", "print('READY'); input()")
-    with pytest.raises(RuntimeError, match=r"ended early: .*READY"):
+@pytest.mark.parametrize(
+    ("then", "said"),
+    [("1 / 0", r"(?s)ended early: .*ZeroDivisionError"), ("input()", "printed nothing")],
+)
+def test_a_load_that_fails_is_named_and_leaves_no_server_stopped(
+    systems, stopped, monkeypatch, then, said
+):
+    if then == "input()":
+        monkeypatch.setattr("benchmarks.peers.turns.SILENT_S_MAX", 1.0)
+    for system in systems.values():
+        system.load = (sys.executable, "-uc", f"print('READY'); input(); {then}")
+    with pytest.raises(LoadError, match=said):
         write_in_turns(systems, 1, *WRITES)
     assert not stopped

@@ -3,6 +3,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicLong;
 import org.apache.zookeeper.CreateMode;
 import org.apache.zookeeper.KeeperException;
 import org.apache.zookeeper.Watcher;
@@ -60,30 +61,36 @@ public class ZkLoad {
         }
         room.acquire(256);
         List<List<Long>> took = new ArrayList<>();
-        for (int i = 0; i < writers; i++) took.add(new ArrayList<>());
+        AtomicLong stop = new AtomicLong();
+        Semaphore[] go = new Semaphore[writers];
+        Semaphore done = new Semaphore(0);
+        for (int i = 0; i < writers; i++) {
+            int me = i;
+            List<Long> mine = new ArrayList<>();
+            took.add(mine);
+            go[me] = new Semaphore(0);
+            new Thread(() -> {
+                ZooKeeper client = clients[me % connections];
+                try {
+                    while (true) {
+                        go[me].acquire();
+                        for (long began; (began = System.nanoTime()) < stop.get();) {
+                            client.setData("/w" + me + "-" + mine.size() % keys, value, -1);
+                            mine.add(System.nanoTime() - began);
+                        }
+                        done.release();
+                    }
+                } catch (Exception error) {
+                    throw new RuntimeException(error);
+                }
+            }).start();
+        }
         double tookS = 0;
         for (boolean more = begin(); more; more = nextTurn()) {
-            Thread[] threads = new Thread[writers];
-            long start = System.nanoTime(), stop = start + (long) (seconds * 1e9);
-            for (int i = 0; i < writers; i++) {
-                int me = i;
-                List<Long> mine = took.get(i);
-                threads[i] = new Thread(() -> {
-                    ZooKeeper client = clients[me % connections];
-                    for (int n = mine.size();; n++) {
-                        long began = System.nanoTime();
-                        if (began > stop) return;
-                        try {
-                            client.setData("/w" + me + "-" + n % keys, value, -1);
-                        } catch (Exception error) {
-                            throw new RuntimeException(error);
-                        }
-                        mine.add(System.nanoTime() - began);
-                    }
-                });
-            }
-            for (Thread thread : threads) thread.start();
-            for (Thread thread : threads) thread.join();
+            long start = System.nanoTime();
+            stop.set(start + (long) (seconds * 1e9));
+            for (Semaphore each : go) each.release();
+            done.acquire(writers);
             tookS += (System.nanoTime() - start) / 1e9;
             long[] each = took.stream().flatMap(List::stream).mapToLong(Long::longValue).toArray();
             Arrays.sort(each);
@@ -129,6 +136,10 @@ public class ZkLoad {
     }
 
     public static void main(String[] a) throws Exception {
+        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+            System.err.println(error);
+            Runtime.getRuntime().halt(1);
+        });
         if (a[0].equals("write")) {
             write(a[1], Integer.parseInt(a[2]), Integer.parseInt(a[3]), Integer.parseInt(a[4]), Double.parseDouble(a[5]),
                 Integer.parseInt(a[6]));
