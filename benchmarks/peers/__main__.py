@@ -114,6 +114,14 @@ def measure(asked: argparse.Namespace, tell: Callable[[Row], None]) -> None:
                     tell({"round": number, "system": name} | row)
 
 
+def ratios(by_system: dict[str, list[Row]]) -> str:
+    """TRex to the better of the others within each round: the median, and all of them."""
+    rates = {name: [row["commits_per_s"] for row in rows] for name, rows in by_system.items()}
+    own = rates.pop("trex")
+    each = [rate / max(others) for rate, *others in zip(own, *rates.values(), strict=True)]
+    return f"{median(each):.2f} ({', '.join(f'{ratio:.2f}' for ratio in each)})"
+
+
 def table(rows: list[Row], systems: list[str]) -> str:
     """Medians, and the ratio of TRex to the better of the others."""
     found: dict[tuple[int, int], dict[str, list[Row]]] = defaultdict(lambda: defaultdict(list))
@@ -126,14 +134,13 @@ def table(rows: list[Row], systems: list[str]) -> str:
     ]
     for (connections, writers), by in found.items():
         rates = {name: median(row["commits_per_s"] for row in some) for name, some in by.items()}
-        peers = [rate for name, rate in rates.items() if name != "trex"]
         load = f"{writers} clients" if connections == writers else f"{writers} on 1 connection"
         for name in systems:
             middle = {
                 key: median(row.get(key, float("nan")) for row in by[name])
                 for key in ("p50_ms", "p99_ms", "server_us", "client_us", "memory_mib")
             }
-            ratio = f"{rates[name] / max(peers):.2f}" if name == "trex" and peers else ""
+            ratio = ratios(by) if name == "trex" and len(by) > 1 else ""
             lines.append(
                 f"| {load} | {name} | {rates[name]:,.0f} | {ratio} | {middle['p50_ms']:.1f} | "
                 f"{middle['p99_ms']:.1f} | {middle['server_us']:.0f} | {middle['client_us']:.0f} | "

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from benchmarks.peers.__main__ import ratios
 from benchmarks.peers.systems import Trex
 from benchmarks.peers.turns import Load, LoadError, write_in_turns
 
@@ -65,3 +66,9 @@ def test_a_load_that_fails_is_named_and_leaves_no_server_stopped(
     with pytest.raises(LoadError, match=said):
         write_in_turns(systems, 1, *WRITES)
     assert not stopped
+
+
+def test_a_ratio_compares_within_one_round():
+    rates = {"etcd": (10, 40, 10), "trex": (30, 20, 10), "zookeeper": (20, 10, 8)}
+    rows = {name: [{"commits_per_s": rate} for rate in some] for name, some in rates.items()}
+    assert ratios(rows) == "1.00 (1.50, 0.50, 1.00)"
