@@ -247,6 +247,8 @@ class Plans:
                     f"Others changed members or plans again and again for {given_s:g} s. Nothing "
                     "was written. Give it more time"
                 )
+            if view is not None:  # a last read that is cut short would look like a lost quorum
+                left_s = max(left_s, WRITE_S_MIN)
             view = await look(self._client, left_s, view)
             try:
                 decided = decide(view)
