@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 LOOK_S: Final = 2.0
 """While a plan waits for members, it is looked at so often whether anything else has changed."""
 WRITE_S_MIN: Final = 0.5
-"""What was worked out in time may be written a little later."""
+"""An attempt that began in time may read and write a little later."""
 
 P = ParamSpec("P")
 T = TypeVar("T")

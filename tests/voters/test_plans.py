@@ -299,6 +299,11 @@ async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, m
         async def too_late(**_):
             return answer
 
+        async def look(client, deadline_s, before):
+            assert before is None or deadline_s >= plans_module.WRITE_S_MIN
+            return await planning.look(client, deadline_s, before)
+
+        monkeypatch.setattr(plans_module, "look", look)
         monkeypatch.setattr(client, "txn", too_late)
         with pytest.raises(Rejected, match="Others changed members or plans again and again"):
             await client.plans.move("m1", weight=2, deadline_s=3)
