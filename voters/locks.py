@@ -158,6 +158,8 @@ async def hold(
                             yield held
                         finally:
                             held.release()
+                        if kept.lost.is_set():  # the watch has not run since
+                            raise _fenced(name)
                         group.cancel_scope.cancel()
                     patience_s, shield = client.driver.deadline_s, False
                     return

@@ -309,11 +309,22 @@ async def test_threads_use_the_same_recipes(here):
             client.barrier("b").wait()
             with client.counter("c") as counter:
                 assert (counter.add(), counter.add(-3), counter.value()) == (1, -2, -2)
-            with pytest.raises(Fenced), client.lock("l"):
+            with pytest.raises(Fenced), client.lock("l") as lock:
                 client.revoke(client.locks().rows[0].lease)
+                for _ in range(1000):  # the notice comes after the answer
+                    if not lock.held:
+                        break
+                    client.locks()
 
     await anyio.to_thread.run_sync(work)
     assert claims(here) == ()
+
+
+async def test_a_block_that_ends_just_as_its_lock_is_lost_is_fenced(here):
+    async with client_of(here) as client:
+        with pytest.raises(Fenced):
+            async with client.lock("l") as lock:
+                lock.lost.set()
 
 
 def test_a_guard_remembers_the_newest_holder():
