@@ -158,9 +158,10 @@ async def hold(
                             yield held
                         finally:
                             held.release()
-                        if kept.lost.is_set():  # the watch has not run since
-                            raise _fenced(name)
+                        is_lost = kept.lost.is_set()
                         group.cancel_scope.cancel()
+                    if is_lost:  # and the watch was cancelled before it could raise
+                        raise _fenced(name)
                     patience_s, shield = client.driver.deadline_s, False
                     return
         finally:

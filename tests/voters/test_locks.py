@@ -7,6 +7,7 @@ import threading
 
 import anyio
 import pytest
+from anyio.lowlevel import checkpoint
 
 from tests.credentials import folder, issue
 from tests.voters.here import SOON_S, Here, some_cluster
@@ -321,10 +322,16 @@ async def test_threads_use_the_same_recipes(here):
 
 
 async def test_a_block_that_ends_just_as_its_lock_is_lost_is_fenced(here):
+    """The block and the watch of the lock may notice it in any order, or both."""
     async with client_of(here) as client:
-        with pytest.raises(Fenced):
-            async with client.lock("l") as lock:
-                lock.lost.set()
+        for before, after in itertools.product((0, 8), range(8)):
+            with pytest.raises(Fenced):  # noqa: PT012 - only the block raises
+                async with client.lock("l") as lock:
+                    for _ in range(before):
+                        await checkpoint()
+                    lock.lost.set()
+                    for _ in range(after):
+                        await checkpoint()
 
 
 def test_a_guard_remembers_the_newest_holder():
