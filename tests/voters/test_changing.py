@@ -40,6 +40,22 @@ def place(fake: FakeCluster, voter: int) -> str:
 # --- finding the voters of today ----------------------------------------------------------------
 
 
+async def test_the_leader_of_a_new_cluster_is_found_once_it_knows_who_votes(monkeypatch):
+    """Until then its status looks like that of an older version."""
+    async with FakeCluster(3) as fake:
+        status, asked = fake.status, []
+
+        def young(voter, number):
+            asked.append(voter)
+            if asked.count(fake.leader) == 3:
+                fake.vote(1, 2, 3)
+            return msgspec.structs.replace(status(voter, number), level_known=2)
+
+        monkeypatch.setattr(fake, "status", young)
+        async with connect(fake.config, folder(fake.config)) as client:
+            assert (await client.driver.find_leader()).eras == fake.eras is not None
+
+
 async def test_one_old_voter_that_lives_leads_to_all_of_today():
     async with FakeCluster(6) as fake:
         fake.vote(4, 5, 6, number=3)
