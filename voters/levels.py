@@ -42,6 +42,8 @@ from trex_paxos.voters.seats import Seats
 
 NAMES_MAX: Final = 5
 """A refusal names so many listeners, and counts the others."""
+SILENT_TIMEOUTS: Final = 2
+"""A request waits so many of the longest election timeouts for a silent voter."""
 
 
 class LevelRaiser:
@@ -66,7 +68,8 @@ class LevelRaiser:
         self._now_ms = now_ms
         self._refuse = refuse
         self._since_ms = now_ms()
-        self._asked: list[tuple[Caller, LevelRequest]] = []
+        self._asked: list[tuple[Caller, LevelRequest, int]] = []
+        """With the tick in which each came."""
         self._proposed = (NO_BALLOT, 0, 0)
         """The ballot, level and slot of the newest proposal."""
         seats.levels[config.voter] = replica.level_known
@@ -93,9 +96,9 @@ class LevelRaiser:
 
     # --- what is to be done -----------------------------------------------------------------
 
-    def take(self, caller: Caller, request: LevelRequest) -> None:
-        """Have a request wait for :meth:`go_on`."""
-        self._asked.append((caller, request))
+    def take(self, caller: Caller, request: LevelRequest, tick: int) -> None:
+        """Have a request that came in ``tick`` wait for :meth:`go_on`."""
+        self._asked.append((caller, request, tick))
 
     def go_on(self, state: State) -> Propose | None:
         """Answer who can be answered. Returns what is to be proposed, if anything."""
@@ -103,8 +106,8 @@ class LevelRaiser:
         wanted = replica.level_first
         if self._asked:
             waiting, self._asked = self._asked, []
-            for caller, request in waiting:
-                if caller.open and self._is_due(state, caller, request):
+            for caller, request, tick in waiting:
+                if caller.open and self._is_due(state, caller, request, tick):
                     wanted = max(wanted, request.level)
         if wanted <= replica.level or not isinstance(role, Leader) or not room(state)[0]:
             return None
@@ -115,7 +118,7 @@ class LevelRaiser:
         command = replica.level_command(wanted)
         return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
 
-    def _is_due(self, state: State, caller: Caller, request: LevelRequest) -> bool:
+    def _is_due(self, state: State, caller: Caller, request: LevelRequest, tick: int) -> bool:
         """Whether the level is to be raised for this request now. It is answered, or waits on."""
         role, replica = state.role, self._replica
         if not isinstance(role, Leader | Candidate):
@@ -124,12 +127,19 @@ class LevelRaiser:
         if request.level <= replica.level:
             caller.reply(Answer(request.id, replica.applied, encode_body(replica.level)))
             return False
-        why = self._why_not(role, request.level) if isinstance(role, Leader) else ""
-        if why:
+        if isinstance(role, Candidate) or self._waits_for_voters(state.tick - tick):
+            self._asked.append((caller, request, tick))
+            return False
+        if why := self._why_not(role, request.level):
             self._refuse(caller, request.id, RefusalReason.MALFORMED, why)
             return False
-        self._asked.append((caller, request))
-        return isinstance(role, Leader) and self._knows_listeners()
+        self._asked.append((caller, request, tick))
+        return self._knows_listeners()
+
+    def _waits_for_voters(self, waited_ticks: int) -> bool:
+        """Whether a voter is silent that may have just been restarted, as in an upgrade."""
+        patience = SILENT_TIMEOUTS * self._config.election_ticks_max
+        return waited_ticks < patience and not all(map(self._is_heard, self._seats.peers))
 
     def _knows_listeners(self) -> bool:
         """Whether this voter runs for so long that it has heard of every listener."""

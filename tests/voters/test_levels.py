@@ -1,5 +1,6 @@
 """Feature levels: a new cluster raises its own, any other waits for an admin."""
 
+import asyncio
 import functools
 import itertools
 
@@ -165,6 +166,21 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
             await client.driver.raise_level(LEVEL + 1)
         assert await client.driver.raise_level() == LEVEL
         assert (await client.execute(Txn())).held
+
+
+@pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
+async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
+    monkeypatch.setattr("trex_paxos.voters.levels.SILENT_TIMEOUTS", 1000)
+    await here.start()
+    await here.leader()
+    await here.stop(3)
+    leader = await here.leader()
+    await here.until(lambda: not leader._is_heard(3))
+    async with client_of(here) as client:
+        raising = asyncio.create_task(client.driver.raise_level())
+        await here.until(lambda: raising.done() or bool(leader._levels._asked))
+        await here.start(3)
+        assert await raising == LEVEL
 
 
 @pytest.mark.parametrize(("machines", "level"), [([Counter], 1), ([Leveled], 3)])
