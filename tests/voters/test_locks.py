@@ -311,11 +311,14 @@ async def test_threads_use_the_same_recipes(here):
             with client.counter("c") as counter:
                 assert (counter.add(), counter.add(-3), counter.value()) == (1, -2, -2)
             with pytest.raises(Fenced), client.lock("l") as lock:
-                client.revoke(client.locks().rows[0].lease)
-                for _ in range(1000):  # the notice comes after the answer
-                    if not lock.held:
-                        break
-                    client.locks()
+                revoke(client, lock)
+
+    def revoke(client, lock):
+        client.revoke(client.locks().rows[0].lease)
+        for _ in range(1000):  # the notice comes after the answer
+            if not lock.held:
+                break
+            client.locks()
 
     await anyio.to_thread.run_sync(work)
     assert claims(here) == ()
