@@ -27,8 +27,8 @@ DISK: Final = (
         "slow-disk-is-waited-for",
         "the loop of a voter waits for its disk only while that is quick",
         JOURNAL,
-        "        self._trial = max(0, self._trial - 1) if took_us < QUICK_US else QUICK_SYNCS\n",
-        "        self._trial = max(0, self._trial - 1)\n",
+        "        if took_us >= QUICK_US:\n",
+        "        if False:\n",
         "voters/test_journal.py::test_a_quick_disk_is_synced_by_who_may_wait_and_one_that_gets_slow_is_not",
     ),
     one(
