@@ -194,7 +194,9 @@ class Report:
         acks = {ack.voter: ack for ack in role.acks} if isinstance(role, Leader) else {}
         era = state.eras.now if state.eras is not None else None
         boots = {v: boot for v, disk, boot in state.boots if era is None or era.has(v, disk)}
-        p50, p99 = journal.sync_percentiles_us()
+        p50, p99 = self._sync_figures_us  # each client asks now and then
+        if not p99:  # there are few syncs to sort, and a second ago there may have been none
+            p50, p99 = journal.sync_percentiles_us()
         peers = []
         for voter in voters_now(config, state):
             if voter == config.voter:
