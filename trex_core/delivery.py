@@ -9,23 +9,27 @@ command that comes near a limit. tests/core/test_delivery.py compares the two.
 from __future__ import annotations
 
 from collections import deque
-
-import msgspec
+from dataclasses import dataclass
+from typing import Final
 
 from trex_paxos.core import sessions as rules
 from trex_paxos.core.messages import SESSION_RESULTS_MAX, Kind, Value
 from trex_paxos.core.sessions import Apply, Delivered, Result, Session, Sessions
 
+_COMMAND: Final = Kind.COMMAND
 
-class _Totals(msgspec.Struct, gc=False):
+
+@dataclass(slots=True)
+class _Totals:
     """What is kept for all sessions of one owner."""
 
     results: int
     result_bytes: int
 
 
-class _Working(msgspec.Struct, gc=False):
-    """A :class:`Session` that is changed in place."""
+@dataclass(slots=True)
+class _Working:
+    """A :class:`Session` that is changed in place, which is slower with a Struct."""
 
     next: int
     unanswered: int
@@ -66,18 +70,19 @@ class Delivery:
         """As :func:`sessions.deliver`."""
         session = self._working.get(value.session) or self._work_on(value.session)
         sequence = value.sequence
-        if session is None or sequence != session.next or value.kind != Kind.COMMAND:
+        if session is None or sequence != session.next or value.kind != _COMMAND:
             return self._by_definition(slot, value, self._apply)
         status, body = self._apply(slot, value.command)
         results, totals, grown = session.results, session.totals, len(body)
+        kept = len(results)
         if (
-            len(results) >= SESSION_RESULTS_MAX
+            kept >= SESSION_RESULTS_MAX
             or totals.results >= rules.OWNER_RESULTS_MAX
             or session.result_bytes + grown > rules.SESSION_RESULT_BYTES_MAX
             or totals.result_bytes + grown > rules.OWNER_RESULT_BYTES_MAX
         ):
             return self._by_definition(slot, value, _applied_already(status, body))
-        unanswered, kept = value.unanswered, len(results)
+        unanswered = value.unanswered
         if unanswered > session.unanswered:
             session.unanswered = unanswered if unanswered < sequence else sequence  # noqa: FURB136 - quicker
             while len(results) > sequence - session.unanswered:

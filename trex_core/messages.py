@@ -18,6 +18,7 @@ Message tree::
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable, Iterator
 from typing import Annotated, Final, TypeAlias
 
 import msgspec
@@ -204,6 +205,11 @@ def encode_value(value: Value) -> bytes:
 def decode_value(data: bytes) -> Value:
     """Decode a value. Raises ``msgspec.DecodeError`` if ``data`` is not one."""
     return _value_decoder.decode(data)
+
+
+def decode_values(values: Iterable[bytes]) -> Iterator[Value]:
+    """:func:`decode_value` of each, when it is asked for."""
+    return map(_value_decoder.decode, values)
 
 
 def value_kind(data: bytes) -> int:

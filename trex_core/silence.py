@@ -20,11 +20,12 @@ long as there are, nothing is read alone."""
 
 
 class Silence:
-    """What is known of one socket."""
+    """What is known of one socket, on which reads less than ``alone_s`` apart are of one burst."""
 
-    __slots__ = ("_alone_left", "_read_s", "_room")
+    __slots__ = ("_alone_left", "_alone_s", "_read_s", "_room")
 
-    def __init__(self) -> None:
+    def __init__(self, alone_s: float = ALONE_S) -> None:
+        self._alone_s = alone_s
         self._read_s = 0.0
         self._alone_left = ALONE_MAX
         self._room = 0
@@ -32,7 +33,7 @@ class Silence:
     def room(self, now_s: float, most: int) -> int:
         """The socket is readable: how many datagrams to read now, ``most`` or one. It is to be read
         until it is empty or so many were taken, and :meth:`taken` to be told."""
-        silent = now_s - self._read_s > ALONE_S
+        silent = now_s - self._read_s >= self._alone_s
         self._read_s = now_s
         if silent and self._alone_left:
             self._alone_left -= 1

@@ -36,6 +36,8 @@ class Gathering:
         """The other regulars."""
         self._is_urgent = False
         self._until_s = 0.0
+        self._answered = 0
+        """How many clients the newest commit had."""
 
     def came(self, client: Hashable, now_s: float) -> None:
         """``client`` has sent a command."""
@@ -48,6 +50,11 @@ class Gathering:
             self._here.add(client)
         else:
             self._is_urgent = True
+
+    def is_alone(self, client: Hashable) -> bool:
+        """Whether ``client`` had the last commit to itself, and no other is expected."""
+        others = self._answered > 1 or self._away or self._is_urgent
+        return not others and self._here == {client}
 
     def wait_s(self, now_s: float) -> float:
         """How much longer the commands that came wait for others; 0: they are to be proposed."""
@@ -64,6 +71,7 @@ class Gathering:
     def answered(self, clients: Collection[Hashable], now_s: float, took_s: float) -> None:
         """These clients have the answers of a commit that ``took_s``."""
         self._until_s = now_s + min(took_s + len(clients) * CLIENT_S, WAIT_S_MAX)
+        self._answered = len(clients)
         self._due_s.update(dict.fromkeys(clients, self._until_s))
 
     def gone(self, client: Hashable) -> None:

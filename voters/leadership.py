@@ -185,6 +185,7 @@ class Leadership:
             command = encode_command(LeaseExpire(lease))
             value = Value(Kind.ENGINE, role.ballot, time_ms, self.lease_session, command=command)
             values.append(encode_value(value))
+        allowed: tuple[Caller, int] | None = None  # the commands of a session come in a row
         for caller, submit in submits:
             if not caller.open:
                 continue  # never proposed: who asked is gone, and will ask again elsewhere
@@ -193,19 +194,22 @@ class Leadership:
                 self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
                 continue
             slot = role.next_slot + len(values)
-            owner = caller.holder.grant.name.encode()
-            if submit.kind != Kind.OPEN:
+            command = submit.command
+            if submit.kind == Kind.OPEN:
+                command = caller.holder.grant.name.encode()
+            elif allowed != (caller, submit.session):
                 # An OPEN that is under way is nobody's yet; one that is not proposed expires.
                 if self._replica.applied < submit.session < slot:
                     detail = f"session {submit.session} is not open yet. Try again"
                     self._refuse(caller, submit.id, RefusalReason.BUSY, detail)
                     continue
+                owner = caller.holder.grant.name.encode()
                 if why := self._replica.why_not_owner(submit.session, owner):
                     self._refuse(caller, submit.id, RefusalReason.UNAUTHORIZED, why)
                     continue
-            if submit.kind == Kind.COMMAND and (
-                detail := self._replica.why_inadmissible(submit.command)
-            ):
+                if submit.session < slot:
+                    allowed = caller, submit.session
+            if submit.kind == Kind.COMMAND and (detail := self._replica.why_inadmissible(command)):
                 self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
                 continue
             value = Value(
@@ -215,7 +219,7 @@ class Leadership:
                 submit.session,
                 submit.sequence,
                 submit.unanswered,
-                owner if submit.kind == Kind.OPEN else submit.command,
+                command,
             )
             values.append(encode_value(value))
             self.pending[slot] = (caller, submit.id, values[-1])

@@ -7,8 +7,12 @@ follow each other closely, those for spare followers are held until the next tic
 Who is spare follows from the newest commit. If a needed follower fails, one commit waits for that
 tick, and the follower whose vote decided it is needed from then on.
 
-This cannot harm safety: any network may delay messages, and a merged Accept proposes the same
-values in the same slots under the same ballot. No sockets and no clock: calls are given the time.
+Meanwhile the Accepts for needed followers all carry the tip of the first of them, so that these
+followers learn what is fixed once a tick too, and not on the way of each vote.
+
+This cannot harm safety: any network may delay messages, a merged Accept proposes the same values in
+the same slots under the same ballot, and a tip stays true. No sockets and no clock: calls are given
+the time.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from trex_paxos.core.messages import (
     RUN_SLOTS_MAX,
     Accept,
     PeerMessage,
+    Tip,
 )
 from trex_paxos.core.state import Leader
 
@@ -46,6 +51,10 @@ class Spares:
         self._held: dict[int, list[Accept]] = {}
         self._slots = self._bytes = 0
         """Of the Accepts since the last flush."""
+        self._tip: Tip | None = None
+        """Of the first of them."""
+        self._with_old_tip: Accept
+        """The newest Accept with that tip."""
 
     def decided(self, role: Leader, voter: int) -> None:
         """The vote of ``voter`` has fixed the oldest flight of ``role``."""
@@ -65,6 +74,8 @@ class Spares:
                 return
             if to in self._held:  # it has become needed
                 message = merged([*self._held.pop(to), message])
+            elif self._may_hold:
+                message = self._with_old_tip
         elif to in self._held:
             self.flush()
         self._send(to, message)
@@ -85,11 +96,20 @@ class Spares:
         self._busy_until_s = now_s + BUSY_S
         if not self._may_hold:
             self.flush()
+        elif self._tip is None:
+            self._tip, self._with_old_tip = accept.tip, accept
+        else:
+            self._with_old_tip = Accept(accept.ballot, accept.first, accept.values, self._tip)
+
+    def is_busy(self, now_s: float) -> bool:
+        """Whether Accepts follow each other closely, so that another is expected soon."""
+        return self._may_hold and now_s < self._busy_until_s
 
     def flush(self) -> None:
         """Send all that is held."""
         held, self._held = self._held, {}
         self._slots = self._bytes = 0
+        self._tip = None
         same: list[Accept] = []
         for to, accepts in held.items():
             if accepts != same:  # the same object is encoded and sealed only once

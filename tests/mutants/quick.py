@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.mutants.sources import PAXOS, WIRE, one
+from tests.mutants.sources import LEADERSHIP, PAXOS, SERVER, WIRE, one
 
 DELIVERY: Final = "trex_core/delivery.py"
 MACHINE: Final = "trex_core/metadata/state.py"
@@ -15,6 +15,7 @@ _METADATA: Final = "core/test_delivery.py::test_metadata_at_a_limit"
 _ORDER: Final = (
     "voters/test_spares.py::test_no_value_changes_its_slot_or_ballot_in_any_order_of_sends"
 )
+_TICK: Final = "core/test_exhaustive.py::test_tick"
 _FRAMES: Final = "core/test_wire.py::test_later_frames_of_a_connection_are_checked_like_the_first"
 
 QUICK: Final = (
@@ -110,7 +111,7 @@ QUICK: Final = (
         "quick-skip-is-applied",
         "a SKIP applies nothing",
         DELIVERY,
-        " or value.kind != Kind.COMMAND",
+        " or value.kind != _COMMAND",
         "",
         _SHORT,
     ),
@@ -126,8 +127,8 @@ QUICK: Final = (
         "quick-session-over-its-limit",
         "results of a session are limited",
         DELIVERY,
-        "len(results) >= SESSION",
-        "len(results) > SESSION",
+        "kept >= SESSION",
+        "kept > SESSION",
         _SESSIONS,
     ),
     one(
@@ -225,6 +226,63 @@ QUICK: Final = (
         "elif to in self._held:",
         "elif False:",
         "voters/test_spares.py::test_a_heartbeat_does_not_overtake",
+    ),
+    one(
+        "busy-leader-sends-no-heartbeat",
+        "a busy leader leaves out extra heartbeats only",
+        PAXOS,
+        "if is_news or tick - newest >= config.heartbeat_ticks:",
+        "if is_news or (tick - newest >= config.heartbeat_ticks and not is_busy):",
+        _TICK,
+    ),
+    one(
+        "busy-leader-sends-extra-heartbeats",
+        "the next Accept says what is fixed",
+        PAXOS,
+        "not (role.flights or is_busy)",
+        "not role.flights",
+        _TICK,
+    ),
+    one(
+        "leader-is-busy-for-ever",
+        "followers hear of the last commit soon",
+        SPARES,
+        "return self._may_hold and now_s < self._busy_until_s",
+        "return self._may_hold",
+        "voters/test_spares.py::test_a_leader_is_busy_only_while_accepts_follow_each_other",
+    ),
+    one(
+        "old-tip-for-ever",
+        "needed followers learn what is fixed once a tick",
+        SPARES,
+        "        self._tip = None\n",
+        "",
+        "voters/test_spares.py::test_needed_followers_get_a_newer_tip_once_a_tick",
+    ),
+    one(
+        "busy-follower-applies-at-no-tick",
+        "what was put off for votes is applied at a tick soon after",
+        SERVER,
+        "and now_s < self._applied_s + APPLY_S",
+        "",
+        "voters/test_server.py::test_a_follower_under_load_puts_off_little_and_not_for_long",
+    ),
+    one(
+        "session-of-the-client-before",
+        "only its owner uses a session",
+        LEADERSHIP,
+        "elif allowed != (caller, submit.session):",
+        "elif allowed is None or allowed[1] != submit.session:",
+        "voters/test_leadership.py::test_each_command_of_a_batch_needs_a_session_of_its_sender",
+    ),
+    one(
+        "repair-before-the-slot-is-lost",
+        "a request for repair waits for its slots",
+        "voters/publisher.py",
+        "self._early.append(early)",
+        "pass",
+        "voters/test_publisher.py::"
+        "test_slots_that_a_follower_is_about_to_learn_are_repaired_when_it_has_them",
     ),
     one(
         "gathering-holds-up-everybody",

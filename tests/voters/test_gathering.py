@@ -32,6 +32,23 @@ def test_one_connection_never_waits():
     assert waits(answered("a"), "aaa") == [0, 0, 0]
 
 
+@pytest.mark.parametrize(
+    ("before", "now", "is_alone"),
+    [
+        ("a", "a", True),
+        ("a", "xa", False),
+        ("a", "x", False),
+        ("ab", "a", False),
+        ("ab", "ba", False),
+    ],
+)
+def test_a_client_is_alone_if_it_was_and_nobody_else_came(before, now, is_alone):
+    gathering = answered(before)
+    gathering.wait_s(1.0)  # nobody is waited for any more
+    waits(gathering, now)
+    assert gathering.is_alone(now[-1]) == is_alone
+
+
 def test_any_other_client_ends_the_wait():
     assert waits(answered("abc"), "axb") == [TOOK_S + 3 * CLIENT_S, 0, 0]
 

@@ -6,6 +6,7 @@ import itertools
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from trex_paxos.core.messages import RUN_BYTES_MAX, RUN_SLOTS_MAX, Accept, Ballot, Heartbeat, Tip
 from trex_paxos.core.state import Flight
@@ -42,10 +43,32 @@ def test_spare_followers_get_one_accept_at_the_tick():
     busy = Busy()
     busy.send(accept(2))
     busy.send(accept(3))
-    assert busy.got == {2: [accept(2), accept(3)], 3: [accept(2), accept(3)], 4: [], 5: []}
+    each = [accept(2), replace(accept(3), tip=accept(2).tip)]
+    assert busy.got == {2: each, 3: each, 4: [], 5: []}
     busy.spares.flush()
     assert busy.got[4] == [Accept(BALLOT, 2, (b"2", b"3"), accept(3).tip)]
     assert busy.got[4][0] is busy.got[5][0], "it is sealed once"
+
+
+def test_needed_followers_get_a_newer_tip_once_a_tick():
+    busy = Busy()
+    for slot in range(2, 8):
+        if slot == 5:
+            busy.spares.flush()
+        busy.send(accept(slot))
+    busy.send(accept(8, NEXT))
+    assert [each.tip.fixed for each in busy.got[2]] == [1, 1, 1, 4, 4, 4, 7]
+    assert busy.got[2][1] is busy.got[3][1], "it is sealed once"
+
+
+def test_a_leader_is_busy_only_while_accepts_follow_each_other():
+    busy = Busy()
+    assert not busy.spares.is_busy(0.0), "a single write"
+    busy.send(accept(2))
+    assert busy.spares.is_busy(BUSY_S / 2)
+    assert not busy.spares.is_busy(BUSY_S)
+    busy.send(accept(3), now_s=BUSY_S)
+    assert not busy.spares.is_busy(BUSY_S)
 
 
 def test_nothing_is_held_after_a_pause_or_before_the_first_commit_of_a_ballot():
