@@ -42,8 +42,8 @@ from trex_paxos.voters.seats import Seats
 
 NAMES_MAX: Final = 5
 """A refusal names so many listeners, and counts the others."""
-SILENT_TIMEOUTS: Final = 2
-"""A request waits so many of the longest election timeouts for a silent voter."""
+SILENT_MS: Final = 2000
+"""A request waits so long for a silent voter: in an upgrade it has just been restarted."""
 
 
 class LevelRaiser:
@@ -69,7 +69,7 @@ class LevelRaiser:
         self._refuse = refuse
         self._since_ms = now_ms()
         self._asked: list[tuple[Caller, LevelRequest, int]] = []
-        """With the tick in which each came."""
+        """With the time until which each waits for a silent voter."""
         self._proposed = (NO_BALLOT, 0, 0)
         """The ballot, level and slot of the newest proposal."""
         seats.levels[config.voter] = replica.level_known
@@ -96,9 +96,9 @@ class LevelRaiser:
 
     # --- what is to be done -----------------------------------------------------------------
 
-    def take(self, caller: Caller, request: LevelRequest, tick: int) -> None:
-        """Have a request that came in ``tick`` wait for :meth:`go_on`."""
-        self._asked.append((caller, request, tick))
+    def take(self, caller: Caller, request: LevelRequest) -> None:
+        """Have a request wait for :meth:`go_on`."""
+        self._asked.append((caller, request, self._now_ms() + SILENT_MS))
 
     def go_on(self, state: State) -> Propose | None:
         """Answer who can be answered. Returns what is to be proposed, if anything."""
@@ -106,8 +106,8 @@ class LevelRaiser:
         wanted = replica.level_first
         if self._asked:
             waiting, self._asked = self._asked, []
-            for caller, request, tick in waiting:
-                if caller.open and self._is_due(state, caller, request, tick):
+            for caller, request, until_ms in waiting:
+                if caller.open and self._is_due(state, caller, request, until_ms):
                     wanted = max(wanted, request.level)
         if wanted <= replica.level or not isinstance(role, Leader) or not room(state)[0]:
             return None
@@ -118,7 +118,7 @@ class LevelRaiser:
         command = replica.level_command(wanted)
         return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
 
-    def _is_due(self, state: State, caller: Caller, request: LevelRequest, tick: int) -> bool:
+    def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
         """Whether the level is to be raised for this request now. It is answered, or waits on."""
         role, replica = state.role, self._replica
         if not isinstance(role, Leader | Candidate):
@@ -127,19 +127,14 @@ class LevelRaiser:
         if request.level <= replica.level:
             caller.reply(Answer(request.id, replica.applied, encode_body(replica.level)))
             return False
-        if isinstance(role, Candidate) or self._waits_for_voters(state.tick - tick):
-            self._asked.append((caller, request, tick))
-            return False
-        if why := self._why_not(role, request.level):
+        may_wait = request.level <= replica.level_known and self._now_ms() < until_ms
+        waits = may_wait and not all(map(self._is_heard, self._seats.peers))
+        why = self._why_not(role, request.level) if isinstance(role, Leader) and not waits else ""
+        if why:
             self._refuse(caller, request.id, RefusalReason.MALFORMED, why)
             return False
-        self._asked.append((caller, request, tick))
-        return self._knows_listeners()
-
-    def _waits_for_voters(self, waited_ticks: int) -> bool:
-        """Whether a voter is silent that may have just been restarted, as in an upgrade."""
-        patience = SILENT_TIMEOUTS * self._config.election_ticks_max
-        return waited_ticks < patience and not all(map(self._is_heard, self._seats.peers))
+        self._asked.append((caller, request, until_ms))
+        return isinstance(role, Leader) and not waits and self._knows_listeners()
 
     def _knows_listeners(self) -> bool:
         """Whether this voter runs for so long that it has heard of every listener."""

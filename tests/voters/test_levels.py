@@ -170,7 +170,7 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
 
 @pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
 async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
-    monkeypatch.setattr("trex_paxos.voters.levels.SILENT_TIMEOUTS", 1000)
+    monkeypatch.setattr("trex_paxos.voters.levels.SILENT_MS", 1000 * SOON_S)
     await here.start()
     await here.leader()
     await here.stop(3)
