@@ -279,7 +279,7 @@ QUICK: Final = (
         "repair-before-the-slot-is-lost",
         "a request for repair waits for its slots",
         "voters/publisher.py",
-        "self._early.append(early)",
+        "self._early[early] = until_s",
         "pass",
         "voters/test_publisher.py::"
         "test_slots_that_a_follower_is_about_to_learn_are_repaired_when_it_has_them",
