@@ -36,7 +36,7 @@ DISK: Final = (
         "what could not be synced by the loop itself counts as lost, too",
         JOURNAL,
         "                self._fail(error)\n                assert self._failure is not None\n                raise self._failure from error\n",
-        "                self._done = job.batch\n",
+        "                self._done = self._handed\n",
         "voters/test_journal.py::test_who_syncs_it_hears_of_a_disk_that_fails",
     ),
     one(
