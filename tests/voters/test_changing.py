@@ -126,7 +126,7 @@ async def test_an_idle_client_finds_out_after_its_connection_ended(monkeypatch):
 async def test_an_idle_client_asks_now_and_then(monkeypatch):
     monkeypatch.setattr(driver, "LOOK_S", 0.05)
     monkeypatch.setattr(driver, "LOOK_IDLE_S", 0.2)
-    async with FakeCluster(4) as fake:
+    async with FakeCluster(4, patient=True) as fake:
         fake.vote(1, 2, 3)
         async with connect(naming(fake, 1, 2, 3), folder(fake.config)) as client:
             await client.put("k", "v")
@@ -223,7 +223,15 @@ async def cluster(monkeypatch):
         fake.slot = 10_000
         fake.change = fake.reseat
         async with connect(naming(fake, 1, 2, 3), folder(fake.config)) as client:
+            await client.driver.settled_slot(60)  # to connect is not part of a test's deadline
             yield Changed(fake, client)
+
+
+async def test_a_voter_that_came_since_the_client_last_looked_can_be_asked(cluster):
+    await cluster.change(add=(4,), deadline_s=60)
+    assert (await cluster.client.status(4, deadline_s=60)).voter == 4
+    cluster.fake.vote(1, 2, 3, 4, 5, number=9)  # another client's change
+    assert (await cluster.client.status(5, deadline_s=60)).voter == 5
 
 
 async def test_new_voters_say_themselves_who_they_are(cluster):

@@ -21,8 +21,8 @@ SOON_S = 30
 class Spread(FakeCluster):
     """Notes who answers reads; ``behind`` says by how many slots, and loses one with each read."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, *, patient: bool = False) -> None:
+        super().__init__(patient=patient)
         self.reads: Counter[tuple[int, bool]] = Counter()
         """(voter, whether linearizable) -> how many."""
         self.behind: dict[int, int] = {}
@@ -55,8 +55,8 @@ def client(fake: FakeCluster, deadline_s: float = SOON_S):
     return connect(fake.config, folder(fake.config), deadline_s=deadline_s)
 
 
-async def test_a_client_reads_at_one_voter_that_does_not_lead_on_one_connection(fake):
-    async with client(fake) as ours:
+async def test_a_client_reads_at_one_voter_that_does_not_lead_on_one_connection():
+    async with Spread(patient=True) as fake, client(fake) as ours:
         await ours.put("a", "1")
         before = fake.connections
 
