@@ -14,6 +14,10 @@ ROOT = Path(__file__).parent.parent
 COMPUTES_S = 1800
 """Longest time of a test that is marked as ``computes``: on a machine with twenty busy processes it
 takes ten times as long as on an idle one."""
+GC_OBJECTS = 20_000
+"""So many new objects start a collection of the youngest."""
+GC_FULL_AFTER = 10
+"""After so many collections of the middle generation, a full one follows the test."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -63,6 +67,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_collection_finish() -> None:
     """Thousands of tests live to the end: the collector need not look at them again and again."""
     gc.freeze()
+
+
+def pytest_runtest_logstart() -> None:
+    """Collect all garbage only between tests. On a busy machine that stops the process for seconds,
+    and with it the voters and leases of a test."""
+    gc.set_threshold(GC_OBJECTS, 3, 1 << 30)
+    if gc.get_count()[2] >= GC_FULL_AFTER:
+        gc.collect()
 
 
 @pytest.fixture(scope="session")

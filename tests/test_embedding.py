@@ -36,7 +36,7 @@ WARNINGS = (
 
 @pytest.fixture
 async def fake():
-    async with FakeCluster(1) as cluster:
+    async with FakeCluster(1, patient=True) as cluster:
         yield cluster
 
 

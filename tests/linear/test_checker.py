@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 
 import pytest
@@ -212,15 +211,11 @@ def test_each_planted_bug_is_caught(bug, model):
     assert caught > SEEDS // 4
 
 
-def test_thousands_of_operations_of_a_key_take_seconds():
+def test_thousands_of_operations_of_a_key_take_few_steps():
     history = with_slots_met(simulate(7, ops_max=3000, clients=6, lost=0.01))
     assert len(history) > 2500
     for model in (slots, blind):
-        began = time.process_time()
-        found = judge(history, model)
-        took_s = time.process_time() - began
-        print(f"{model.__name__}: {len(history)} operations, {found.steps} states, {took_s:.2f} s")
-        assert took_s < 5
+        assert judge(history, model).steps < 10 * len(history)
 
 
 # --- against the dumb twin ---------------------------------------------------------------------

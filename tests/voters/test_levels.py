@@ -146,8 +146,12 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
         )
         await here.stop(3)
         await here.until(lambda: not any(v._is_heard(3) for v in running(here)))
-        with pytest.raises(Rejected, match=r"Voter 3 doesn't answer.* Start it, or replace it"):
-            await client.driver.raise_level()
+        for _ in range(10):  # after a pause of this process the leader has not heard any voter
+            with pytest.raises(Rejected) as refused:
+                await client.driver.raise_level()
+            if not refused.value.detail.startswith("Voters "):
+                break
+        refused.match(r"Voter 3 doesn't answer.* Start it, or replace it")
         await here.start(3)
         await here.until(lambda: all(v._is_heard(3) for v in running(here) if v.config.voter != 3))
         assert levels(here) == [1, 1, 1], "it never raises itself"

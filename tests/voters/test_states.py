@@ -11,6 +11,7 @@ import pytest
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from tests.voters.here import SOON_S, Here, some_cluster
+from tests.voters.lease_clock import LeaseClock
 from trex_paxos.core.messages import Kind
 from trex_paxos.voters import ConnectionState, Unavailable, connect, connect_blocking
 from trex_paxos.voters import driver as driver_module
@@ -78,25 +79,32 @@ async def test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more
         await reaches(states, CONNECTED)
 
 
-async def test_a_lease_that_the_cluster_dropped_is_a_loss(fake):
+async def test_a_lease_that_the_cluster_dropped_is_a_loss(fake, monkeypatch):
+    clock = LeaseClock(monkeypatch)
     async with opened(fake) as client:
         states = client.states()
         await reaches(states, SUSPENDED, CONNECTED)
-        async with client.lease(900) as lease:
+        async with client.lease(60_000) as lease:
             fake.alive = lambda _: ()
+            clock.now_s += 21
             await reaches(states, LOST)
             assert lease.lost.is_set()
             await reaches(states, CONNECTED)
 
 
-async def test_a_lease_that_nobody_could_renew_is_a_loss_by_the_clock_of_its_holder(fake):
+async def test_a_lease_that_nobody_could_renew_is_a_loss_by_the_clock_of_its_holder(
+    fake, monkeypatch
+):
+    clock = LeaseClock(monkeypatch)
     async with opened(fake) as client:
         states = client.states()
         async with client.lease(1500) as lease:
             await reaches(states, CONNECTED)
             fake.leader = 0
+            clock.now_s += 0.6
             await reaches(states, SUSPENDED)
             assert lease.held
+            clock.now_s += 0.5
             await reaches(states, LOST)
             assert not lease.held and client.state == LOST, "until the leader answers"
             fake.leader = 2
