@@ -154,13 +154,21 @@ class Filler:
             is_small = len(slots) < FILL_SLOTS * self._stride and size_bytes < FILL_BYTES
             if is_small and past.slot < answer.tip.slot and self._writer.is_filled(begin=True):
                 continue
-            if not await self._writer.fill(begin, since, slots):
+            if not await self._writer.fitted():
                 break
-            since, slots, size_bytes = past, [], 0
+            await self._writer.fill(begin, since, slots)
+            # While a query waits, the next slots are fetched and applied as these are stored.
+            if not self._writer.hurried or past.slot >= answer.tip.slot:
+                if not await self._writer.fitted():
+                    break
+                since = past
             if time.monotonic() >= self._save_s and self._writer.filled is not None:
-                await self._thread.run(self._save, past)
+                await self._thread.run(self._save, since)  # which is stored
+            since, slots, size_bytes = past, [], 0
         else:
+            await self._writer.fitted()
             return
+        await self._writer.fitted()
         await self._thread.run(self._forget)  # the file was of another store
         await anyio.sleep(PAUSE_S)
 

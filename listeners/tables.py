@@ -68,6 +68,7 @@ from trex_paxos.core.metadata.commands import (
     Member,
     Row,
     describe_command,
+    plain_put,
 )
 from trex_paxos.core.metadata.ring import Range
 from trex_paxos.core.sessions import encode_session
@@ -425,8 +426,8 @@ class _HistoryRow(msgspec.Struct, frozen=True, gc=False):
     slot: int
     kind: str
     key: str
-    old: msgspec.Raw | None
-    new: msgspec.Raw | None
+    old: msgspec.Struct | None
+    new: msgspec.Struct | None
     op: str
 
 
@@ -458,41 +459,40 @@ _KIND_NAMES: Final = {
 
 def row_json(row: Row) -> bytes:
     """A row of the state as the JSON object that its table and ``history`` show."""
-    match row:
+    return _json.encode(_shown(row))
+
+
+def _shown(row: Row) -> msgspec.Struct:
+    match row:  # the most frequent first; a pattern with fields takes longer than the encoding
+        case ConfigEntry():
+            raw = row.raw if type(row) is BytesEntry else None
+            return _ConfigRow(row.key, row.value, row.slot, row.lease, raw)
         case Member():
-            return _json.encode(
-                _MemberRow(
-                    row.id,
-                    row.address,
-                    row.zone,
-                    row.weight,
-                    row.state,
-                    row.attributes,
-                    row.tokens,
-                    row.joined_slot,
-                    row.updated_slot,
-                    row.lease or None,
-                )
+            return _MemberRow(
+                row.id,
+                row.address,
+                row.zone,
+                row.weight,
+                row.state,
+                row.attributes,
+                row.tokens,
+                row.joined_slot,
+                row.updated_slot,
+                row.lease or None,
             )
-        case BytesEntry(key=key, slot=slot, lease=lease, raw=raw):
-            return _json.encode(_ConfigRow(key, None, slot, lease, raw))
-        case ConfigEntry(key=key, value=value, slot=slot, lease=lease):
-            return _json.encode(_ConfigRow(key, value, slot, lease))
         case Claim():
-            return _json.encode(
-                _ClaimRow(
-                    row.id,
-                    row.kind,
-                    row.name,
-                    row.value,
-                    row.lease,
-                    row.shared,
-                    row.permits,
-                    row.token or None,
-                )
+            return _ClaimRow(
+                row.id,
+                row.kind,
+                row.name,
+                row.value,
+                row.lease,
+                row.shared,
+                row.permits,
+                row.token or None,
             )
-        case Lease(ttl_ms=ttl_ms, granted_slot=granted_slot):
-            return _json.encode(_LeaseRow(granted_slot, ttl_ms, granted_slot))
+        case Lease():
+            return _LeaseRow(row.granted_slot, row.ttl_ms, row.granted_slot)
 
 
 def ring_json(row: Range) -> bytes:
@@ -504,7 +504,8 @@ def describe_value(value: Value) -> tuple[str, str | None]:
     """(kind, key) of what a slot holds, as in ``commits``."""
     kind = _KIND_NAMES.get(value.kind)
     if kind is None:
-        return describe_command(value.command)
+        put = plain_put(value.command)  # most commands, and quicker to decode
+        return describe_command(value.command) if put is None else ("config_put", put.key)
     return kind, str(value.session) if value.kind in (Kind.CLOSE, Kind.SKIP) else None
 
 
@@ -589,8 +590,8 @@ def logged(slots: Sequence[AppliedSlot], values: Sequence[Value]) -> Iterator[St
 
 
 def _history_json(slot: int, change: Change) -> bytes:
-    old = msgspec.Raw(row_json(change.old)) if change.old is not None else None
-    new = msgspec.Raw(row_json(change.new)) if change.new is not None else None
+    old = _shown(change.old) if change.old is not None else None
+    new = _shown(change.new) if change.new is not None else None
     op = "insert" if old is None else "delete" if new is None else "update"
     return _json.encode(_HistoryRow(slot, change.kind, change.key, old, new, op))
 

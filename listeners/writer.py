@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import anyio
 
@@ -54,14 +54,11 @@ _log = logging.getLogger("trex.listener")
 _R = TypeVar("_R")
 
 
-class _Older:
+class _Older(NamedTuple):
     """Slots to be added to ``commits`` and ``history`` by ``store()``."""
 
-    def __init__(self, store: Callable[[], bool], slots: Sequence[AppliedSlot]) -> None:
-        self.store: Final = store
-        self.slots: Final = slots
-        self.done = False
-        self.fits = False
+    store: Callable[[], bool]
+    slots: Sequence[AppliedSlot]
 
 
 class StoreWriter:
@@ -85,6 +82,7 @@ class StoreWriter:
         """What is pending does not continue the store."""
         self._older: _Older | None = None
         """To be stored when nothing newer waits."""
+        self._fits = True
         self._note: StoreBatch | None = None
         self._tip = store.slot
         self._waiters = 0
@@ -219,18 +217,21 @@ class StoreWriter:
         while self._store.filled is None:
             await self._change()
 
-    async def fill(self, begin: int, past: Stored, slots: Sequence[AppliedSlot]) -> bool:
-        """As :meth:`Store.fill`, in a transaction of its own, after what waits now; the disk may
-        refuse meanwhile. One at a time."""
+    async def fill(self, begin: int, past: Stored, slots: Sequence[AppliedSlot]) -> None:
+        """Begin :meth:`Store.fill`, in a transaction of its own, after what waits now; the disk may
+        refuse meanwhile. One at a time: call :meth:`fitted` before the next."""
         await self.wait_stored(past.slot)
-        older = self._older = _Older(partial(self._store.fill, begin, past, slots), slots)
+        assert self._older is None, "one fill at a time"
+        self._older = _Older(partial(self._store.fill, begin, past, slots), slots)
         self._wake.set()
-        try:
-            while not older.done:
-                await self._change()
-        finally:
-            self._older = None
-        return older.fits
+
+    async def fitted(self) -> bool:
+        """Wait for the end of the :meth:`fill` under way, if there is one. False, once, if its
+        slots did not continue the store."""
+        while self._older is not None:
+            await self._change()
+        fits, self._fits = self._fits, True
+        return fits
 
     def reset(self, whole: Stored, tip: int = 0) -> None:
         """Store ``whole`` in place of all that is there, then what is added after this. What is not
@@ -280,8 +281,7 @@ class StoreWriter:
 
     async def _store_older(self, older: _Older) -> None:
         size_bytes = 3 * sum(len(slot.value) for slot in older.slots)
-        older.fits = await self._thread.run(self._in_thread, older.store, ROOM_BYTES + size_bytes)
-        older.done = True
+        self._fits = await self._thread.run(self._in_thread, older.store, ROOM_BYTES + size_bytes)
         self._older = None
         self._took()
 

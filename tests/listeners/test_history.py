@@ -387,6 +387,38 @@ def test_what_was_stored_meanwhile_is_added_if_it_is_still_at_hand(
     store.close()
 
 
+def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, monkeypatch):
+    log = Log()
+    store = open_store(tmp_path, fills=True)
+    log.more(98)
+    store.reset(*log.states[100])
+    seen, rows = [], store._rows
+    monkeypatch.setattr(store, "_rows", lambda sql: seen.append(store.filled) or rows(sql))
+    assert store.fill(1, Stored(0, log.chain(0), NOT_FORMED, NO_SESSIONS, EMPTY), log.slots[:50])
+    assert seen and None not in seen
+    store.close()
+
+
+@pytest.mark.parametrize("waited", [True, False])
+async def test_only_for_a_query_that_waits_it_fetches_while_it_stores(
+    tmp_path, monkeypatch, waited
+):
+    monkeypatch.setattr(history, "FILL_SLOTS", 10)
+    log = Log()
+    store = open_store(tmp_path / "a", fills=True)
+    log.more(398)
+    store.reset(*log.states[400])
+    is_storing = []
+    async with filling(store, log) as writer:
+        log.answers = lambda *_: is_storing.append(writer._older is not None)
+        with anyio.fail_after(DEADLINE_S):
+            while not writer.is_filled():
+                await (writer.wait_filled() if waited else writer._change())
+    assert any(is_storing) is waited
+    assert content(store) == replayed(tmp_path / "b", log)
+    store.close()
+
+
 def test_a_store_that_was_left_half_filled_is_filled_on(tmp_path):
     """As versions since the first that fills have left it: 40 of 100 slots are there."""
     path = tmp_path / "store.duckdb"
