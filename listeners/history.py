@@ -157,8 +157,9 @@ class Filler:
             if not await self._writer.fitted():
                 break
             await self._writer.fill(begin, since, slots)
-            # While a query waits, the next slots are fetched and applied as these are stored.
-            if not self._writer.hurried or past.slot >= answer.tip.slot:
+            # While a query waits, the next slots are fetched and applied as these are stored,
+            # unless these may be the last that are missing.
+            if not self._writer.hurried or past.slot >= self._writer.jumped_to:
                 if not await self._writer.fitted():
                     break
                 since = past

@@ -465,7 +465,7 @@ def row_json(row: Row) -> bytes:
 def _shown(row: Row) -> msgspec.Struct:
     match row:  # the most frequent first; a pattern with fields takes longer than the encoding
         case ConfigEntry():
-            raw = row.raw if type(row) is BytesEntry else None
+            raw = row.raw if isinstance(row, BytesEntry) else None
             return _ConfigRow(row.key, row.value, row.slot, row.lease, raw)
         case Member():
             return _MemberRow(

@@ -116,6 +116,11 @@ class StoreWriter:
         return self._store.wanted_from
 
     @property
+    def jumped_to(self) -> int:
+        """As :attr:`Store.jumped_to`."""
+        return self._store.jumped_to
+
+    @property
     def filled(self) -> int | None:
         """As :attr:`Store.filled`."""
         return self._store.filled

@@ -391,11 +391,16 @@ def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, m
     log = Log()
     store = open_store(tmp_path, fills=True)
     log.more(98)
-    store.reset(*log.states[100])
     seen, rows = [], store._rows
-    monkeypatch.setattr(store, "_rows", lambda sql: seen.append(store.filled) or rows(sql))
+
+    def looked_at(sql):
+        seen.append((store.slot, store.filled))
+        return rows(sql)
+
+    monkeypatch.setattr(store, "_rows", looked_at)
+    store.reset(*log.states[100])
     assert store.fill(1, Stored(0, log.chain(0), NOT_FORMED, NO_SESSIONS, EMPTY), log.slots[:50])
-    assert seen and None not in seen
+    assert (100, 0) in seen and (100, None) not in seen
     store.close()
 
 
@@ -416,6 +421,21 @@ async def test_only_for_a_query_that_waits_it_fetches_while_it_stores(
                 await (writer.wait_filled() if waited else writer._change())
     assert any(is_storing) is waited
     assert content(store) == replayed(tmp_path / "b", log)
+    store.close()
+
+
+async def test_nothing_is_fetched_beyond_the_part_that_completes_history(tmp_path, monkeypatch):
+    """An answer might come after the next jump, and be a snapshot that discards what is there."""
+    monkeypatch.setattr(history, "FILL_SLOTS", 10)
+    log = Log()
+    store = open_store(tmp_path, fills=True)
+    log.more(78)
+    store.reset(*log.states[80])
+    store.write(log.more(100))
+    async with filling(store, log) as writer:
+        with anyio.fail_after(DEADLINE_S):
+            await writer.wait_filled()
+    assert [first for _, first in log.asked] == [1, 41]
     store.close()
 
 
