@@ -12,6 +12,7 @@ import trex_paxos.voters.local
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.messages import Answer, Query, RefusalReason
+from trex_paxos.voters import driver
 from trex_paxos.voters.client import connect, connect_blocking
 from trex_paxos.voters.driver import Unauthorized, Unavailable
 
@@ -132,6 +133,21 @@ async def test_one_sees_ones_own_writes_at_a_voter_that_is_late(fake):
         fake.behind = {2: 8, 3: 8}
         await ours.get("a", read="local", at_least=ours.slot)
         assert fake.reads[1, True] == 1, "the leader has it for sure"
+
+
+@pytest.mark.parametrize("left_s", [-0.1, 0.005])
+async def test_a_read_that_overslept_its_deadline_says_which_slot_is_missing(monkeypatch, left_s):
+    async def oversleep(_pause_s):
+        fake.silent.add(fake.leader)  # in so short a time
+        monkeypatch.setattr(driver, "_now", lambda: began_s + 20 - left_s)
+
+    async with FakeCluster(1, patient=True) as fake, client(fake) as ours:
+        slot = (await ours.put("a", "1")).slot
+        began_s = driver._now()
+        monkeypatch.setattr(driver, "_now", lambda: began_s)
+        monkeypatch.setattr(anyio, "sleep", oversleep)
+        with pytest.raises(Unavailable, match=f"slot {slot + 1} was not there"):
+            await ours.get("a", at_least=slot + 1, deadline_s=20)
 
 
 async def test_a_slot_that_never_comes_is_waited_for_until_the_deadline(fake):
