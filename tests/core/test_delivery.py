@@ -5,13 +5,14 @@ from __future__ import annotations
 import itertools
 import random
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from tests.core.test_metadata import check
 from trex_paxos.core import delivery, paxos, sessions
 from trex_paxos.core.delivery import Delivery
-from trex_paxos.core.messages import NO_BALLOT, Kind, Value
+from trex_paxos.core.messages import NO_BALLOT, Kind, Value, decode_values, encode_value
 from trex_paxos.core.metadata import commands, ordered, state
 from trex_paxos.core.metadata.commands import (
     BytesPut,
@@ -157,3 +158,11 @@ def test_every_short_run_is_clipped_at_its_limits(monkeypatch):
         values = tuple(map(bytes, sizes))
         longest = max(count for count in (1, 2, 3) if count == 1 or sum(sizes[:count]) <= 3)
         assert paxos.clip(values) == values[:longest]
+
+
+def test_values_before_a_damaged_one_are_decoded():
+    value = Value(Kind.NOOP, NO_BALLOT, 5)
+    decoded = decode_values([encode_value(value), b"\xc1"])
+    assert next(decoded) == value
+    with pytest.raises(msgspec.DecodeError):
+        next(decoded)
