@@ -255,7 +255,7 @@ async def test_another_voters_log_may_reach_back_further(tmp_path):
     log.more(198)
     log.more(100)
     offer = log.offer(200)
-    log.answers = lambda voter, first: None if voter == 3 or first > 1 else offer
+    log.answers = lambda _, first: offer if first == 1 and len(log.asked) < 3 else None
     async with filling(store, log) as writer:
         writer.reset(log.states[300])
         await writer.wait_missing()
