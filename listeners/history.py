@@ -167,7 +167,6 @@ class Filler:
                 await self._thread.run(self._save, since)  # which is stored
             since, slots, size_bytes = past, [], 0
         else:
-            await self._writer.fitted()
             return
         await self._writer.fitted()
         await self._thread.run(self._forget)  # the file was of another store

@@ -68,7 +68,6 @@ from trex_paxos.core.metadata.commands import (
     Member,
     Row,
     describe_command,
-    plain_put,
 )
 from trex_paxos.core.metadata.ring import Range
 from trex_paxos.core.sessions import encode_session
@@ -504,8 +503,7 @@ def describe_value(value: Value) -> tuple[str, str | None]:
     """(kind, key) of what a slot holds, as in ``commits``."""
     kind = _KIND_NAMES.get(value.kind)
     if kind is None:
-        put = plain_put(value.command)  # most commands, and quicker to decode
-        return describe_command(value.command) if put is None else ("config_put", put.key)
+        return describe_command(value.command)
     return kind, str(value.session) if value.kind in (Kind.CLOSE, Kind.SKIP) else None
 
 
