@@ -10,8 +10,8 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
+from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.lease_clock import LeaseClock
 from trex_paxos.core.messages import Kind
 from trex_paxos.voters import ConnectionState, Unavailable, connect, connect_blocking
 from trex_paxos.voters import driver as driver_module
@@ -80,7 +80,7 @@ async def test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more
 
 
 async def test_a_lease_that_the_cluster_dropped_is_a_loss(fake, monkeypatch):
-    clock = LeaseClock(monkeypatch)
+    clock = HeldClock(monkeypatch)
     async with opened(fake) as client:
         states = client.states()
         await reaches(states, SUSPENDED, CONNECTED)
@@ -95,7 +95,7 @@ async def test_a_lease_that_the_cluster_dropped_is_a_loss(fake, monkeypatch):
 async def test_a_lease_that_nobody_could_renew_is_a_loss_by_the_clock_of_its_holder(
     fake, monkeypatch
 ):
-    clock = LeaseClock(monkeypatch)
+    clock = HeldClock(monkeypatch)
     async with opened(fake) as client:
         states = client.states()
         async with client.lease(1500) as lease:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from trex_paxos.voters import client, keeper, locks, states
 
 
-class LeaseClock:
+class HeldClock:
     """It stands still until the test changes ``now_s``. So no lease is lost because a busy machine
     paused the test, and none is renewed unasked."""
 
