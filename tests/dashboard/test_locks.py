@@ -10,7 +10,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.dashboard.one_voter import one_voter
-from tests.dashboard.test_cli import Ran
+from tests.dashboard.test_cli import Ran, patient
 from tests.voters.here import SOON_S
 from trex_paxos.dashboard.verbs import common, locks
 from trex_paxos.dashboard.verbs.locks import LOST
@@ -51,7 +51,8 @@ def test_a_command_runs_while_its_lock_is_held(client, tmp_path):
     assert argument == "--ttl"
     with client.lock("l") as lock:
         assert lock.token > int(token) > 0
-        ran = Ran("lock", "l", "--deadline", "0.2", "--", "touch", str(tmp_path / "never"))
+        never = ("--", "touch", str(tmp_path / "never"))
+        ran = patient("lock", "l", *never, until=lambda ran: "not free" in ran.err)
         assert ran.code == common.NO_QUORUM and "The command was not started" in ran.err
         assert not (tmp_path / "never").exists()
         (row,) = Ran("locks", "--json").rows

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.dashboard.test_cli import Ran
+from tests.dashboard.test_cli import Ran, patient
 from tests.dashboard.test_locks import client  # noqa: F401 - a fixture
 
 
@@ -25,7 +25,8 @@ def test_a_plan_is_taken_step_by_step(client):  # noqa: F811 - the fixture
     late = Ran("ring", "finish", "n4")
     assert late.code == 1 and "Start the plan for n4 first: `trex ring start n4`" in late.err
     assert step("start", "n4") == ("join", "started", ["n4"])
-    waiting = Ran("ring", "run", "n4", "--deadline", "0.1", "--where", "role=store")
+    run = ("ring", "run", "n4", "--where", "role=store")
+    waiting = patient(*run, until=lambda ran: ran.err.startswith("Waiting"))
     assert waiting.code == 4 and waiting.err.startswith("Waiting for n4 to fetch ranges\n")
     assert "`trex ring run n4` goes on with the plan" in waiting.err
     assert step("fetched", "n4") == step("plans") == ("join", "started", [])
