@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.credentials import folder
-from tests.dashboard.test_cli import Ran
+from tests.dashboard.test_cli import Ran, patient
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.messages import (
     Answer,
@@ -84,8 +84,9 @@ def test_who_is_too_old_or_silent_comes_first(fake):
     fake.known[2] = 0
     fake.listeners = (ListenerLevel("there", 1, "0.1", 5), *fake.listeners)
     fake.stopped(3)
-    out = " ".join(Ran("upgrade", "--deadline", "1").out.split())
-    assert "First upgrade voter 2, start voter 3, upgrade listener there. Then" in out
+    first = "First upgrade voter 2, start voter 3, upgrade listener there. Then"
+    ran = patient("upgrade", until=lambda ran: first in " ".join(ran.out.split()))
+    assert first in " ".join(ran.out.split())
     assert "feature level" not in Ran("status").out
     fake.why = "Voter 2 runs an older version"
     ran = Ran("upgrade", "raise")

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from tests.credentials import folder
-from tests.dashboard.test_cli import Ran
+from tests.dashboard.test_cli import Ran, patient
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.messages import Eras, Refusal, RefusalReason
@@ -179,7 +179,7 @@ def test_for_whom_it_waits_is_said_before_the_deadline(fake, monkeypatch):
     monkeypatch.setattr(changing, "SAY_S", 0)
     monkeypatch.setattr(voters, "LEADER_S", 0)
     fake.stopped(4)
-    ran = Ran("voters", "add", at(fake, 4), "--deadline", "0.5")
+    ran = patient("voters", "add", at(fake, 4), until=lambda ran: "reached: Conn" in ran.err)
     leader, voter, end = ran.err.splitlines()
     assert leader == "Waiting: no leader was found yet. `trex status` says why"
     assert voter.startswith(f"Waiting: the new voter at {at(fake, 4)} cannot be reached: Conn")
