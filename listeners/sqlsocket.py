@@ -22,8 +22,9 @@ import anyio
 import anyio.abc
 import msgspec
 
+from trex_paxos.core.host.accepting import Acceptor
 from trex_paxos.core.host.logs import log_event
-from trex_paxos.core.host.unix import make_private, remove_own
+from trex_paxos.core.host.unix import private_socket, remove_own
 from trex_paxos.listeners.sql import (
     _TAKEN,
     _TOO_DEEP,
@@ -49,6 +50,8 @@ ENCODERS: Final = 2
 """Threads that encode answers: the largest takes a second, in which the loop goes on."""
 CONNECTIONS_MAX: Final = 32
 """Most connections to the socket; one more is told so and closed."""
+CONNECTIONS_WAITING_MAX: Final = 100
+"""Most connections that wait to be accepted."""
 IDLE_S: Final = 60.0
 """A connection without a request for this many seconds is closed."""
 SOCKET_AGAIN_S: Final = 1.0
@@ -169,19 +172,20 @@ async def serve_sql(
             connection = _Connection(reader, writer, run_query, encoders, counts, connections)
             tasks.start_soon(connection.serve)
 
-        server: asyncio.Server | None = None
+        def protocol() -> asyncio.StreamReaderProtocol:
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(SQL_BYTES_MAX), connected)
+
+        server: Acceptor | None = None
         mine, started, why = 0, False, ""
         try:
             while True:
                 if server is None or not _is_there(path):
                     if server is not None:
-                        server.close()
+                        await server.aclose()
+                        server = None
                     try:
-                        _check_place(path)
-                        server = await asyncio.start_unix_server(
-                            connected, path, limit=SQL_BYTES_MAX
-                        )
-                        mine = make_private(path)
+                        sock, mine = _listening(path)
+                        server = Acceptor(sock, protocol)
                     except (OSError, SqlUnavailableError) as error:
                         if str(error) != why:
                             why = str(error)
@@ -191,11 +195,11 @@ async def serve_sql(
                         task_status.started(path)
                 await anyio.sleep(SOCKET_AGAIN_S)
         finally:
-            if server is not None:
-                server.close()
             remove_own(path, mine)
             encoders.close()
             tasks.cancel_scope.cancel()
+            if server is not None:
+                await server.aclose()
 
 
 class _Connection:
@@ -316,6 +320,14 @@ class _Connection:
             self._counts["sql_slow"] += 1
             self._writer.transport.abort()
             return False
+
+
+def _listening(path: Path) -> tuple[socket.socket, int]:
+    """Our socket at ``path``, and the inode of its file."""
+    _check_place(path)
+    if path.is_socket():
+        path.unlink()  # also if the listener before this one has not ended yet
+    return private_socket(path, CONNECTIONS_WAITING_MAX)
 
 
 def _check_place(path: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import time
 
@@ -14,7 +13,6 @@ from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.host import addresses
 from trex_paxos.core.host.addresses import (
     NotYetError,
-    accept,
     address_of,
     addresses_of,
     interfaces,
@@ -132,22 +130,6 @@ def test_datagrams_reach_addresses_of_both_kinds_from_any(own):
             mouth.sendto(b"to you", ear.getsockname()[:2])
             assert ear.recv(9) == b"to you"
     mouth.close()
-
-
-async def test_accepting_may_be_cancelled_as_a_connection_comes():
-    """With ``loop.sock_accept`` the callback fails, which ends this test."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        server.setblocking(False)
-        accepting = asyncio.create_task(accept(server))
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
-        with socket.create_connection(server.getsockname()):
-            asyncio.get_running_loop().call_soon(accepting.cancel)
-            with pytest.raises(asyncio.CancelledError):
-                await accepting
-            again = await accept(server)
-            assert again.getblocking() is False
-            again.close()
 
 
 # --- a host that others cannot reach ---------------------------------------------------------

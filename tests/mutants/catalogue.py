@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from tests.mutants.accepting import ACCEPTING
 from tests.mutants.carry import CARRY
 from tests.mutants.core import CORE
 from tests.mutants.disk import DISK
@@ -82,4 +83,5 @@ MUTANTS: Final = (
     *LOCKS,
     *PLANS,
     *QUICK,
+    *ACCEPTING,
 )

@@ -90,7 +90,7 @@ HTTP: Final = (
     one(
         "http-socket-for-all",
         "the unix socket is its owner's alone",
-        PLACE,
+        "trex_core/host/unix.py",
         "        inode = make_private(path)  # before anybody can connect\n",
         "        inode = 0\n",
         _SERVICE + "test_the_service_lives_beside_its_listener_and_ends_with_it",

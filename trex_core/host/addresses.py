@@ -17,8 +17,6 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
-import anyio
-
 from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
 from trex_paxos.core.host.aside import call_aside
 from trex_paxos.core.hosts import is_address, is_ipv6, is_loopback, is_network
@@ -121,19 +119,6 @@ def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
 
 def _means_loopback(host: str) -> bool:
     return host == "localhost" or is_loopback(host)
-
-
-async def accept(listening: socket.socket) -> socket.socket:
-    """The next connection. ``loop.sock_accept`` fails with ``InvalidStateError`` when it is
-    cancelled at the moment in which a connection comes."""
-    while True:
-        try:
-            sock, _ = listening.accept()
-        except BlockingIOError:
-            await anyio.wait_readable(listening)
-        else:
-            sock.setblocking(False)
-            return sock
 
 
 # --- sockets ----------------------------------------------------------------------------------

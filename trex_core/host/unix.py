@@ -2,8 +2,41 @@
 
 from __future__ import annotations
 
+import os
+import socket
+import stat
 from contextlib import suppress
 from pathlib import Path
+
+
+def private_socket(path: Path, waiting_max: int) -> tuple[socket.socket, int]:
+    """A listening socket that only its owner can use, and the inode of its file. One that nobody
+    serves any more is replaced. Raises ``OSError``."""
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with suppress(FileNotFoundError):
+            if stat.S_ISSOCK(path.lstat().st_mode) and not _is_served(path):
+                path.unlink()
+        sock.bind(os.fspath(path))
+        inode = make_private(path)  # before anybody can connect
+        sock.listen(waiting_max)
+    except BaseException:
+        sock.close()
+        raise
+    return sock, inode
+
+
+def _is_served(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.settimeout(1)
+        try:
+            client.connect(os.fspath(path))
+        except ConnectionRefusedError:
+            return False
+        except OSError:
+            pass
+    return True
 
 
 def make_private(path: Path) -> int:

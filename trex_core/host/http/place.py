@@ -6,11 +6,9 @@ while the child starts again wait instead of being refused.
 
 from __future__ import annotations
 
-import os
 import socket
-import stat
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +18,7 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.host.addresses import address_of, server_socket
 from trex_paxos.core.host.credentials import Credentials
 from trex_paxos.core.host.http.credentials import Tls, Tokens
-from trex_paxos.core.host.unix import make_private, remove_own
+from trex_paxos.core.host.unix import private_socket, remove_own
 from trex_paxos.core.hosts import is_loopback, split_port
 
 UNIX: Final = "unix:"
@@ -102,7 +100,7 @@ def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
     where, inode = _parsed(option, address), 0
     try:
         if isinstance(where, Path):
-            sock, inode = _unix(where)
+            sock, inode = private_socket(where, BACKLOG)
         else:
             sock = server_socket(address_of(where[0]), where[1], BACKLOG)
     except OSError as error:
@@ -115,33 +113,3 @@ def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
         if isinstance(where, Path):
             remove_own(where, inode)
         sock.close()
-
-
-def _unix(path: Path) -> tuple[socket.socket, int]:
-    """A socket that only its owner can use, and the inode of its file. One that nobody serves any
-    more is replaced."""
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with suppress(FileNotFoundError):
-            if stat.S_ISSOCK(path.lstat().st_mode) and not _is_served(path):
-                path.unlink()
-        sock.bind(os.fspath(path))
-        inode = make_private(path)  # before anybody can connect
-        sock.listen(BACKLOG)
-    except BaseException:
-        sock.close()
-        raise
-    return sock, inode
-
-
-def _is_served(path: Path) -> bool:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
-        client.settimeout(1)
-        try:
-            client.connect(os.fspath(path))
-        except ConnectionRefusedError:
-            return False
-        except OSError:
-            pass
-    return True

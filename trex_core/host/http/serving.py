@@ -16,13 +16,11 @@ from uvicorn.config import Config
 from uvicorn.server import ServerState
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.host.accepting import Acceptor
 from trex_paxos.core.host.http.connection import IDLE_S, Connection
 from trex_paxos.core.host.http.credentials import Tls
-from trex_paxos.core.host.http.place import BACKLOG
 from trex_paxos.core.host.logs import log_event
 
-HANDSHAKE_S: Final = 5.0
-"""Seconds that a TLS handshake may take."""
 REFRESH_S: Final = 1.0
 """Whether certificates were renewed is looked at so often, in seconds."""
 STOP_S: Final = 1.0
@@ -58,19 +56,14 @@ async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> 
     )
     config.load()
     state = ServerState()
-    server = await asyncio.get_running_loop().create_server(
-        lambda: Connection(config, state, {}),
-        sock=sock,
-        backlog=BACKLOG,
-        ssl=tls.context if tls is not None else None,
-        ssl_handshake_timeout=HANDSHAKE_S if tls is not None else None,
-    )
+    context = tls.context if tls is not None else None
+    acceptor = Acceptor(sock, lambda: Connection(config, state, {}), context)
     refreshing = asyncio.create_task(_refresh(state, tls))
     try:
         yield
     finally:
         refreshing.cancel()
-        server.close()
+        await acceptor.aclose()
         for connection in tuple(state.connections):
             connection.shutdown()
         if state.tasks:

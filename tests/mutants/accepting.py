@@ -1,0 +1,37 @@
+"""Mutants of accepting: connections that stay open when their server has stopped."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.mutants.sources import RELAY, one
+
+ACCEPTOR = "trex_core/host/accepting.py"
+_OUTLIVES: Final = "test_accepting.py::test_no_connection_outlives_its_server"
+
+ACCEPTING: Final = (
+    one(
+        "accepted-and-cancelled",
+        "a connection is closed also if its task has not begun",
+        ACCEPTOR,
+        "        while self.new:\n            self.drop_oldest()\n",
+        "        for task in self._tasks:\n            task.cancel()\n",
+        _OUTLIVES + "[archive]",
+    ),
+    one(
+        "relay-waits-for-a-goodbye",
+        "a relay that stops ends a connection whose handshake has just ended",
+        RELAY,
+        "            hang_up(sock)  # if",
+        "            # if",
+        _OUTLIVES + "[relay]",
+    ),
+    one(
+        "greetings-without-limit",
+        "only so many handshakes are under way",
+        "voters/frames.py",
+        "            self.drop_oldest()\n",
+        "",
+        "test_accepting.py::test_the_oldest_handshakes_make_room_for_new_ones",
+    ),
+)

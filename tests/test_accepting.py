@@ -1,0 +1,178 @@
+"""Accepting connections: a server that stops closes each of them, however new it is."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections import Counter
+from contextlib import ExitStack, asynccontextmanager
+
+import anyio
+import pytest
+
+from tests.credentials import papers
+from tests.listeners.backbone import Backbone, make_cluster
+from tests.listeners.test_relay import relaying, trusting
+from tests.voters.here import SOON_S, some_cluster
+from tests.voters.test_archive import CONFIG, scene
+from trex_paxos.core.host import accepting
+from trex_paxos.core.host.addresses import server_socket
+from trex_paxos.core.host.http.credentials import Tls
+from trex_paxos.core.host.http.serving import serving
+from trex_paxos.core.wire import Channel
+from trex_paxos.listeners.sqlsocket import serve_sql
+from trex_paxos.voters import frames
+from trex_paxos.voters.frames import FrameConnection, FrameServer, Greeter
+
+PASSES = 12
+"""After so many passes of the loop, each server here has finished with a new connection."""
+CLOSING_PASSES = 10
+"""So many passes of the loop may lie between the stop and the end of a connection."""
+HERE = "127.0.0.1"
+
+
+@asynccontextmanager
+async def voter_port(_folder):
+    with some_cluster() as cluster:
+        limits = {"connections_max": 8, "body_bytes_max": 100, "write_bytes_max": 100}
+        context = papers(cluster, "voter-1").server
+        server = FrameServer(
+            "test", cluster.cluster_id_bytes, Channel.PEER, context, Counter().update, **limits
+        )
+        server.connection = lambda: FrameConnection(server)
+        await server.listen(HERE, cluster.voter(1).peer_port, "peer_port")
+        yield (HERE, cluster.voter(1).peer_port), papers(cluster).client
+        await server.aclose()
+
+
+@asynccontextmanager
+async def archive(folder):
+    async with scene(folder) as stage:
+        yield (HERE, stage.port), papers(CONFIG, "listener").client
+
+
+@asynccontextmanager
+async def relay(_folder):
+    backbone = Backbone(make_cluster())
+    async with relaying(backbone, trusting(backbone), Counter()) as made:
+        port = int(made.address.rpartition(":")[2])
+        yield (HERE, port), papers(backbone.cluster, "listener").client
+    backbone.close()
+
+
+async def unasked(_request, _receive=None, _send=None):
+    raise AssertionError("no client here sends a request")
+
+
+@asynccontextmanager
+async def http(_folder):
+    sock = server_socket(HERE, 0, 8)
+    async with serving(unasked, sock):
+        yield sock.getsockname(), None
+
+
+@asynccontextmanager
+async def https(_folder):
+    sock = server_socket(HERE, 0, 8)
+    async with serving(unasked, sock, Tls(papers(CONFIG, "listener"), None)):
+        yield sock.getsockname(), papers(CONFIG).client
+
+
+@asynccontextmanager
+async def sql(folder):
+    async with anyio.create_task_group() as tasks:
+        yield str(await tasks.start(serve_sql, folder / "sql.sock", unasked)), None
+        tasks.cancel_scope.cancel()
+
+
+def connected(address, context):
+    sock = socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET)
+    sock.connect(address)
+    sock.setblocking(False)
+    return context.wrap_socket(sock, do_handshake_on_connect=False) if context else sock
+
+
+def has_ended(client):
+    """Also takes the next step of the client's handshake."""
+    try:
+        return not client.recv(1)
+    except (BlockingIOError, ssl.SSLWantReadError):
+        return False
+    except OSError:
+        return True
+
+
+@pytest.mark.parametrize("server", [voter_port, archive, relay, http, https, sql])
+async def test_no_connection_outlives_its_server(server, tmp_path_factory, monkeypatch):
+    accepted, accept = [], socket.socket.accept
+
+    def keep(listening):
+        accepted.append(accept(listening))
+        return accepted[-1]
+
+    monkeypatch.setattr(socket.socket, "accept", keep)  # or the collector would close them
+    for passes in range(PASSES):
+        async with server(tmp_path_factory.mktemp("s")) as (address, context):
+            client = connected(address, context)
+            for _ in range(passes):
+                assert not has_ended(client)
+                await asyncio.sleep(0)
+        with client:
+            for _ in range(CLOSING_PASSES):
+                await asyncio.sleep(0)
+            assert all(sock.fileno() < 0 for sock, _ in accepted), f"after {passes} passes"
+    assert len(accepted) > PASSES // 2
+
+
+@asynccontextmanager
+async def greeting():
+    """A voter's port; what it counts comes in a queue."""
+    listening, counted = server_socket(HERE, 0, 8), asyncio.Queue()
+    context = papers(CONFIG, "listener").server
+    greeter = Greeter("port", listening, context, asyncio.Protocol, counted.put_nowait)
+    try:
+        async with asyncio.timeout(SOON_S):
+            yield listening.getsockname(), counted, greeter
+    finally:
+        await greeter.aclose()
+    assert counted.empty()
+
+
+async def test_the_oldest_handshakes_make_room_for_new_ones(monkeypatch):
+    monkeypatch.setattr(frames, "GREETINGS_MAX", 1)
+    monkeypatch.setattr(accepting, "HANDSHAKE_S", 2 * SOON_S)
+    with ExitStack() as stack:
+        async with greeting() as (address, counted, greeter):
+            *old, new = (stack.enter_context(connected(address, None)) for _ in range(3))
+            for client in old:
+                assert await counted.get() == "port.too_many_greetings"
+                assert len(greeter.new) == 1
+                await anyio.wait_readable(client)
+                assert has_ended(client)
+            assert not has_ended(new)
+
+
+async def test_a_handshake_that_does_not_end_in_time_is_closed(monkeypatch):
+    monkeypatch.setattr(accepting, "HANDSHAKE_S", 0.01)
+    async with greeting() as (address, counted, _):
+        with connected(address, None) as client:
+            assert await counted.get() == "port.tls_unfinished"
+            await anyio.wait_readable(client)
+            assert has_ended(client)
+
+
+async def test_accepting_may_be_cancelled_as_a_connection_comes():
+    """With ``loop.sock_accept`` the callback fails, which ends this test."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setblocking(False)
+        task = asyncio.create_task(accepting.accept(server))
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        with socket.create_connection(server.getsockname()):
+            asyncio.get_running_loop().call_soon(task.cancel)
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            again = await accepting.accept(server)
+            assert again.getblocking() is False
+            again.close()

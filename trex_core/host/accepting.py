@@ -1,0 +1,123 @@
+"""Accepting connections so that none stays open when the server stops.
+
+``asyncio.Server.close()`` forgets a connection that was accepted but has no protocol yet. So does
+cancelling the task that makes its transport, if that task has not begun.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import anyio
+
+ACCEPT_AGAIN_S: Final = 0.1
+"""When the process has no file descriptor left, accepting is tried again after this time."""
+HANDSHAKE_S: Final = 5.0
+"""Seconds that a TLS handshake may take."""
+BURST: Final = 64
+"""While so many connections wait for their protocol, one more is accepted per pass of the loop."""
+
+
+async def accept(listening: socket.socket) -> socket.socket:
+    """The next connection. ``loop.sock_accept`` fails with ``InvalidStateError`` when it is
+    cancelled at the moment in which a connection comes."""
+    while True:
+        try:
+            sock, _ = listening.accept()
+        except BlockingIOError:
+            await anyio.wait_readable(listening)
+        else:
+            sock.setblocking(False)
+            return sock
+
+
+def hang_up(sock: socket.socket) -> None:
+    """End the connection. Whoever reads ``sock`` sees the end, and closes it."""
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_RDWR)
+
+
+class Acceptor:
+    """Accepts connections on ``listening`` and gives each a protocol from ``factory``; with a
+    ``context``, after a TLS handshake. When such a connection is closed, the other end has
+    ``goodbye_s`` seconds to answer (None: the loop's default)."""
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        factory: Callable[[], asyncio.BaseProtocol],
+        context: ssl.SSLContext | None = None,
+        goodbye_s: float | None = None,
+    ) -> None:
+        listening.setblocking(False)
+        self._listening = listening
+        self._factory = factory
+        self._context = context
+        self._goodbye_s = goodbye_s
+        self._loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.new: Final[dict[socket.socket, None]] = {}
+        """Connections that wait for their protocol, oldest first."""
+        self._accepting = self._loop.create_task(self._accept())
+
+    async def pause(self) -> None:
+        """Wait until the next connection may be accepted. May be overridden."""
+        if len(self.new) >= BURST:
+            await asyncio.sleep(0)
+
+    def accept_failed(self) -> None:
+        """No connection could be accepted. May be overridden."""
+
+    def handshake_failed(self, error: OSError) -> None:
+        """A new connection has ended without a protocol. May be overridden."""
+
+    def drop_oldest(self) -> None:
+        """End the oldest new connection. That is no failed handshake."""
+        oldest = next(iter(self.new))
+        del self.new[oldest]
+        hang_up(oldest)
+
+    async def aclose(self) -> None:
+        """Accept no more. Afterwards each connection is closed, or its protocol has it."""
+        self._accepting.cancel()
+        while self.new:
+            self.drop_oldest()
+        with anyio.CancelScope(shield=True):  # it takes a few passes of the loop
+            try:
+                await asyncio.wait([self._accepting, *self._tasks])
+            finally:
+                self._listening.close()
+
+    async def _accept(self) -> None:
+        while True:
+            try:
+                sock = await accept(self._listening)
+            except OSError:
+                self.accept_failed()
+                await asyncio.sleep(ACCEPT_AGAIN_S)
+                continue
+            self.new[sock] = None
+            task = self._loop.create_task(self._connect(sock))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            await self.pause()
+
+    async def _connect(self, sock: socket.socket) -> None:
+        try:
+            await self._loop.connect_accepted_socket(
+                self._factory,
+                sock,
+                ssl=self._context,
+                ssl_handshake_timeout=HANDSHAKE_S if self._context else None,
+                ssl_shutdown_timeout=self._goodbye_s,
+            )
+        except OSError as error:
+            if sock in self.new:
+                self.handshake_failed(error)
+        finally:
+            self.new.pop(sock, None)
