@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import socket
 import ssl
 from collections import Counter
@@ -18,6 +20,7 @@ from tests.voters.here import SOON_S, some_cluster
 from tests.voters.test_archive import CONFIG, scene
 from trex_paxos.core.host import accepting
 from trex_paxos.core.host.addresses import server_socket
+from trex_paxos.core.host.http import connection
 from trex_paxos.core.host.http.credentials import Tls
 from trex_paxos.core.host.http.serving import serving
 from trex_paxos.core.wire import Channel
@@ -103,15 +106,38 @@ def has_ended(client):
         return True
 
 
-@pytest.mark.parametrize("server", [voter_port, archive, relay, http, https, sql])
-async def test_no_connection_outlives_its_server(server, tmp_path_factory, monkeypatch):
-    accepted, accept = [], socket.socket.accept
+@pytest.fixture
+def accepted(monkeypatch):
+    """The sockets that were accepted. They are kept, or the garbage collector would close them."""
+    kept, accept = [], socket.socket.accept
 
     def keep(listening):
-        accepted.append(accept(listening))
-        return accepted[-1]
+        sock, address = accept(listening)
+        kept.append(sock)
+        return sock, address
 
-    monkeypatch.setattr(socket.socket, "accept", keep)  # or the collector would close them
+    monkeypatch.setattr(socket.socket, "accept", keep)
+    return kept
+
+
+async def let_pass(passes):
+    for _ in range(passes):
+        await asyncio.sleep(0)
+
+
+async def still_open(accepted):
+    await let_pass(CLOSING_PASSES)
+    return [sock for sock in accepted if sock.fileno() >= 0]
+
+
+async def until(holds):
+    async with asyncio.timeout(SOON_S):
+        while not holds():
+            await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("server", [voter_port, archive, relay, http, https, sql])
+async def test_no_connection_outlives_its_server(server, tmp_path_factory, accepted):
     for passes in range(PASSES):
         async with server(tmp_path_factory.mktemp("s")) as (address, context):
             client = connected(address, context)
@@ -119,10 +145,71 @@ async def test_no_connection_outlives_its_server(server, tmp_path_factory, monke
                 assert not has_ended(client)
                 await asyncio.sleep(0)
         with client:
-            for _ in range(CLOSING_PASSES):
-                await asyncio.sleep(0)
-            assert all(sock.fileno() < 0 for sock, _ in accepted), f"after {passes} passes"
+            assert not await still_open(accepted), f"after {passes} passes"
     assert len(accepted) > PASSES // 2
+
+
+@pytest.mark.parametrize("passes", range(5))
+async def test_http_that_is_cancelled_while_it_stops_closes_its_connections(passes, accepted):
+    sock, stop = server_socket(HERE, 0, 8), asyncio.Event()
+
+    async def serve():
+        async with serving(unasked, sock):
+            await stop.wait()
+
+    task = asyncio.create_task(serve())
+    with connected(sock.getsockname(), None):
+        await until(lambda: accepted)
+        assert await still_open(accepted)
+        stop.set()
+        await let_pass(passes)
+        task.cancel()
+        await asyncio.wait([task])
+        assert not await still_open(accepted)
+
+
+async def test_a_server_that_stops_leaves_a_crowd_to_its_successor(accepted):
+    with ExitStack() as stack:
+        async with http(None) as (address, _):
+            for _ in range(8):
+                stack.enter_context(connected(address, None))
+            await until(lambda: accepted)
+    assert len(accepted) <= 2
+
+
+async def test_a_crowd_does_not_exceed_the_limit_of_http_connections(accepted, monkeypatch):
+    """Also if all of them get their protocol in one pass, as after their TLS handshakes."""
+
+    async def no_pause(_acceptor):
+        pass
+
+    monkeypatch.setattr(accepting.Acceptor, "pause", no_pause)
+    monkeypatch.setattr(connection, "CONNECTIONS_MAX", 2)
+    with ExitStack() as stack:
+        async with http(None) as (address, _):
+            for _ in range(8):
+                stack.enter_context(connected(address, None))
+            await until(lambda: len(accepted) == 8)
+            assert len(await still_open(accepted)) == 2
+
+
+@pytest.mark.parametrize("error", [MemoryError(), OSError(errno.EMFILE, os.strerror(errno.EMFILE))])
+async def test_a_lack_of_memory_or_descriptors_is_logged_once_and_passes(
+    error, accepted, monkeypatch, caplog
+):
+    errors, accept = [error] * 3, socket.socket.accept
+
+    def failing(listening):
+        if errors:
+            raise errors.pop()
+        return accept(listening)
+
+    monkeypatch.setattr(socket.socket, "accept", failing)
+    monkeypatch.setattr(accepting, "ACCEPT_AGAIN_S", 0)
+    async with http(None) as (address, _):
+        with connected(address, None):
+            await until(lambda: accepted)
+    assert [record.message for record in caplog.records] == ["connection.accept.failed"]
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""Mutants of accepting: connections that stay open when their server has stopped."""
+"""Mutants of accepting: connections that stay open, or are more than a limit allows."""
 
 from __future__ import annotations
 
@@ -25,6 +25,22 @@ ACCEPTING: Final = (
         "            hang_up(sock)  # if",
         "            # if",
         _OUTLIVES + "[relay]",
+    ),
+    one(
+        "accepted-all-at-once",
+        "one connection is accepted per pass of the loop",
+        ACCEPTOR,
+        "        await asyncio.sleep(0)\n",
+        "",
+        "test_accepting.py::test_a_server_that_stops_leaves_a_crowd_to_its_successor",
+    ),
+    one(
+        "accepted-beyond-the-limit",
+        "a connection that is closed makes room for one other only",
+        "trex_core/host/http/connection.py",
+        "        self.connections.discard(self)  # or",
+        "        # or",
+        "test_accepting.py::test_a_crowd_does_not_exceed_the_limit_of_http_connections",
     ),
     one(
         "greetings-without-limit",

@@ -7,6 +7,7 @@ cancelling the task that makes its transport, if that task has not begun.
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import ssl
 from collections.abc import Callable
@@ -15,12 +16,13 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.core.host.logs import log_event
+
 ACCEPT_AGAIN_S: Final = 0.1
-"""When the process has no file descriptor left, accepting is tried again after this time."""
+"""When the process has no file descriptor or memory left, it accepts again after this time."""
 HANDSHAKE_S: Final = 5.0
 """Seconds that a TLS handshake may take."""
-BURST: Final = 64
-"""While so many connections wait for their protocol, one more is accepted per pass of the loop."""
+LOG: Final = logging.getLogger("trex.accepting")
 
 
 async def accept(listening: socket.socket) -> socket.socket:
@@ -63,15 +65,20 @@ class Acceptor:
         self._tasks: set[asyncio.Task[None]] = set()
         self.new: Final[dict[socket.socket, None]] = {}
         """Connections that wait for their protocol, oldest first."""
+        self._failing = False
         self._accepting = self._loop.create_task(self._accept())
 
     async def pause(self) -> None:
-        """Wait until the next connection may be accepted. May be overridden."""
-        if len(self.new) >= BURST:
-            await asyncio.sleep(0)
+        """Wait until the next connection may be accepted: for one pass of the loop, so that a
+        server that stops takes few of those that wait for its successor. May be overridden."""
+        await asyncio.sleep(0)
 
-    def accept_failed(self) -> None:
-        """No connection could be accepted. May be overridden."""
+    def accept_failed(self, error: OSError | MemoryError) -> None:
+        """No connection could be accepted: log it, once until it works again. May be overridden."""
+        if not self._failing:
+            self._failing = True
+            why = str(error) or "there is no memory left"
+            log_event(LOG, logging.WARNING, "connection.accept.failed", {"why": why})
 
     def handshake_failed(self, error: OSError) -> None:
         """A new connection has ended without a protocol. May be overridden."""
@@ -96,16 +103,19 @@ class Acceptor:
     async def _accept(self) -> None:
         while True:
             try:
-                sock = await accept(self._listening)
-            except OSError:
-                self.accept_failed()
+                self._take(await accept(self._listening))
+                await self.pause()
+            except (OSError, MemoryError) as error:
+                with suppress(MemoryError):
+                    self.accept_failed(error)
                 await asyncio.sleep(ACCEPT_AGAIN_S)
-                continue
-            self.new[sock] = None
-            task = self._loop.create_task(self._connect(sock))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-            await self.pause()
+
+    def _take(self, sock: socket.socket) -> None:
+        task = self._loop.create_task(self._connect(sock))
+        self.new[sock] = None
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        self._failing = False
 
     async def _connect(self, sock: socket.socket) -> None:
         try:

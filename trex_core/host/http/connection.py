@@ -92,6 +92,7 @@ class Connection(H11Protocol):
 
     def abort(self) -> None:
         """Hang up at once."""
+        self.connections.discard(self)  # or it would make room for several new ones
         self.transport.abort()
 
     @contextmanager

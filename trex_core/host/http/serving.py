@@ -63,11 +63,13 @@ async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> 
         yield
     finally:
         refreshing.cancel()
-        await acceptor.aclose()
-        for connection in tuple(state.connections):
-            connection.shutdown()
-        if state.tasks:
-            with anyio.CancelScope(shield=True):
-                await asyncio.wait(state.tasks, timeout=STOP_S)
-        for connection in tuple(state.connections):
-            connection.transport.abort()
+        try:
+            await acceptor.aclose()
+            for connection in tuple(state.connections):
+                connection.shutdown()
+            if state.tasks:
+                with anyio.CancelScope(shield=True):
+                    await asyncio.wait(state.tasks, timeout=STOP_S)
+        finally:
+            for connection in tuple(state.connections):
+                connection.transport.abort()
