@@ -149,6 +149,13 @@ async def test_no_connection_outlives_its_server(server, tmp_path_factory, accep
     assert len(accepted) > PASSES // 2
 
 
+async def test_a_relay_sends_small_answers_at_once(accepted):
+    async with relay(None) as (address, _):
+        with connected(address, None):
+            await until(lambda: accepted)
+            assert accepted[0].getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
 @pytest.mark.parametrize("passes", range(5))
 async def test_http_that_is_cancelled_while_it_stops_closes_its_connections(passes, accepted):
     sock, stop = server_socket(HERE, 0, 8), asyncio.Event()

@@ -19,11 +19,11 @@ ACCEPTING: Final = (
         _OUTLIVES + "[archive]",
     ),
     one(
-        "relay-waits-for-a-goodbye",
-        "a relay that stops ends a connection whose handshake has just ended",
+        "accepted-after-the-relay",
+        "a relay that stops ends its new connections",
         RELAY,
-        "            hang_up(sock)  # if",
-        "            # if",
+        "                await port.aclose()\n",
+        "                port._accepting.cancel()\n",
         _OUTLIVES + "[relay]",
     ),
     one(

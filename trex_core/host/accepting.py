@@ -38,12 +38,6 @@ async def accept(listening: socket.socket) -> socket.socket:
             return sock
 
 
-def hang_up(sock: socket.socket) -> None:
-    """End the connection. Whoever reads ``sock`` sees the end, and closes it."""
-    with suppress(OSError):
-        sock.shutdown(socket.SHUT_RDWR)
-
-
 class Acceptor:
     """Accepts connections on ``listening`` and gives each a protocol from ``factory``; with a
     ``context``, after a TLS handshake. When such a connection is closed, the other end has
@@ -87,7 +81,8 @@ class Acceptor:
         """End the oldest new connection. That is no failed handshake."""
         oldest = next(iter(self.new))
         del self.new[oldest]
-        hang_up(oldest)
+        with suppress(OSError):
+            oldest.shutdown(socket.SHUT_RDWR)  # its transport sees the end, and closes it
 
     async def aclose(self) -> None:
         """Accept no more. Afterwards each connection is closed, or its protocol has it."""
