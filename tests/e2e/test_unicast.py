@@ -30,11 +30,16 @@ async def disturbed(cluster, listener, ledger):
         await ledger.more(50, DEADLINE_S)
         await listener.wait_applied(ledger.slot, DEADLINE_S)
 
+    def heard_leader():
+        return next((each.voter for each in listener._follower._learned.heard if each.leading), 0)
+
     await goes_on()
     for voter in cluster.voter_ids:
         os.kill(archive_of(cluster, voter), signal.SIGKILL)
         await goes_on()
-    leader = next(heard.voter for heard in listener._follower._learned.heard if heard.leading)
+    with anyio.fail_after(DEADLINE_S):  # catch-up alone brings no heartbeats
+        while not (leader := heard_leader()):
+            await goes_on()
     cluster.voter(leader).kill()
     await goes_on()
     cluster.start_voter(leader)
