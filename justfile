@@ -37,7 +37,7 @@ coverage:
 
 # long runs, until Ctrl-C: products, long tests, uvloop, model search, simulator, decoders, journals, attacks
 soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s="300" minutes="30":
-    TREX_WIDE=1 .venv/bin/python -m pytest -q -s --timeout 3600 tests/core/test_exhaustive.py
+    TREX_WIDE=1 .venv/bin/python -m pytest -q -s --timeout 3600 tests/core/paxos/test_exhaustive.py
     .venv/bin/python -m pytest -q --long -m long
     .venv/bin/python -m pytest -q -n 4 --loop uvloop tests/voters tests/listeners tests/dashboard
     .venv/bin/python -m tests.search --ballots 3 --slots 2 --cpu-s {{search_s}}
@@ -47,7 +47,7 @@ soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s=
     .venv/bin/python -m tests.fuzz --cases {{cases}}
     .venv/bin/python -m tests.adversary.journal
     .venv/bin/python -m tests.adversary --datagrams {{datagrams}}
-    TREX_TEST_ATTACK_S={{attack_s}} .venv/bin/python -m pytest -q -s --timeout 3600 tests/e2e/test_adversary.py -k stole
+    TREX_TEST_ATTACK_S={{attack_s}} .venv/bin/python -m pytest -q -s --timeout 3600 tests/e2e/security/test_adversary.py -k stole
     .venv/bin/python -m tests.linear --minutes {{minutes}}
 
 # every mutant of the sources, each killed by the test named for it (some minutes); --only WORD

@@ -28,15 +28,15 @@ import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
-from benchmarks.cold import DEADLINE_S, write
 from benchmarks.disturbed import PROCESSES, commits
+from benchmarks.listeners.cold import DEADLINE_S, write
 from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.host.credentials import Credentials
-from trex_paxos.core.host.process import loop_options
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import ListenerOptions, open_listener
-from trex_paxos.listeners.source import Sockets
+from trex_paxos.listeners.source.receiver import Sockets
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters import Driver, connect, read_cluster
 
 SILENT_GROUP = "239.255.0.255"

@@ -47,14 +47,14 @@ import anyio
 
 from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry, parse_cluster
-from trex_paxos.core.host.credentials import Credentials
-from trex_paxos.core.host.fanout import Feed, open_feed
-from trex_paxos.core.messages import CatchupRequest, Follow
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
-from trex_paxos.core.wire import Channel, Identity, encode_body, frame
+from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
+from trex_paxos.core.wire.messages import CatchupRequest, Follow
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.voters.driver import Driver, open_driver
-from trex_paxos.voters.transport import multicast_receiver
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.fanout import Feed, open_feed
+from trex_paxos.voters.driver.driver import Driver, open_driver
+from trex_paxos.voters.net.peers import multicast_receiver
 
 START_S = 60.0
 PROCESSES = 4

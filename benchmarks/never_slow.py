@@ -22,7 +22,7 @@ import anyio
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.voters.driver import Driver, open_driver
+from trex_paxos.voters.driver.driver import Driver, open_driver
 
 VALUE = "v" * 256
 

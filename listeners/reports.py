@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import random
 
-from trex_paxos.core.host.process import product_version
-from trex_paxos.core.messages import ListenerReport
 from trex_paxos.core.metadata.commands import LEVEL
-from trex_paxos.core.roster import Reporter
-from trex_paxos.listeners.follower import Follower
+from trex_paxos.core.stream.roster import Reporter
+from trex_paxos.core.wire.messages import ListenerReport
+from trex_paxos.listeners.replica import Follower
+from trex_paxos.runtime.process import product_version
 
 
 class Reports:

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 from typer.main import get_command
 
-from trex_paxos.core.metrics import tables
-from trex_paxos.dashboard.cluster_init import KNOBS, TABLES, VOTER_KNOBS
+from trex_paxos.core.monitoring.metrics import tables
+from trex_paxos.dashboard.admin.cluster_init import KNOBS, TABLES, VOTER_KNOBS
 
 COMMON = (
     "| --- | --- | --- |",
@@ -47,8 +47,8 @@ def settings() -> str:
 
 def commands() -> str:
     """All commands with their options."""
-    from trex_paxos.dashboard.cli import app as trex
-    from trex_paxos.dashboard.dash import app as dash
+    from trex_paxos.dashboard.cli.__main__ import app as trex
+    from trex_paxos.dashboard.tui.main import app as dash
     from trex_paxos.listeners.__main__ import app as listener
     from trex_paxos.voters.__main__ import app as voter
 

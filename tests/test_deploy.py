@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from trex_paxos.core.metrics import LISTENER, VOTER
+from trex_paxos.core.monitoring.metrics import LISTENER, VOTER
 from trex_paxos.version import VERSION
 
 DEPLOY = Path(__file__).parent.parent / "deploy"

@@ -18,7 +18,7 @@ from tests.fuzz.decoders import DECODERS, BrokenWordError, Decoder, outcomes
 pytestmark = pytest.mark.computes
 
 CASES = 1500
-PACKAGES = ("trex_core", "voters", "listeners", "dashboard")
+PACKAGES = ("trex_core", "voters", "listeners", "dashboard", "src/trex_paxos/runtime")
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
     "sql.request": "whatever comes is answered, or closes the connection",
@@ -60,39 +60,39 @@ def test_one_that_believes_a_length_is_caught_and_the_table_is_told():
 
 KNOWN = {
     # who decodes -> the decoders that try it; or why none need be
-    "trex_core/wire.py": "wire.",
+    "trex_core/wire/frames.py": "wire.",
     "trex_core/metadata/commands.py": "metadata.",
     "trex_core/metadata/state.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
-    "trex_core/messages.py": "messages.",
+    "trex_core/wire/messages.py": "messages.",
     "trex_core/eras.py": "eras.",
     "trex_core/seed.py": "seed.",
     "trex_core/snapshot.py": "snapshot.",
-    "trex_core/state.py": "journal.survey",
+    "trex_core/chain.py": "journal.survey",
     "trex_core/access.py": "access.",
     "trex_core/cluster.py": "cluster.",
-    "trex_core/host/addresses.py": None,  # the list of interfaces, from the kernel
+    "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "voters/config.py": "voters.decode_setup",
-    "voters/journal.py": "journal.",
-    "voters/pair.py": None,  # lines that its own voter writes
-    "voters/driver.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
-    "listeners/sqlsocket.py": "sql.",
-    "listeners/store.py": None,  # what it wrote itself, in a database with checksums
-    "listeners/http/asked.py": "http.",
+    "voters/storage/segments.py": "journal.",
+    "voters/net/archive_channel.py": None,  # lines that its own voter writes
+    "voters/driver/driver.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
+    "listeners/sql/unix_socket.py": "sql.",
+    "listeners/store/database.py": None,  # what it wrote itself, in a database with checksums
+    "listeners/http/parameters.py": "http.",
     "listeners/http/queries.py": None,  # what its own listener answers
-    "listeners/http/child.py": None,  # what its own listener gives it
-    "trex_core/vitals.py": None,  # lines that its own voter or listener writes
-    "dashboard/authority.py": None,  # files of the operator's own, read by access.holder_of
-    "dashboard/keyfiles.py": None,  # the same: what `trex config apply` is given
-    "dashboard/foreign.py": None,  # and `trex config import`
-    "dashboard/txnfile.py": None,  # and `trex txn`
-    "dashboard/verbs/follow.py": None,  # JSON that its own listener made
-    "dashboard/sqltext.py": "dashboard.sqltext",
-    "dashboard/conftool.py": "dashboard.conftool",
-    "dashboard/recording.py": "dashboard.recording",
-    "dashboard/demo.py": None,  # lines of its own children
+    "listeners/http/launcher.py": None,  # what its own listener gives it
+    "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
+    "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
+    "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
+    "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
+    "dashboard/keyfiles/txnfile.py": None,  # and `trex txn`
+    "dashboard/cli/commands/watch_sql.py": None,  # JSON that its own listener made
+    "dashboard/tui/sql_text.py": "dashboard.sqltext",
+    "dashboard/importers/conftool.py": "dashboard.conftool",
+    "dashboard/tui/recording.py": "dashboard.recording",
+    "dashboard/demo/scenario.py": None,  # lines of its own children
 }
 FORMATS = {"msgpack", "json", "toml"}  # of msgspec
 CALLS = {"Decoder", "loads", "unpack", "unpack_from", "load_pem_x509_certificate",

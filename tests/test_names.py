@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import trex_paxos
-from trex_paxos.core.host.process import product_version
+from trex_paxos.runtime.process import product_version
 
 ROOT = Path(__file__).parent.parent
 RELEASED = """
@@ -65,7 +65,7 @@ def test_a_program_loads_what_it_uses_and_no_more():
         "import sys\n"
         "from trex_paxos.voters import connect, connect_blocking, Rejected, ConfigError, Member\n"
         "print([each for each in sys.modules if each in ('trex_paxos.listeners', 'duckdb',"
-        " 'trex_paxos.voters.server', 'uvloop')])\n"
+        " 'trex_paxos.voters.server', 'trex_paxos.voters.net', 'uvloop')])\n"
         "from trex_paxos.listeners import BlockingListener, open_listener, SqlError, QueryResult\n"
         "print('duckdb' in sys.modules)\n"
         "from trex_paxos.listeners import StoreError\n"
@@ -77,7 +77,7 @@ def test_a_program_loads_what_it_uses_and_no_more():
 SAME = """
 import sys
 import voters, listeners, dashboard, trex_core
-import voters.client, listeners.store, dashboard.words, trex_core.metadata.state
+import voters.client, listeners.store, dashboard.fmt, trex_core.metadata.state
 from trex_core.cluster import ClusterConfig
 import trex_paxos.voters.client, trex_paxos.core.cluster
 assert voters is trex_paxos.voters and voters.client is trex_paxos.voters.client
@@ -99,7 +99,7 @@ def test_the_older_names_are_the_same_modules(tmp_path, where):
 
 def test_a_program_of_an_older_release_starts_a_voter_by_its_module(tmp_path):
     for module in ("voters", "listeners", "dashboard.cli", "voters.archive"):
-        assert "Usage" in run(tmp_path, "-m", module, "--help") or module == "voters.archive"
+        assert "usage" in run(tmp_path, "-m", module, "--help").lower()
 
 
 @pytest.mark.parametrize("name", RELEASED.split())

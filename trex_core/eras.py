@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.messages import (
+from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     VOTERS_MAX,
     WINDOW_SLOTS_MAX,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from trex_paxos.core.messages import OutcomeStatus
+from trex_paxos.core.wire.messages import OutcomeStatus
 
 RESULT_BYTES_MAX: Final = 1 << 20
 """Largest result of one command, in bytes; a larger one fails the command (ResultTooLarge)."""

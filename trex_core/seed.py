@@ -19,8 +19,9 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.messages import Ballot, Era, Number
+from trex_paxos.core.paxos.state import Run
 from trex_paxos.core.snapshot import (
     DIGEST_BYTES,
     NOT_FORMED,
@@ -28,7 +29,7 @@ from trex_paxos.core.snapshot import (
     SnapshotError,
     decode_snapshot,
 )
-from trex_paxos.core.state import Run, genesis_of
+from trex_paxos.core.wire.messages import Ballot, Era, Number
 
 MAGIC: Final = b"TxSeed"
 FORMAT_VERSION: Final = 1

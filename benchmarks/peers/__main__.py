@@ -29,16 +29,7 @@ from statistics import median, quantiles
 from benchmarks.peers.load import KEYS
 from benchmarks.peers.papers import make_papers
 from benchmarks.peers.plot import bars
-from benchmarks.peers.systems import (
-    BUILD,
-    START_S,
-    Etcd,
-    System,
-    Trex,
-    Zookeeper,
-    build,
-    within,
-)
+from benchmarks.peers.systems import BUILD, START_S, Etcd, System, Trex, Zookeeper, build, within
 from benchmarks.peers.turns import Load, LoadError, Row, run_load, write_in_turns
 
 SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper}

@@ -15,9 +15,9 @@ from typing import Protocol, TypeVar
 import anyio
 
 from benchmarks.processes import tree
-from trex_paxos.core.messages import Status
+from trex_paxos.core.wire.messages import Status
+from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.dashboard.ports import PortBlock
 from trex_paxos.voters import open_driver
 
 T = TypeVar("T")

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 from trex_paxos.lazy import lazily
 
 if TYPE_CHECKING:
-    from trex_paxos.listeners.http.application import application
+    from trex_paxos.listeners.http.app import application
 else:  # a listener that only starts the service does without its packages
-    __getattr__ = lazily(__name__, ["application"], ["listeners.http.application"])
+    __getattr__ = lazily(__name__, ["application"], ["listeners.http.app"])
 
 __all__ = ["application"]

@@ -17,7 +17,7 @@ import anyio.lowlevel
 from trex_paxos.core.metadata.commands import Change, Row, RowKind
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.changes import CompactedError, Lagged, Reset, SlotChanges, Subscription
-from trex_paxos.listeners.http import shown
+from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.resources import beginning
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
 
@@ -80,7 +80,7 @@ async def events(
                     parts = iter((b": heartbeat\nid: %d\n\n" % changes.slot,))
         for part in parts:
             held += part
-            if len(held) >= shown.PIECE_BYTES:
+            if len(held) >= responses.PIECE_BYTES:
                 yield bytes(held)
                 held.clear()
                 await anyio.lowlevel.checkpoint()
@@ -89,7 +89,7 @@ async def events(
 def event(name: str, slot: int, changes: Iterable[Change]) -> Iterator[bytes]:
     """An event, a piece at a time. JSON has no line breaks, so none of its texts can end it."""
     head = b'event: %s\nid: %d\ndata: {"slot":%d,"changes":[' % (name.encode(), slot, slot)
-    return shown.pieces(head, map(shown.change, changes), b"]}\n\n")
+    return responses.pieces(head, map(responses.change, changes), b"]}\n\n")
 
 
 def _whole(state: MetadataState, kind: str | None, prefix: str) -> Iterator[Change]:

@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from trex_paxos.core.host.http.refusal import JSON, Failure
-from trex_paxos.listeners.http.asked import Anything
+from trex_paxos.listeners.http.parameters import Anything
+from trex_paxos.runtime.http.errors import JSON, Failure
 from trex_paxos.version import VERSION
 
 _REFERENCE: Final = "#/components/schemas/{name}"

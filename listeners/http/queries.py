@@ -11,12 +11,11 @@ import msgspec
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from trex_paxos.core.host.http.refusal import RefusedError
-from trex_paxos.listeners.http import shown
-from trex_paxos.listeners.http.asked import Level, asked, select_of
+from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.parameters import Level, asked, select_of
 from trex_paxos.listeners.http.resources import answer
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.sql import (
+from trex_paxos.listeners.sql.queries import (
     QUERIES_MAX,
     SQL_BYTES_MAX,
     SqlBusyError,
@@ -28,8 +27,9 @@ from trex_paxos.listeners.sql import (
     SqlTooLargeError,
     SqlUnavailableError,
 )
-from trex_paxos.listeners.sqlsocket import ERRORS, Failure, answer_from
-from trex_paxos.listeners.sqlsocket import Request as SqlRequest
+from trex_paxos.listeners.sql.unix_socket import ERRORS, Failure, answer_from
+from trex_paxos.listeners.sql.unix_socket import Request as SqlRequest
+from trex_paxos.runtime.http.errors import RefusedError
 
 BODY_BYTES_MAX: Final = 8 * SQL_BYTES_MAX
 """Largest body of a request: JSON may take 6 bytes for one of the text in it."""
@@ -57,8 +57,8 @@ _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
 
 
 class _Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """As :class:`trex_paxos.listeners.sqlsocket.Rows`, with its rows still encoded: there may be so
-    many that others would wait for them."""
+    """As :class:`trex_paxos.listeners.sql.unix_socket.Rows`, with its rows still encoded: there may
+    be so many that others would wait for them."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -121,9 +121,11 @@ class Queries:
         size_bytes = len(message)
         if self._held_bytes and self._held_bytes + size_bytes > HELD_BYTES_MAX:
             raise SqlBusyError("others have not taken their answers yet")
-        head = shown.encode(shown.SqlAnswer(found.columns, found.types, found.slot, found.lag, ()))
+        head = responses.encode(
+            responses.SqlAnswer(found.columns, found.types, found.slot, found.lag, ())
+        )
         rows = (_safe(_row.decode(row)) for row in found.rows)
-        response = answer(request, found.slot, shown.pieces(head[:-2], rows, b"]}"))
+        response = answer(request, found.slot, responses.pieces(head[:-2], rows, b"]}"))
         self._held_bytes += size_bytes
 
         async def sent(scope: Scope, receive: Receive, send: Send) -> None:

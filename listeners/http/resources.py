@@ -17,14 +17,14 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from trex_paxos.core.host.http.refusal import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.core.metadata.commands import Change, Member, Row
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, key_token
-from trex_paxos.listeners.http import shown
-from trex_paxos.listeners.http.asked import Anything, OfKey, OfMember, OfPrefix, asked
+from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.parameters import Anything, OfKey, OfMember, OfPrefix, asked
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
+from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 
 _TAG: Final = re.compile(r'"([0-9]{1,19})"')
 
@@ -52,14 +52,14 @@ def _config_key(listener: Listener, about: OfKey) -> Content:
     found = listener.state.config.get(about.key)
     if found is None:
         raise _missing(f"key {about.key!r}", listener)
-    return shown.entry_answer(found, listener.applied)
+    return responses.entry_answer(found, listener.applied)
 
 
 def _config(listener: Listener, about: OfPrefix) -> Content:
     """Read all configuration keys with a prefix."""
     state = listener.state
-    rows = (shown.entry(state.config[key]) for key in beginning(state.keys, about.prefix))
-    return shown.listed(listener.applied, "entries", rows)
+    rows = (responses.entry(state.config[key]) for key in beginning(state.keys, about.prefix))
+    return responses.listed(listener.applied, "entries", rows)
 
 
 def _member(listener: Listener, about: OfMember) -> Content:
@@ -67,19 +67,21 @@ def _member(listener: Listener, about: OfMember) -> Content:
     found = listener.state.members.get(about.id)
     if found is None:
         raise _missing(f"member {about.id!r}", listener)
-    return shown.member_answer(found, listener.applied)
+    return responses.member_answer(found, listener.applied)
 
 
 def _members(listener: Listener, _about: Anything) -> Content:
     """Read all members."""
     state = listener.state
-    rows = (shown.member(state.members[each]) for each in state.ids)
-    return shown.listed(listener.applied, "members", rows)
+    rows = (responses.member(state.members[each]) for each in state.ids)
+    return responses.listed(listener.applied, "members", rows)
 
 
 def _ring(listener: Listener, _about: Anything) -> Content:
     """Read the whole ring: who holds which tokens."""
-    return shown.listed(listener.applied, "ranges", map(shown.ring_range, listener.ring.ranges()))
+    return responses.listed(
+        listener.applied, "ranges", map(responses.ring_range, listener.ring.ranges())
+    )
 
 
 def _owner(listener: Listener, about: OfKey) -> Content:
@@ -87,13 +89,15 @@ def _owner(listener: Listener, about: OfKey) -> Content:
     replicas = listener.ring.replicas(about.key)
     owner = replicas[0] if replicas else None
     token = str(key_token(about.key))
-    return shown.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
+    return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
 
 
 def _targets(listener: Listener, _about: Anything) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
     state = listener.state
-    return shown.pieces(b"[", shown.targets(state.members[each] for each in state.ids), b"]")
+    return responses.pieces(
+        b"[", responses.targets(state.members[each] for each in state.ids), b"]"
+    )
 
 
 def _of_members(change: Change) -> bool:
@@ -117,14 +121,14 @@ RESOURCES: Final = (
     Resource(
         "/v1/config/{key}",
         OfKey,
-        shown.EntryAnswer,
+        responses.EntryAnswer,
         lambda about: lambda change: change.key == about.key and change.kind == "config",
         _config_key,
     ),
     Resource(
         "/v1/config",
         OfPrefix,
-        shown.ConfigAnswer,
+        responses.ConfigAnswer,
         lambda about: (
             lambda change: change.kind == "config" and change.key.startswith(about.prefix)
         ),
@@ -133,17 +137,19 @@ RESOURCES: Final = (
     Resource(
         "/v1/members/{id}",
         OfMember,
-        shown.MemberAnswer,
+        responses.MemberAnswer,
         lambda about: lambda change: change.key == about.id and change.kind == "member",
         _member,
     ),
-    Resource("/v1/members", Anything, shown.MembersAnswer, lambda _about: _of_members, _members),
-    Resource("/v1/ring", Anything, shown.RingAnswer, lambda _about: _of_ring, _ring),
-    Resource("/v1/ring/owner", OfKey, shown.OwnerAnswer, lambda _about: _of_ring, _owner),
+    Resource(
+        "/v1/members", Anything, responses.MembersAnswer, lambda _about: _of_members, _members
+    ),
+    Resource("/v1/ring", Anything, responses.RingAnswer, lambda _about: _of_ring, _ring),
+    Resource("/v1/ring/owner", OfKey, responses.OwnerAnswer, lambda _about: _of_ring, _owner),
     Resource(
         "/v1/prometheus/targets",
         Anything,
-        tuple[shown.Targets, ...],
+        tuple[responses.Targets, ...],
         lambda _about: _of_members,
         _targets,
     ),
@@ -177,7 +183,7 @@ def answer(request: Request, slot: int, content: Content) -> Response:
     """``content`` as of ``slot``."""
     headers = {**PLAIN, **slot_headers(slot)}
     if isinstance(content, msgspec.Struct):
-        return Response(shown.encode(content), 200, headers, JSON)
+        return Response(responses.encode(content), 200, headers, JSON)
     parts = () if request.method == "HEAD" else content
     return StreamingResponse(in_turn(parts), 200, headers, JSON)
 

@@ -25,21 +25,22 @@ import anyio
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.host.child import say_ready, watch_owner
-from trex_paxos.core.host.http.credentials import Tls, Tokens
-from trex_paxos.core.host.http.guard import OPEN_PATHS, Guard
-from trex_paxos.core.host.http.monitor import STATUS, Monitor, open_to_all
-from trex_paxos.core.host.http.place import proofs
-from trex_paxos.core.host.http.serving import LOG, serving
-from trex_paxos.core.host.logs import log_event, log_to_stderr
-from trex_paxos.core.host.process import REFUSED, collect_rarely, loop_options
-from trex_paxos.core.vitals import decode_vitals
-from trex_paxos.listeners.follower import ListenerOptions
-from trex_paxos.listeners.http.application import application
-from trex_paxos.listeners.http.child import Setup, decode_setup
+from trex_paxos.core.monitoring.vitals import decode_vitals
+from trex_paxos.listeners.http.app import application
+from trex_paxos.listeners.http.launcher import Setup, decode_setup
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, open_listener
-from trex_paxos.listeners.network import SourceError
+from trex_paxos.listeners.replica import ListenerOptions
+from trex_paxos.listeners.source.network import SourceError
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.http.auth import OPEN_PATHS, Guard
+from trex_paxos.runtime.http.binding import proofs
+from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
+from trex_paxos.runtime.http.server import LOG, serving
+from trex_paxos.runtime.logs import log_event, log_to_stderr
+from trex_paxos.runtime.process import REFUSED, collect_rarely
+from trex_paxos.runtime.supervisor import say_ready, watch_owner
 
 NICE: Final = 3
 """How much the service steps back when processors are scarce: its listener gets twice as much. With

@@ -13,11 +13,11 @@ from typing import Final, TypeAlias
 import anyio
 import anyio.lowlevel
 
-from trex_paxos.core.host.http.refusal import RefusedError, slot_headers
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.listeners.changes import CompactedError, SlotChanges, Subscription
-from trex_paxos.listeners.http.asked import Level
+from trex_paxos.listeners.http.parameters import Level
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError
+from trex_paxos.runtime.http.errors import RefusedError, slot_headers
 
 READY_S: Final = 10.0
 """So long a request waits for a listener that has just started, in seconds."""

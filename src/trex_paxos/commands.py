@@ -21,7 +21,7 @@ def _run(program: str) -> None:
 
 def trex() -> None:
     """Client, administration and demo."""
-    _run("dashboard.cli")
+    _run("dashboard.cli.__main__")
 
 
 def trex_voter() -> None:
@@ -36,4 +36,4 @@ def trex_listener() -> None:
 
 def trex_dash() -> None:
     """The dashboard."""
-    _run("dashboard.dash")
+    _run("dashboard.tui.main")

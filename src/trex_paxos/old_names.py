@@ -43,7 +43,9 @@ class _AliasFinder:
         found = find_spec(_real_name(name))
         if found is None or found.origin is None:
             return None
-        return ModuleSpec(name, _AliasLoader(name, found.origin), origin=found.origin)
+        spec = ModuleSpec(name, _AliasLoader(name, found.origin), origin=found.origin)
+        spec.submodule_search_locations = found.submodule_search_locations  # for python -m
+        return spec
 
 
 def stand_for(alias: str) -> None:

@@ -11,9 +11,9 @@ from tests.adversary.arena import WINDOW_DATAGRAMS, Violation, open_arena
 from tests.adversary.hostile import DRAWN, KINDS, OUTSIDE, STREAM, Window
 from tests.credentials import on_stream
 from tests.voters.here import SOON_S
-from trex_paxos.core.messages import DATAGRAM_BYTES_MAX, StreamRun
-from trex_paxos.core.seal import PeerOpener, ReplayWindow
-from trex_paxos.core.wire import Identity, decode_stream, encode_body
+from trex_paxos.core.wire.crypto import PeerOpener, ReplayWindow
+from trex_paxos.core.wire.frames import Identity, decode_stream, encode_body
+from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX, StreamRun
 
 DATAGRAMS = 20_000
 EXAMPLES = 300

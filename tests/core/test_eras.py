@@ -15,7 +15,7 @@ import pytest
 
 from trex_paxos.core import eras as rules
 from trex_paxos.core.eras import era_value, eras_after, first_eras, why_no_effect
-from trex_paxos.core.messages import (
+from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     VOTERS_MAX,
     Ballot,

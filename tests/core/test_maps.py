@@ -104,7 +104,8 @@ def test_the_core_does_the_same_without_immutables():
     which = f"test_maps.py::{test_the_map_of_immutables_is_used_where_it_is_installed.__name__}"
     run = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--without-immutables",
-         *(FOLDER / f"test_{name}.py" for name in ("metadata", "sessions", "ring", "snapshot")),
+         *(FOLDER / f"test_{name}.py" for name in ("sessions", "snapshot")),
+         *(FOLDER / "metadata" / f"test_{name}.py" for name in ("metadata", "ring")),
          FOLDER / which],
         capture_output=True, text=True, cwd=FOLDER.parent.parent,
     )  # fmt: skip

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from trex_paxos.core.paxos.state import Config
 from trex_paxos.core.quorum import EvenFlexible, Majority, Tally, Weighted
-from trex_paxos.core.state import Config
 
 PATH = Path(__file__).parent.parent / "scenarios" / "quorum.json"
 CASES = json.loads(PATH.read_text())["quorums"]

@@ -11,7 +11,8 @@ import random
 import msgspec
 import pytest
 
-from trex_paxos.core.messages import Ballot, Era, Eras, Genesis, Seat
+from trex_paxos.core.chain import chain_run
+from trex_paxos.core.paxos.state import Run, overlay
 from trex_paxos.core.seed import (
     LIFE_SLOTS,
     NOT_FORMED,
@@ -24,7 +25,7 @@ from trex_paxos.core.seed import (
 )
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, encode_snapshot
-from trex_paxos.core.state import Run, chain_run, overlay
+from trex_paxos.core.wire.messages import Ballot, Era, Eras, Genesis, Seat
 
 CLUSTER = bytes(range(16))
 GENESIS = Genesis((1, 2, 3, 4, 5), (11, 12, 13, 14, 15))

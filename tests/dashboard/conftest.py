@@ -10,7 +10,7 @@ import asyncio
 import pytest
 from textual.pilot import Pilot
 
-from trex_paxos.dashboard.verbs import cluster, voters
+from trex_paxos.dashboard.cli.commands import cluster, voters
 
 PASSES_MAX = 1000
 PASS_S = 0.005

@@ -11,16 +11,16 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.here import Here, some_cluster
-from tests.voters.test_server import no_archive
+from tests.voters.server.test_voter import no_archive
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.dashboard.verbs.voters import tables_of
-from trex_paxos.voters import server
+from trex_paxos.dashboard.cli.commands.voters import tables_of
+from trex_paxos.voters.server import voter
 
 
 @contextmanager
 def one_voter(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ClusterConfig]:
     """``trex`` finds its cluster file and credentials while the block lasts."""
-    monkeypatch.setattr(server.ArchiveChild, "run", no_archive)
+    monkeypatch.setattr(voter.ArchiveChild, "run", no_archive)
     with some_cluster(1) as cluster, anyio.from_thread.start_blocking_portal() as portal:
         stream = f'group = "{cluster.stream.group}"\nport = {cluster.stream.port}'
         head = f'name = "test"\ncluster_id = "{cluster.cluster_id}"\n[stream]\n{stream}\n'

@@ -23,9 +23,28 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from trex_paxos.core.chain import chain_run
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import KEYS_FILE, parse_keys
-from trex_paxos.core.messages import (
+from trex_paxos.core.metadata.commands import ConfigPut, encode_command
+from trex_paxos.core.wire.crypto import (
+    KEY_BYTES,
+    SIGNATURE_BYTES,
+    STREAM_SALT_BYTES,
+    Sealer,
+    Signer,
+    StreamOpener,
+    Verifier,
+)
+from trex_paxos.core.wire.frames import (
+    Channel,
+    Frame,
+    FrameError,
+    Identity,
+    decode_stream,
+    encode_body,
+)
+from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
     DATAGRAM_BYTES_MAX,
     PEER_DATAGRAMS_MAX,
@@ -43,18 +62,6 @@ from trex_paxos.core.messages import (
     Value,
     encode_value,
 )
-from trex_paxos.core.metadata.commands import ConfigPut, encode_command
-from trex_paxos.core.seal import (
-    KEY_BYTES,
-    SIGNATURE_BYTES,
-    STREAM_SALT_BYTES,
-    Sealer,
-    Signer,
-    StreamOpener,
-    Verifier,
-)
-from trex_paxos.core.state import chain_run
-from trex_paxos.core.wire import Channel, Frame, FrameError, Identity, decode_stream, encode_body
 
 TURN_S: Final = 0.01
 FORGED_KEY: Final = "forged"

@@ -13,8 +13,8 @@ import pytest
 from benchmarks.recorded import replayed, stored
 from tests.e2e.harness import Child, LocalCluster, config_of
 from trex_paxos.core.metadata.commands import ConfigGet, encode_question
-from trex_paxos.listeners.sqlsocket import query_socket
-from trex_paxos.voters.driver import open_driver
+from trex_paxos.listeners.sql.unix_socket import query_socket
+from trex_paxos.voters.driver.driver import open_driver
 
 TREX = Path(sys.executable).with_name("trex")
 ANYTHING = encode_question(ConfigGet("anything"))

@@ -84,7 +84,7 @@ def test_nothing_is_left_running_when_the_demo_is_killed(start_demo):
     assert sum("voters run" in command for command in running.values()) >= 4
     assert any("voters.archive" in command for command in running.values())
     assert any("listeners run" in command for command in running.values())
-    assert any("trex_paxos.dashboard.member" in command for command in running.values())
+    assert any("trex_paxos.dashboard.demo.member" in command for command in running.values())
     demo.kill()
     left = wait_until_gone(list(running), 10)
     assert left == [], {pid: running[pid] for pid in left}

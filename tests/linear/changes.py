@@ -12,9 +12,9 @@ import anyio
 import anyio.lowlevel
 
 from tests.linear.nemesis import WAIT_S, Field, Harm
-from trex_paxos.core.messages import Eras
-from trex_paxos.voters.changing import change_voters
-from trex_paxos.voters.driver import TrexError
+from trex_paxos.core.wire.messages import Eras
+from trex_paxos.voters.client.change_voters import change_voters
+from trex_paxos.voters.driver.errors import TrexError
 
 
 async def grow(f: Field) -> None:

@@ -10,14 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.linear import brute
-from tests.linear.checker import (
-    NotLinearizable,
-    Undecided,
-    blind,
-    judge,
-    slots,
-    with_slots_met,
-)
+from tests.linear.checker import NotLinearizable, Undecided, blind, judge, slots, with_slots_met
 from tests.linear.history import History, Op
 from tests.linear.planted import BUGS, simulate
 

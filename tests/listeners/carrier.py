@@ -10,12 +10,12 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from tests.listeners.backbone import Backbone, make_cluster
-from trex_paxos.core.host.catchup import read_request
-from trex_paxos.core.host.fanout import Fanout
-from trex_paxos.core.messages import Follow
-from trex_paxos.core.wire import Channel, Identity, encode_body, frame
+from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
+from trex_paxos.core.wire.messages import Follow
 from trex_paxos.listeners import Listener
-from trex_paxos.listeners.source import Source
+from trex_paxos.listeners.source.receiver import Source
+from trex_paxos.runtime.net.catchup_requests import read_request
+from trex_paxos.runtime.net.fanout import Fanout
 
 
 def source_of(listener: Listener) -> Source:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 
-from trex_paxos.listeners.catchup import CatchupClient
-from trex_paxos.listeners.relay import Revoked
-from trex_paxos.listeners.source import Sockets, Source
-from trex_paxos.listeners.voters import Voters
+from trex_paxos.listeners.source.catchup import CatchupClient
+from trex_paxos.listeners.source.receiver import Sockets, Source
+from trex_paxos.listeners.source.relay import Revoked
+from trex_paxos.listeners.source.voter_set import Voters
 
 
 class Replaying:

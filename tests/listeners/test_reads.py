@@ -10,7 +10,7 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from tests.dashboard.test_cli import Ran
+from tests.dashboard.cli.test_cli import Ran
 from tests.e2e.harness import config_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import (
@@ -21,7 +21,7 @@ from trex_paxos.listeners import (
     SqlUnavailableError,
     open_listener,
 )
-from trex_paxos.listeners.sqlsocket import Request, query_socket_async
+from trex_paxos.listeners.sql.unix_socket import Request, query_socket_async
 from trex_paxos.voters.client import connect
 
 DEADLINE_S = 60

@@ -6,8 +6,8 @@ from typing import Final
 
 from tests.mutants.sources import RELAY, one
 
-ACCEPTOR = "trex_core/host/accepting.py"
-_OUTLIVES: Final = "test_accepting.py::test_no_connection_outlives_its_server"
+ACCEPTOR = "src/trex_paxos/runtime/net/acceptor.py"
+_OUTLIVES: Final = "runtime/test_acceptor.py::test_no_connection_outlives_its_server"
 
 ACCEPTING: Final = (
     one(
@@ -32,22 +32,22 @@ ACCEPTING: Final = (
         ACCEPTOR,
         "        await asyncio.sleep(0)\n",
         "",
-        "test_accepting.py::test_a_server_that_stops_leaves_a_crowd_to_its_successor",
+        "runtime/test_acceptor.py::test_a_server_that_stops_leaves_a_crowd_to_its_successor",
     ),
     one(
         "accepted-beyond-the-limit",
         "a connection that is closed makes room for one other only",
-        "trex_core/host/http/connection.py",
+        "src/trex_paxos/runtime/http/connection.py",
         "        self.connections.discard(self)  # or",
         "        # or",
-        "test_accepting.py::test_a_crowd_does_not_exceed_the_limit_of_http_connections",
+        "runtime/test_acceptor.py::test_a_crowd_does_not_exceed_the_limit_of_http_connections",
     ),
     one(
         "greetings-without-limit",
         "only so many handshakes are under way",
-        "voters/frames.py",
+        "voters/net/frame_server.py",
         "            self.drop_oldest()\n",
         "",
-        "test_accepting.py::test_the_oldest_handshakes_make_room_for_new_ones",
+        "runtime/test_acceptor.py::test_the_oldest_handshakes_make_room_for_new_ones",
     ),
 )

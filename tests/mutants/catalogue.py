@@ -29,9 +29,9 @@ from tests.mutants.voters import VOTERS
 from tests.simulator.mutants import LEARNER_MUTANTS as SIMULATED_LEARNERS
 from tests.simulator.mutants import MUTANTS as SIMULATED
 
-_PAPER = "tests/core/test_paper.py::"
-_EXHAUSTIVE = "tests/core/test_exhaustive.py::"
-_LEARNER = "tests/core/test_learner.py::"
+_PAPER = "tests/core/paxos/test_paper.py::"
+_EXHAUSTIVE = "tests/core/paxos/test_exhaustive.py::"
+_LEARNER = "tests/core/stream/test_learner.py::"
 
 NOTICED_BY: Final = {
     # found by the simulator in worlds of many seeds, or in a schedule that takes long

@@ -7,6 +7,8 @@ from typing import Final
 
 from tests.mutants.sources import (
     ACCESS,
+    CORE_CHAIN,
+    CORE_CLUSTER,
     INVARIANTS,
     LEARNER,
     MACHINE,
@@ -29,14 +31,14 @@ from tests.mutants.sources import (
 )
 from tests.mutants.tree import Mutant
 
-MARKS: Final = "trex_core/marks.py"
+MARKS: Final = "trex_core/wire/address_marks.py"
 COMMANDS: Final = "trex_core/metadata/commands.py"
 TRANSACTIONS: Final = "trex_core/metadata/transactions.py"
 CLAIMS: Final = "trex_core/metadata/claims.py"
 ERAS: Final = "trex_core/eras.py"
-_SPOILED = "core/test_invariants.py::test_a_spoiled_step_is_refused"
+_SPOILED = "core/paxos/test_invariants.py::test_a_spoiled_step_is_refused"
 
-_BORDER = "core/test_border.py::test_messages_where_voters_change"
+_BORDER = "core/paxos/test_border.py::test_messages_where_voters_change"
 _WHO_VOTES = (
     one(
         "quorum-of-the-era-before",
@@ -84,7 +86,7 @@ _WHO_VOTES = (
                 "        end = 1 << 62\n",
             ),
         ),
-        "tests/core/test_border.py::test_a_plan_longer_than_the_window",
+        "tests/core/paxos/test_border.py::test_a_plan_longer_than_the_window",
     ),
     one(
         "cut-plan-forgotten",
@@ -92,7 +94,7 @@ _WHO_VOTES = (
         PAXOS,
         "                barrier=barrier,\n",
         "                barrier=last,\n",
-        "core/test_border.py::test_a_plan_longer_than_the_window",
+        "core/paxos/test_border.py::test_a_plan_longer_than_the_window",
     ),
     one(
         "cut-plan-learned",
@@ -100,7 +102,7 @@ _WHO_VOTES = (
         PAXOS,
         "        elif role.flights:\n            return\n",
         "        else:\n            return\n",
-        "core/test_scenarios.py::test_scenario[ERA11]",
+        "core/paxos/test_scenarios.py::test_scenario[ERA11]",
     ),
     one(
         "ballot-outlives-its-era",
@@ -108,7 +110,7 @@ _WHO_VOTES = (
         PAXOS,
         "        if role.ballot.era != self.era or (not role.flights and",
         "        if (not role.flights and",
-        "core/test_scenarios.py::test_scenario[ERA5]",
+        "core/paxos/test_scenarios.py::test_scenario[ERA5]",
         dies_of="InvariantViolation",
     ),
     one(
@@ -141,7 +143,7 @@ _WHO_VOTES = (
         PAXOS,
         "    if state.eras is None or role.barrier >= role.next_slot:\n",
         "    if role.barrier >= role.next_slot:\n",
-        "core/test_scenarios.py::test_scenario[ERA12]",
+        "core/paxos/test_scenarios.py::test_scenario[ERA12]",
     ),
     one(
         "a-ballot-carried-over-the-border",
@@ -149,7 +151,7 @@ _WHO_VOTES = (
         PAXOS,
         "            role.ballot.era != self.era or not self.is_seated()\n",
         "            not self.is_seated()\n",
-        "core/test_border.py::test_other_events_where_voters_change",
+        "core/paxos/test_border.py::test_other_events_where_voters_change",
     ),
     one(
         "a-learner-polls",
@@ -157,7 +159,7 @@ _WHO_VOTES = (
         PAXOS,
         "        if not self.is_seated():  # E7\n",
         "        if self.state.halted:\n",
-        "core/test_scenarios.py::test_scenario[ERA8]",
+        "core/paxos/test_scenarios.py::test_scenario[ERA8]",
     ),
 )
 
@@ -168,7 +170,7 @@ _ALGORITHM = (
         PAXOS,
         "        self.records.append(FixedRecord(last, chains[-1]))\n",
         "        self.records.insert(0, FixedRecord(last, chains[-1]))\n",
-        "core/test_exhaustive.py::test_accept",
+        "core/paxos/test_exhaustive.py::test_accept",
     ),
     one(
         "D8-accept-over-a-fixed-slot",
@@ -176,7 +178,7 @@ _ALGORITHM = (
         PAXOS,
         "            values = values[state.fixed + 1 - first :]\n            first = state.fixed + 1\n",
         "",
-        "core/test_paper.py::test_an_accept_at_or_below_fixed_is_refused_and_the_leader_catches_up",
+        "core/paxos/test_paper.py::test_an_accept_at_or_below_fixed_is_refused_and_the_leader_catches_up",
     ),
     one(
         "D9-a-vote-counted-twice",
@@ -192,7 +194,7 @@ _ALGORITHM = (
         PAXOS,
         "if self.has_seat(p.voter, p.incarnation))\n",
         "if p.voter in self.voters)\n",
-        "core/test_paper.py::test_a_promise_of_a_disk_that_slot_1_does_not_know_counts_no_more",
+        "core/paxos/test_paper.py::test_a_promise_of_a_disk_that_slot_1_does_not_know_counts_no_more",
     ),
     one(
         "quorum-one-too-small",
@@ -224,7 +226,7 @@ _ALGORITHM = (
         PAXOS,
         "        if ballot.voter != sender or not self.is_seated():\n",
         "        if not self.is_seated():\n",
-        "core/test_exhaustive.py::test_prepare",
+        "core/paxos/test_exhaustive.py::test_prepare",
     ),
     one(
         "learned-counts-as-counted",
@@ -232,7 +234,7 @@ _ALGORITHM = (
         PAXOS,
         "                    counted=state.fixed + 1,\n",
         "                    counted=role.counted,\n",
-        "core/test_exhaustive.py::test_learn",
+        "core/paxos/test_exhaustive.py::test_learn",
     ),
     one(
         "gaps-are-not-noops",
@@ -240,7 +242,7 @@ _ALGORITHM = (
         PAXOS,
         "        return encode_value(Value(Kind.NOOP, role.ballot))\n",
         "        return encode_value(Value(Kind.COMMAND, role.ballot))\n",
-        "core/test_paper.py::test_gaps_are_filled_with_no_ops",
+        "core/paxos/test_paper.py::test_gaps_are_filled_with_no_ops",
     ),
     one(
         "stands-below-what-was-heard",
@@ -248,7 +250,7 @@ _ALGORITHM = (
         PAXOS,
         "        top = max(state.promised, highest)\n",
         "        top = state.promised\n",
-        "core/test_exhaustive.py::test_poll_answer",
+        "core/paxos/test_exhaustive.py::test_poll_answer",
     ),
     one(
         "heartbeat-without-a-quorum-counts",
@@ -256,7 +258,7 @@ _ALGORITHM = (
         PAXOS,
         "        if message.quorum_age_ticks < self.config.election_ticks_min:\n",
         "        if message.quorum_age_ticks >= 0:\n",
-        "core/test_paper.py::test_one_that_hears_only_an_old_quorum_hears_no_leader",
+        "core/paxos/test_paper.py::test_one_that_hears_only_an_old_quorum_hears_no_leader",
     ),
     one(
         "old-answer-confirms-a-new-round",
@@ -264,7 +266,7 @@ _ALGORITHM = (
         PAXOS,
         "for ack in role.acks if ack.beat >= beat)]",
         "for ack in role.acks if ack.beat >= 0)]",
-        "core/test_exhaustive.py::test_heartbeat_ack",
+        "core/paxos/test_exhaustive.py::test_heartbeat_ack",
     ),
     one(
         "handover-without-draining",
@@ -272,7 +274,7 @@ _ALGORITHM = (
         PAXOS,
         "or role.handover is None or role.flights:\n",
         "or role.handover is None:\n",
-        "core/test_paper.py::test_handover_drains_and_the_heir_skips_the_poll",
+        "core/paxos/test_paper.py::test_handover_drains_and_the_heir_skips_the_poll",
     ),
     one(
         "handover-to-one-that-is-behind",
@@ -280,7 +282,7 @@ _ALGORITHM = (
         PAXOS,
         "        if any(ack.voter == to and ack.fixed >= self.state.fixed for ack in role.acks):\n",
         "        if any(ack.voter == to for ack in role.acks):\n",
-        "core/test_exhaustive.py::test_heartbeat_ack",
+        "core/paxos/test_exhaustive.py::test_heartbeat_ack",
     ),
     one(
         "catch-up-of-another-chain",
@@ -288,7 +290,7 @@ _ALGORITHM = (
         PAXOS,
         "        if (chains[skip - 1] if skip else event.chain_before) != state.chain:\n",
         "        if skip < 0:\n",
-        "core/test_scenarios.py::test_scenario",
+        "core/paxos/test_scenarios.py::test_scenario",
     ),
     one(
         "fetched-of-another-ballot",
@@ -296,7 +298,7 @@ _ALGORITHM = (
         PAXOS,
         "clip(contiguous(state.accepted, slot, pair.last, pair.ballot))",
         "clip(contiguous(state.accepted, slot, pair.last))",
-        "core/test_paper.py::test_values_are_fetched_of_exactly_the_pair",
+        "core/paxos/test_paper.py::test_values_are_fetched_of_exactly_the_pair",
     ),
     one(
         "unasked-values-are-kept",
@@ -304,7 +306,7 @@ _ALGORITHM = (
         PAXOS,
         "        if named:\n            self.set(\n",
         "        if role.ballot:\n            self.set(\n",
-        "core/test_exhaustive.py::test_fetched",
+        "core/paxos/test_exhaustive.py::test_fetched",
     ),
     one(
         "round-of-a-majority",
@@ -312,7 +314,7 @@ _ALGORITHM = (
         PAXOS,
         "            if self.quorums.accept(voters) is Tally.WIN:\n                sent",
         "            if len(voters) > len(self.voters) // 2:\n                sent",
-        "core/test_exhaustive.py::test_heartbeat_ack",
+        "core/paxos/test_exhaustive.py::test_heartbeat_ack",
     ),
     one(
         "accept-quorum-of-promises",
@@ -320,7 +322,7 @@ _ALGORITHM = (
         PAXOS,
         "            complete = self.quorums.promise(voters) is Tally.WIN\n",
         "            complete = self.quorums.accept(voters) is Tally.WIN\n",
-        "core/test_exhaustive.py::test_promise",
+        "core/paxos/test_exhaustive.py::test_promise",
     ),
     one(
         "part-of-an-older-life-counted",
@@ -328,7 +330,7 @@ _ALGORITHM = (
         PAXOS,
         "        if held is None or held.incarnation != incarnation:\n",
         "        if held is None:\n",
-        "core/test_exhaustive.py::test_promise_of_the_first_election",
+        "core/paxos/test_exhaustive.py::test_promise_of_the_first_election",
     ),
     one(
         "accepts-without-room",
@@ -336,7 +338,7 @@ _ALGORITHM = (
         PAXOS,
         "        if not self.state.has_room or not self.is_seated():\n            return\n",
         "        if not self.is_seated():\n            return\n",
-        "core/test_exhaustive.py::test_accept",
+        "core/paxos/test_exhaustive.py::test_accept",
     ),
     one(
         "refused-leader-leads-on",
@@ -344,7 +346,7 @@ _ALGORITHM = (
         PAXOS,
         "        if message.promised <= role.ballot:\n            return\n",
         "        if message.promised >= role.ballot:\n            return\n",
-        "core/test_paper.py::test_a_proposal_is_abandoned_and_its_number_never_used_again",
+        "core/paxos/test_paper.py::test_a_proposal_is_abandoned_and_its_number_never_used_again",
     ),
     one(
         "jumped-candidate-keeps-its-plan",
@@ -354,7 +356,7 @@ _ALGORITHM = (
         "                    plan=None,\n",
         "                    first=role.first,\n                    parts=parts,\n"
         "                    plan=role.plan,\n",
-        "core/test_paper.py::test_a_candidate_that_was_behind_stands_again_under_its_ballot",
+        "core/paxos/test_paper.py::test_a_candidate_that_was_behind_stands_again_under_its_ballot",
     ),
 )
 
@@ -366,7 +368,7 @@ _REPLAY = (
         STATE,
         "return msgspec.structs.replace(state, promised=max(state.promised, ballot)), ()",
         "return msgspec.structs.replace(state, promised=ballot), ()",
-        "core/test_state.py::test_a_promise_is_replayed_and_never_goes_back",
+        "core/paxos/test_state.py::test_a_promise_is_replayed_and_never_goes_back",
     ),
     one(
         "replayed-accept-is-no-promise",
@@ -374,7 +376,7 @@ _REPLAY = (
         STATE,
         "            promised = max(state.promised, ballot)\n",
         "            promised = state.promised\n",
-        "core/test_state.py::test_a_promise_is_replayed_and_never_goes_back",
+        "core/paxos/test_state.py::test_a_promise_is_replayed_and_never_goes_back",
     ),
     one(
         "replayed-accept-of-a-fixed-slot-is-no-promise",
@@ -382,7 +384,7 @@ _REPLAY = (
         STATE,
         "                return msgspec.structs.replace(state, promised=promised), ()\n",
         "                return state, ()\n",
-        "core/test_state.py::test_a_promise_is_replayed_and_never_goes_back",
+        "core/paxos/test_state.py::test_a_promise_is_replayed_and_never_goes_back",
     ),
     one(
         "replay-below-fixed",
@@ -390,7 +392,7 @@ _REPLAY = (
         STATE,
         "            skip = max(0, state.fixed + 1 - first)\n",
         "            skip = 0\n",
-        "core/test_state.py::test_an_accept_is_replayed_above_fixed_only",
+        "core/paxos/test_state.py::test_an_accept_is_replayed_above_fixed_only",
     ),
     one(
         "replay-of-a-slot-without-value",
@@ -398,7 +400,7 @@ _REPLAY = (
         STATE,
         "            if state.fixed + len(values) != last:\n",
         "            if not values:\n",
-        "core/test_state.py::test_records_that_contradict_are_refused",
+        "core/paxos/test_state.py::test_records_that_contradict_are_refused",
     ),
     one(
         "replay-of-another-chain",
@@ -406,7 +408,7 @@ _REPLAY = (
         STATE,
         "    if chains[-1] != chain:\n",
         "    if not chains:\n",
-        "core/test_state.py::test_records_that_contradict_are_refused",
+        "core/paxos/test_state.py::test_records_that_contradict_are_refused",
     ),
     one(
         "replay-over-missing-slots",
@@ -414,7 +416,7 @@ _REPLAY = (
         STATE,
         "            if skip < 0:\n",
         "            if skip < -first:\n",
-        "core/test_state.py::test_records_that_contradict_are_refused",
+        "core/paxos/test_state.py::test_records_that_contradict_are_refused",
     ),
     one(
         "replay-without-its-snapshot",
@@ -422,7 +424,7 @@ _REPLAY = (
         STATE,
         '            raise ReplayError(f"the snapshot at slot {slot} that the journal names is missing")\n',
         "            return state, ()\n",
-        "core/test_state.py::test_records_that_contradict_are_refused",
+        "core/paxos/test_state.py::test_records_that_contradict_are_refused",
     ),
     one(
         "values-across-a-hole",
@@ -430,7 +432,7 @@ _REPLAY = (
         STATE,
         "        if run.first > slot or slot > last or (",
         "        if slot > last or (",
-        "core/test_state.py::test_runs_are_a_dictionary_of_slots",
+        "core/paxos/test_state.py::test_runs_are_a_dictionary_of_slots",
     ),
     one(
         "older-accept-wins",
@@ -438,23 +440,23 @@ _REPLAY = (
         STATE,
         "            first = max(run.first, new.last + 1)\n",
         "            first = run.first\n",
-        "core/test_state.py::test_runs_are_a_dictionary_of_slots",
+        "core/paxos/test_state.py::test_runs_are_a_dictionary_of_slots",
     ),
     one(
         "chain-without-the-slot",
         "the chain covers the number of the slot",
-        STATE,
+        CORE_CHAIN,
         'slot.to_bytes(8, "big")',
         "bytes(8)",
-        "core/test_exhaustive.py::test_learn",
+        "core/paxos/test_exhaustive.py::test_learn",
     ),
     one(
         "genesis-of-any-kind",
         "slot 1 names the incarnations only if it says so",
-        STATE,
+        CORE_CHAIN,
         "values and value_kind(values[0]) == Kind.GENESIS",
         "values and value_kind(values[0]) >= Kind.NOOP",
-        "core/test_state.py::test_slot_1_is_a_genesis_only_if_it_says_so",
+        "core/paxos/test_state.py::test_slot_1_is_a_genesis_only_if_it_says_so",
     ),
 )
 
@@ -550,7 +552,7 @@ _REPAIR = (
         LEARNER,
         "        if (chains[skip - 1] if skip else chain_before) != self.state.chain:\n",
         "        if skip < 0:\n",
-        "core/test_learner.py::test_a_run_that_does_not_continue_the_chain_is_dropped_and_counted",
+        "core/stream/test_learner.py::test_a_run_that_does_not_continue_the_chain_is_dropped_and_counted",
     ),
     one(
         "early-run-is-delivered",
@@ -558,7 +560,7 @@ _REPAIR = (
         LEARNER,
         "        if first > self.state.slot + 1:\n            self.keep(Piece(first, chain_before, values))\n            return True\n",
         "        if first > self.state.slot + 1:\n            self.set(slot=first - 1, chain=chain_before)\n",
-        "core/test_learner.py::test_an_early_run_waits_and_follows_the_one_it_needs",
+        "core/stream/test_learner.py::test_an_early_run_waits_and_follows_the_one_it_needs",
     ),
     one(
         "every-other-voter-is-asked",
@@ -566,7 +568,7 @@ _REPAIR = (
         LEARNER,
         "            attempt = len(voters) + more // 2  # else every other one of an even number is left out\n",
         "",
-        "core/test_learner.py::test_nobody_who_could_help_is_left_out",
+        "core/stream/test_learner.py::test_nobody_who_could_help_is_left_out",
     ),
     one(
         "the-leader-is-asked-for-repairs",
@@ -574,7 +576,7 @@ _REPAIR = (
         LEARNER,
         "            if not h.leading and self.now",
         "            if h.leading and self.now",
-        "core/test_learner.py::test_a_gap_asks_a_voter_that_does_not_lead_then_another_then_tcp",
+        "core/stream/test_learner.py::test_a_gap_asks_a_voter_that_does_not_lead_then_another_then_tcp",
     ),
     one(
         "everybody-asks",
@@ -582,7 +584,7 @@ _REPAIR = (
         LEARNER,
         "            self.set(gap=_replace(gap, due_ms=due, rounds=gap.rounds + 1))\n\n    def on_helper_heard",
         "            self.set(gap=_replace(gap, rounds=gap.rounds + 1))\n\n    def on_helper_heard",
-        "core/test_learner.py::test_hearing_anothers_request_suppresses_ones_own",
+        "core/stream/test_learner.py::test_hearing_anothers_request_suppresses_ones_own",
     ),
     one(
         "catch-up-put-off-for-ever",
@@ -590,7 +592,7 @@ _REPAIR = (
         LEARNER,
         "        if gap.rounds >= REPAIR_ROUNDS_MAX:\n            return  # TCP",
         "        if gap.rounds < 0:\n            return  # TCP",
-        "core/test_learner.py::test_who_asks_again_and_again_puts_the_catch_up_off_by_two_rounds_only",
+        "core/stream/test_learner.py::test_who_asks_again_and_again_puts_the_catch_up_off_by_two_rounds_only",
     ),
     one(
         "silence-is-patience",
@@ -598,7 +600,7 @@ _REPAIR = (
         LEARNER,
         "        if self.silent_for() >= self.config.silence_ms or self.far_behind():\n",
         "        if self.far_behind():\n",
-        "core/test_learner.py::test_a_silent_stream_is_replaced_by_tcp",
+        "core/stream/test_learner.py::test_a_silent_stream_is_replaced_by_tcp",
     ),
     one(
         "far-behind-repairs-datagram-by-datagram",
@@ -606,7 +608,7 @@ _REPAIR = (
         LEARNER,
         "        if self.silent_for() >= self.config.silence_ms or self.far_behind():\n",
         "        if self.silent_for() >= self.config.silence_ms:\n",
-        "core/test_learner.py::test_far_behind_or_cold_goes_to_tcp_in_chunks_and_back_to_the_stream",
+        "core/stream/test_learner.py::test_far_behind_or_cold_goes_to_tcp_in_chunks_and_back_to_the_stream",
     ),
     one(
         "recorded-heartbeat-hides-a-silence",
@@ -614,7 +616,7 @@ _REPAIR = (
         LEARNER,
         "            if message.digest.boot < boot:\n",
         "            if message.digest.boot < 0:\n",
-        "core/test_learner.py::test_heartbeats_recorded_before_a_voter_restarted_do_not_hide_a_silence",
+        "core/stream/test_learner.py::test_heartbeats_recorded_before_a_voter_restarted_do_not_hide_a_silence",
     ),
     one(
         "buffer-without-bounds",
@@ -622,7 +624,7 @@ _REPAIR = (
         LEARNER,
         "        if slots > self.config.buffer_slots_max or size",
         "        if size",
-        "core/test_learner.py::test_the_buffer_is_bounded",
+        "core/stream/test_learner.py::test_the_buffer_is_bounded",
     ),
     one(
         "one-who-knows-no-more-is-asked-again",
@@ -630,7 +632,7 @@ _REPAIR = (
         LEARNER,
         "            self.on_catchup_failed(helper)  # it knows no more than we do\n",
         "            self.ask(helper, 0)\n",
-        "core/test_learner.py::test_whatever_a_voter_answers_another_is_asked",
+        "core/stream/test_learner.py::test_whatever_a_voter_answers_another_is_asked",
     ),
     one(
         "a-listener-is-asked-for-ever",
@@ -638,7 +640,7 @@ _REPAIR = (
         LEARNER,
         "        elif helper <= VOTER_ID_MAX:\n",
         "        elif helper > 0:\n",
-        "core/test_learner.py::test_a_listener_gives_one_answer_and_then_it_is_a_voters_turn",
+        "core/stream/test_learner.py::test_a_listener_gives_one_answer_and_then_it_is_a_voters_turn",
     ),
 )
 
@@ -650,7 +652,7 @@ _BELIEF = (
         PROOF,
         "                if waiting.chains[place] != chain:\n",
         "                if not chain:\n",
-        "core/test_proof.py::test_in_any_order_cut_in_any_way_among_forgeries",
+        "core/stream/test_proof.py::test_in_any_order_cut_in_any_way_among_forgeries",
     ),
     one(
         "run-alone-is-believed-for-its-tip",
@@ -658,7 +660,7 @@ _BELIEF = (
         PROOF,
         "        if chain_run(run.chain_before, run.first, run.values)[-1] != run.tip_chain:\n",
         "        if not run.tip_chain:\n",
-        "core/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
+        "core/stream/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
     ),
     one(
         "busy-is-taken-for-silence",
@@ -666,7 +668,7 @@ _BELIEF = (
         SILENCE,
         "        if silent and self._alone_left:\n",
         "        if silent:\n",
-        "core/test_silence.py::test_in_turns_that_take_long_nothing_is_left_behind_for_long",
+        "core/stream/test_read_batching.py::test_in_turns_that_take_long_nothing_is_left_behind_for_long",
     ),
     one(
         "all-of-a-run-is-believed",
@@ -674,7 +676,7 @@ _BELIEF = (
         PROOF,
         "                out.append((waiting.sender, self._told(waiting, place + 1)))\n",
         "                out.append((waiting.sender, self._told(waiting, len(run.values))))\n",
-        "core/test_proof.py::test_what_is_above_the_tip_waits_for_the_next_one",
+        "core/stream/test_proof.py::test_what_is_above_the_tip_waits_for_the_next_one",
     ),
     one(
         "unsigned-tip-is-believed",
@@ -682,7 +684,7 @@ _BELIEF = (
         PROOF,
         '            self._count("dropped_signature")\n            return False\n',
         '            self._count("dropped_signature")\n',
-        "core/test_proof.py::test_a_forged_tip_proves_nothing",
+        "core/stream/test_proof.py::test_a_forged_tip_proves_nothing",
     ),
     one(
         "contradiction-is-passed-over",
@@ -690,7 +692,7 @@ _BELIEF = (
         PROOF,
         "        if known is not None and known.chain != tip.chain:\n",
         "        if known is not None and known.slot != tip.slot:\n",
-        "core/test_proof.py::test_tips_that_contradict_are_evidence",
+        "core/stream/test_proof.py::test_tips_that_contradict_are_evidence",
     ),
     one(
         "unproven-without-bounds",
@@ -698,7 +700,7 @@ _BELIEF = (
         PROOF,
         "        while self._slots > PENDING_SLOTS_MAX or self._bytes",
         "        while self._bytes",
-        "core/test_proof.py::test_what_waits_is_bounded_in_slots_and_bytes",
+        "core/stream/test_proof.py::test_what_waits_is_bounded_in_slots_and_bytes",
     ),
     one(
         "alone-and-unsigned",
@@ -706,7 +708,7 @@ _BELIEF = (
         PROOF,
         "        if not self.tip(tip_of(run)):\n            self._wait(sender, run)\n",
         "        if not self.tip(tip_of(run)) and not run:\n            self._wait(sender, run)\n",
-        "core/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
+        "core/stream/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
     ),
     one(
         "a-repeat-of-what-waits-proves-nothing",
@@ -714,7 +716,7 @@ _BELIEF = (
         PROOF,
         "        return run.first + len(run.values) - 1 in self._covering\n",
         "        return any(each.run is run for each in self._waiting.values())\n",
-        "core/test_proof.py::test_what_waits_under_a_bad_tip_is_proven_by_the_same_under_a_good_one",
+        "core/stream/test_proof.py::test_what_waits_under_a_bad_tip_is_proven_by_the_same_under_a_good_one",
     ),
     one(
         "alone-beside-what-waits",
@@ -722,7 +724,7 @@ _BELIEF = (
         PROOF,
         "        if self._waiting or run.tip_slot != last or last <= self._done:\n",
         "        if run.tip_slot != last or last <= self._done:\n",
-        "core/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
+        "core/stream/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
     ),
     one(
         "alone-against-what-is-proven",
@@ -730,7 +732,7 @@ _BELIEF = (
         PROOF,
         "        if any(slot in self._anchors for slot in range(run.first, last + 1)):\n",
         "        if any(slot in () for slot in range(run.first, last + 1)):\n",
-        "core/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
+        "core/stream/test_proof.py::test_a_datagram_alone_is_believed_as_any_other",
     ),
     one(
         "proof-in-one-order-only",
@@ -738,7 +740,7 @@ _BELIEF = (
         PROOF,
         "                    work.append(run.first - 1)\n",
         "                    work.append(run.first)\n",
-        "core/test_proof.py::test_a_tip_proves_backwards_through_every_datagram",
+        "core/stream/test_proof.py::test_a_tip_proves_backwards_through_every_datagram",
     ),
 )
 
@@ -750,7 +752,7 @@ _SEALS = (
         SEAL,
         "behind < WINDOW_DATAGRAMS and not (self._taken >> behind) & 1\n",
         "behind < WINDOW_DATAGRAMS\n",
-        "core/test_seal.py::test_a_datagram_between_voters_is_taken_once",
+        "core/wire/test_crypto.py::test_a_datagram_between_voters_is_taken_once",
     ),
     one(
         "window-without-floor",
@@ -758,7 +760,7 @@ _SEALS = (
         SEAL,
         "            number >= self._floor and behind < WINDOW_DATAGRAMS",
         "            behind < WINDOW_DATAGRAMS",
-        "core/test_seal.py::test_a_recording_does_not_open_at_a_voter_that_restarted",
+        "core/wire/test_crypto.py::test_a_recording_does_not_open_at_a_voter_that_restarted",
     ),
     one(
         "replay-window-without-end",
@@ -766,7 +768,7 @@ _SEALS = (
         SEAL,
         "            number >= self._floor and behind < WINDOW_DATAGRAMS and",
         "            number >= self._floor and",
-        "core/test_seal.py::test_a_number_too_far_behind_counts_as_replayed_though_it_was_never_taken",
+        "core/wire/test_crypto.py::test_a_number_too_far_behind_counts_as_replayed_though_it_was_never_taken",
     ),
     one(
         "window-moved-by-a-forgery",
@@ -774,7 +776,7 @@ _SEALS = (
         SEAL,
         "        frame = _opened(data, head, told.cipher)\n        told.window.take(head.counter)\n",
         "        told.window.take(head.counter)\n        frame = _opened(data, head, told.cipher)\n",
-        "core/test_seal.py::test_a_forged_number_moves_no_window",
+        "core/wire/test_crypto.py::test_a_forged_number_moves_no_window",
         dies_of="FrameError",
     ),
     one(
@@ -783,7 +785,7 @@ _SEALS = (
         SEAL,
         "        window = windows.pop(name, None) or ReplayWindow(counter)\n",
         "        window = ReplayWindow(counter)\n",
-        "core/test_seal.py::test_told_again_over_a_new_connection_the_window_goes_on",
+        "core/wire/test_crypto.py::test_told_again_over_a_new_connection_the_window_goes_on",
         dies_of="FrameError",
     ),
     one(
@@ -792,7 +794,7 @@ _SEALS = (
         SEAL,
         "(of.boot, of.secret) != mine[1:]\n",
         "of.boot > run.boot\n",
-        "core/test_seal.py::test_a_voter_that_restarted_while_the_key_rotates_is_heard_in_its_last_run_only",
+        "core/wire/test_crypto.py::test_a_voter_that_restarted_while_the_key_rotates_is_heard_in_its_last_run_only",
     ),
     one(
         "key-epoch-is-not-retired",
@@ -800,7 +802,7 @@ _SEALS = (
         SEAL,
         "            for run in [each for each in told if ring.secret(each[1]) is None]:\n",
         "            for run in [each for each in told if each[1] < 0]:\n",
-        "core/test_seal.py::test_the_voter_key_rotates_and_the_old_one_opens_no_more",
+        "core/wire/test_crypto.py::test_the_voter_key_rotates_and_the_old_one_opens_no_more",
     ),
     one(
         "stream-key-epoch-is-not-retired",
@@ -808,7 +810,7 @@ _SEALS = (
         SEAL,
         "        self._ring = ring\n        self._ciphers.clear()\n",
         "        self._ring = ring\n",
-        "core/test_seal.py::test_the_stream_key_rotates_and_the_old_one_opens_no_more",
+        "core/wire/test_crypto.py::test_the_stream_key_rotates_and_the_old_one_opens_no_more",
     ),
     one(
         "two-runs-one-sub-key",
@@ -816,7 +818,7 @@ _SEALS = (
         SEAL,
         "    digest.update(_RUN.pack(run.sender, run.incarnation, run.boot))\n",
         "    digest.update(_RUN.pack(run.sender, run.incarnation, 0))\n",
-        "core/test_seal.py::test_no_two_runs_share_a_sub_key",
+        "core/wire/test_crypto.py::test_no_two_runs_share_a_sub_key",
     ),
     one(
         "listeners-pass-as-voters",
@@ -824,7 +826,7 @@ _SEALS = (
         SEAL,
         '_STREAM: Final = b"trex stream"\n',
         "_STREAM: Final = _PEER\n",
-        "core/test_seal.py::test_the_stream_key_does_not_make_a_voter_although_the_secrets_were_equal",
+        "core/wire/test_crypto.py::test_the_stream_key_does_not_make_a_voter_although_the_secrets_were_equal",
     ),
     one(
         "signature-of-any-slot",
@@ -832,7 +834,7 @@ _SEALS = (
         SEAL,
         "ballot.era, ballot.round, ballot.voter, slot)\n",
         "ballot.era, ballot.round, ballot.voter, 0)\n",
-        "core/test_seal.py::test_a_tip_is_taken_from_who_signed_it_and_as_it_was_signed",
+        "core/wire/test_crypto.py::test_a_tip_is_taken_from_who_signed_it_and_as_it_was_signed",
     ),
     one(
         "words-pass-as-a-tip",
@@ -840,7 +842,7 @@ _SEALS = (
         SEAL,
         '_WORDS_PURPOSE: Final = b"trex words 1"\n',
         "_WORDS_PURPOSE: Final = _TIP_PURPOSE\n",
-        "core/test_seal.py::test_what_is_signed_for_one_purpose_is_nothing_for_another",
+        "core/wire/test_crypto.py::test_what_is_signed_for_one_purpose_is_nothing_for_another",
     ),
     one(
         "words-pass-as-an-offer",
@@ -848,7 +850,7 @@ _SEALS = (
         SEAL,
         '_SNAPSHOT_PURPOSE: Final = b"trex snapshot 1"\n',
         "_SNAPSHOT_PURPOSE: Final = _WORDS_PURPOSE\n",
-        "core/test_seal.py::test_what_is_signed_for_one_purpose_is_nothing_for_another",
+        "core/wire/test_crypto.py::test_what_is_signed_for_one_purpose_is_nothing_for_another",
     ),
     one(
         "strangers-push-out-sub-keys",
@@ -856,7 +858,7 @@ _SEALS = (
         SEAL,
         "        frame = _opened(data, head, cipher)\n        # Only now:",
         "        self._ciphers[run] = cipher\n        frame = _opened(data, head, cipher)\n        # Only now:",
-        "core/test_seal.py::test_strangers_push_out_nothing_and_cost_no_memory",
+        "core/wire/test_crypto.py::test_strangers_push_out_nothing_and_cost_no_memory",
     ),
     one(
         "checksum-ignored",
@@ -864,7 +866,7 @@ _SEALS = (
         WIRE,
         "    if crc != fields[14]:\n",
         "    if crc < 0:\n",
-        "voters/test_journal.py::test_a_bit_flip_is_an_exact_prefix_or_refused_with_file_and_offset",
+        "voters/storage/test_journal.py::test_a_bit_flip_is_an_exact_prefix_or_refused_with_file_and_offset",
     ),
     one(
         "frame-of-another-cluster",
@@ -872,7 +874,7 @@ _SEALS = (
         WIRE,
         "    if fields[3] != cluster_id:\n",
         "    if not fields[3]:\n",
-        "core/test_wire.py::test_each_reason_is_named",
+        "core/wire/test_frames.py::test_each_reason_is_named",
     ),
     one(
         "sealed-frame-of-any-channel",
@@ -880,7 +882,7 @@ _SEALS = (
         WIRE,
         "    if of != channel:\n",
         "    if not of:\n",
-        "core/test_wire.py::test_each_reason_of_a_sealed_frame_is_named",
+        "core/wire/test_frames.py::test_each_reason_of_a_sealed_frame_is_named",
     ),
     one(
         "sealed-frame-of-any-length",
@@ -888,7 +890,7 @@ _SEALS = (
         WIRE,
         "    if len(data) != HEADER_BYTES + length:\n",
         "    if length < 0:\n",
-        "core/test_wire.py::test_each_reason_of_a_sealed_frame_is_named",
+        "core/wire/test_frames.py::test_each_reason_of_a_sealed_frame_is_named",
     ),
     one(
         "sealed-part-of-fewer",
@@ -896,7 +898,7 @@ _SEALS = (
         WIRE,
         '        raise FrameError("sealed")\n    if not part < parts:\n',
         '        raise FrameError("sealed")\n    if not parts:\n',
-        "core/test_wire.py::test_each_reason_of_a_sealed_frame_is_named",
+        "core/wire/test_frames.py::test_each_reason_of_a_sealed_frame_is_named",
     ),
     one(
         "plain-frame-of-any-channel",
@@ -904,7 +906,7 @@ _SEALS = (
         WIRE,
         '        raise FrameError("channel")\n    if fields[5]:\n',
         "        pass\n    if fields[5]:\n",
-        "core/test_wire.py::test_each_reason_is_named",
+        "core/wire/test_frames.py::test_each_reason_is_named",
     ),
 )
 
@@ -916,7 +918,7 @@ _COPIES = (
         MARKS,
         "        return mark != 0 and (mark == self._own or mark in self._given.values())\n",
         "        return mark != 0\n",
-        "listeners/test_copies.py::test_nothing_of_a_copy_reaches_a_listener_and_it_is_named_in_the_log",
+        "listeners/source/test_copies.py::test_nothing_of_a_copy_reaches_a_listener_and_it_is_named_in_the_log",
     ),
     one(
         "copy-counts-as-an-older-version",
@@ -924,7 +926,7 @@ _COPIES = (
         MARKS,
         "            self._signing.add(voter)\n",
         "            self._signing.discard(voter)\n",
-        "listeners/test_copies.py::test_who_holds_the_stream_key_cannot_pass_a_copy_off_for_the_cluster",
+        "listeners/source/test_copies.py::test_who_holds_the_stream_key_cannot_pass_a_copy_off_for_the_cluster",
     ),
     one(
         "mark-is-not-signed",
@@ -932,7 +934,7 @@ _COPIES = (
         MARKS,
         "    return 0 if ballot.voter else ballot.round\n",
         "    return 0 if ballot.voter or ballot.round else 0\n",
-        "listeners/test_copies.py::test_who_holds_the_stream_key_cannot_pass_a_copy_off_for_the_cluster",
+        "listeners/source/test_copies.py::test_who_holds_the_stream_key_cannot_pass_a_copy_off_for_the_cluster",
     ),
     one(
         "moved-voters-are-never-known",
@@ -940,7 +942,7 @@ _COPIES = (
         MARKS,
         "        self._given[voter] = mark\n",
         "        self._given[voter] = self._own\n",
-        "core/test_marks.py::test_the_mark_that_a_voter_gives_over_tls_is_known_for_all_voters",
+        "core/wire/test_address_marks.py::test_the_mark_that_a_voter_gives_over_tls_is_known_for_all_voters",
     ),
     one(
         "voters-asked-for-each-datagram-of-a-copy",
@@ -948,15 +950,15 @@ _COPIES = (
         TRUST,
         "        if self.ask is not None and now_s >= due_s:\n",
         "        if self.ask is not None and now_s < math.inf:\n",
-        "listeners/test_copies.py::test_however_much_a_copy_says_voters_are_seldom_asked",
+        "listeners/source/test_copies.py::test_however_much_a_copy_says_voters_are_seldom_asked",
     ),
     one(
         "address-left-out-of-the-mark",
         "the address of each archive is in the mark",
-        MARKS,
+        CORE_CLUSTER,
         " {each.archive_port}\\n",
         "\\n",
-        "core/test_marks.py::test_any_other_address_of_an_archive_gives_another_mark",
+        "core/wire/test_address_marks.py::test_any_other_address_of_an_archive_gives_another_mark",
     ),
 )
 
@@ -967,7 +969,7 @@ _SHELF = (
         SHELF,
         "self._base] > REPAIR_LINGER_S:\n",
         "self._base] > 0:\n",
-        "voters/test_publisher.py::test_everybody_hears_a_repair_so_it_is_not_repeated_at_once",
+        "voters/server/test_publisher.py::test_everybody_hears_a_repair_so_it_is_not_repeated_at_once",
     ),
     one(
         "repairs-without-a-cap",
@@ -975,7 +977,7 @@ _SHELF = (
         SHELF,
         "                self._tokens -= size\n",
         "                self._tokens -= 0\n",
-        "voters/test_publisher.py::test_repairs_have_a_cap_of_their_own_and_commits_do_not_share_it",
+        "voters/server/test_publisher.py::test_repairs_have_a_cap_of_their_own_and_commits_do_not_share_it",
     ),
     one(
         "repair-of-the-wrong-chain",
@@ -983,7 +985,7 @@ _SHELF = (
         SHELF,
         "(run.chain_before, *run.chains[:-1])",
         "run.chains",
-        "voters/test_publisher.py::test_a_small_run_is_one_datagram_with_the_chain_before_it_and_the_tip",
+        "voters/server/test_publisher.py::test_a_small_run_is_one_datagram_with_the_chain_before_it_and_the_tip",
     ),
     one(
         "shelf-without-bounds",
@@ -991,7 +993,7 @@ _SHELF = (
         SHELF,
         "        while self._bytes > self._bytes_max:\n",
         "        while False:\n",
-        "voters/test_publisher.py::test_memory_is_bounded_and_the_oldest_goes",
+        "voters/server/test_publisher.py::test_memory_is_bounded_and_the_oldest_goes",
     ),
     one(
         "a-flood-of-requests-waits",
@@ -999,7 +1001,7 @@ _SHELF = (
         SHELF,
         "        elif len(self._ranges) >= REPAIR_RANGES_MAX:\n",
         "        elif len(self._ranges) < 0:\n",
-        "voters/test_publisher.py::test_requests_beyond_what_may_wait_are_dropped",
+        "voters/server/test_publisher.py::test_requests_beyond_what_may_wait_are_dropped",
     ),
 )
 
@@ -1107,7 +1109,7 @@ _ONCE = (
         REPLICA,
         "        self.sessions = snapshot.sessions\n",
         "        self.sessions = NO_SESSIONS\n",
-        "voters/test_replica.py::test_a_replica_put_back_to_a_snapshot_is_at_its_slot_with_all_sessions",
+        "voters/server/test_replica.py::test_a_replica_put_back_to_a_snapshot_is_at_its_slot_with_all_sessions",
     ),
     one(
         "logging-changes-a-result",
@@ -1116,7 +1118,7 @@ _ONCE = (
         "            if not isinstance(result, bytes):  # the guard",
         "            result = bytes(result) if isinstance(result, bytearray) else result\n"
         "            if not isinstance(result, bytes):  # the guard",
-        "voters/test_replica.py::test_what_a_users_machine_raises_is_logged_and_replicated_as_ever",
+        "voters/server/test_replica.py::test_what_a_users_machine_raises_is_logged_and_replicated_as_ever",
     ),
     one(
         "snapshot-digest-ignored",
@@ -1153,7 +1155,7 @@ _METADATA = (
         METADATA,
         "    if found != command.expected_slot:\n",
         "    if found < 0:\n",
-        "core/test_metadata.py::test_compare_and_set",
+        "core/metadata/test_metadata.py::test_compare_and_set",
     ),
     one(
         "lease-leaves-its-members",
@@ -1161,7 +1163,7 @@ _METADATA = (
         METADATA,
         "    gone = tuple(state.members[name] for name in state.held.get(lease, ()))\n",
         "    gone: tuple[Member, ...] = ()\n",
-        "core/test_metadata.py::test_a_lease_takes_its_members_along_in_one_slot",
+        "core/metadata/test_metadata.py::test_a_lease_takes_its_members_along_in_one_slot",
     ),
     one(
         "member-on-no-lease",
@@ -1169,7 +1171,7 @@ _METADATA = (
         METADATA,
         "            _check_lease(state, new.lease)\n",
         "",
-        "core/test_metadata.py::test_members_are_refused_with_a_reason",
+        "core/metadata/test_metadata.py::test_members_are_refused_with_a_reason",
     ),
     one(
         "old-lease-takes-a-moved-member",
@@ -1177,7 +1179,7 @@ _METADATA = (
         METADATA,
         "        held = _let_go(held, old_lease, new.id)\n",
         "        held = _let_go(held, 0, new.id)\n",
-        "core/test_metadata.py::test_a_member_moves_between_leases",
+        "core/metadata/test_metadata.py::test_a_member_moves_between_leases",
     ),
     Mutant(
         "join-over-a-member",
@@ -1193,7 +1195,7 @@ _METADATA = (
                 "    return _member_written(state, old, new)\n",
             ),
         ),
-        "tests/core/test_metadata.py::test_members_are_refused_with_a_reason",
+        "tests/core/metadata/test_metadata.py::test_members_are_refused_with_a_reason",
     ),
     one(
         "state-without-a-quota",
@@ -1201,7 +1203,7 @@ _METADATA = (
         METADATA,
         "    if grown > 0 and state.row_bytes + grown > limits.STATE_BYTES_MAX:\n",
         "    if grown > limits.STATE_BYTES_MAX:\n",
-        "core/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
+        "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
     ),
     one(
         "what-shrinks-is-refused",
@@ -1209,7 +1211,7 @@ _METADATA = (
         METADATA,
         "    if grown > 0 and state.row_bytes",
         "    if state.row_bytes",
-        "core/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
+        "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
     ),
     one(
         "rejected-but-changed",
@@ -1217,7 +1219,7 @@ _METADATA = (
         METADATA,
         "        return before, encode_result(rejection.result), ()\n",
         "        return EMPTY, encode_result(rejection.result), ()\n",
-        "core/test_metadata.py::test_compare_and_set",
+        "core/metadata/test_metadata.py::test_compare_and_set",
     ),
     one(
         "ring-is-not-kept-up",
@@ -1225,7 +1227,7 @@ _METADATA = (
         METADATA,
         "        self._ring.note(self.changes)\n",
         "",
-        "core/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
+        "core/metadata/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
     ),
     one(
         "ring-survives-a-restore",
@@ -1233,7 +1235,7 @@ _METADATA = (
         METADATA,
         "        self.changes = ()\n        self._ring.forget()\n",
         "        self.changes = ()\n",
-        "core/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
+        "core/metadata/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
     ),
     one(
         "draining-member-owns",
@@ -1241,7 +1243,7 @@ _METADATA = (
         RING,
         '_OWNING_STATES: Final = ("up", "down")\n',
         '_OWNING_STATES: Final = ("up", "down", "draining")\n',
-        "core/test_ring.py::test_joining_and_draining_own_nothing_up_and_down_do",
+        "core/metadata/test_ring.py::test_joining_and_draining_own_nothing_up_and_down_do",
     ),
     one(
         "replicas-in-one-zone",
@@ -1249,7 +1251,7 @@ _METADATA = (
         RING,
         'if settings.spread == "zone" else 0\n',
         'if settings.spread == "" else 0\n',
-        "core/test_ring.py::test_replicas_lie_in_different_zones_and_fill_up_from_the_same_when_there_are_too_few",
+        "core/metadata/test_ring.py::test_replicas_lie_in_different_zones_and_fill_up_from_the_same_when_there_are_too_few",
     ),
     one(
         "other-tokens-than-documented",
@@ -1257,7 +1259,7 @@ _METADATA = (
         RING,
         '        digest.update(block.to_bytes(4, "big"))\n',
         '        digest.update(block.to_bytes(4, "little"))\n',
-        "core/test_ring.py::test_known_answers_of_token_derivation",
+        "core/metadata/test_ring.py::test_known_answers_of_token_derivation",
     ),
     one(
         "moved-ranges-are-forgotten",
@@ -1265,7 +1267,7 @@ _METADATA = (
         RING,
         "            self.add_around(entry, old_rows)\n",
         "            old_rows.setdefault(entry[0], None)\n",
-        "core/test_ring.py::test_incremental_equals_built_whole_in_a_ring_of_many_chunks",
+        "core/metadata/test_ring.py::test_incremental_equals_built_whole_in_a_ring_of_many_chunks",
     ),
     one(
         "an-edit-writes-into-older-versions",
@@ -1293,7 +1295,7 @@ _TRANSACTIONS = (
         METADATA,
         "    if needed > state.level:\n",
         "    if needed > limits.LEVEL:\n",
-        "core/test_metadata_txn.py::test_a_cluster_is_raised_once_and_never_lowered",
+        "core/metadata/test_transactions.py::test_a_cluster_is_raised_once_and_never_lowered",
     ),
     one(
         "cluster-is-lowered",
@@ -1301,7 +1303,7 @@ _TRANSACTIONS = (
         METADATA,
         "level=max(state.level, command.level))",
         "level=command.level)",
-        "core/test_metadata_txn.py::test_a_cluster_is_raised_once_and_never_lowered",
+        "core/metadata/test_transactions.py::test_a_cluster_is_raised_once_and_never_lowered",
     ),
     one(
         "state-forgets-its-level",
@@ -1309,7 +1311,7 @@ _TRANSACTIONS = (
         METADATA,
         "_encoder.encode((state.level, state.slot))",
         "_encoder.encode((1, state.slot))",
-        "core/test_metadata_txn.py::test_the_state_has_its_level_in_its_bytes_once_it_is_raised",
+        "core/metadata/test_transactions.py::test_the_state_has_its_level_in_its_bytes_once_it_is_raised",
     ),
     one(
         "new-command-at-an-old-level",
@@ -1317,7 +1319,7 @@ _TRANSACTIONS = (
         COMMANDS,
         " for part in parts) else 2\n",
         " for part in parts) else 1\n",
-        "core/test_metadata_txn.py::test_a_command_says_which_level_it_needs",
+        "core/metadata/test_transactions.py::test_a_command_says_which_level_it_needs",
     ),
     one(
         "new-part-in-an-old-transaction",
@@ -1325,7 +1327,7 @@ _TRANSACTIONS = (
         COMMANDS,
         " for part in parts) else 2\n",
         " for part in ()) else 2\n",
-        "core/test_metadata_bytes.py::test_each_command_has_the_one_level_that_it_needs",
+        "core/metadata/test_bytes.py::test_each_command_has_the_one_level_that_it_needs",
     ),
     one(
         "text-held-as-bytes",
@@ -1333,7 +1335,7 @@ _TRANSACTIONS = (
         METADATA,
         "    value = text_or_bytes(given)\n",
         "    value = given\n",
-        "core/test_metadata_bytes.py::test_what_is_text_is_held_as_text",
+        "core/metadata/test_bytes.py::test_what_is_text_is_held_as_text",
     ),
     one(
         "bytes-where-voters-read-text",
@@ -1341,7 +1343,7 @@ _TRANSACTIONS = (
         METADATA,
         "        if key.startswith(limits.TEXT_PREFIXES):\n",
         "        if key.startswith(SETTING_PREFIX):\n",
-        "core/test_metadata_bytes.py::test_what_the_cluster_itself_reads_is_text",
+        "core/metadata/test_bytes.py::test_what_the_cluster_itself_reads_is_text",
     ),
     one(
         "last-comparison-decides",
@@ -1349,7 +1351,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "            held = work.holds(compare) and held\n",
         "            held = work.holds(compare)\n",
-        "core/test_metadata_txn.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_transactions.py::test_any_history_is_what_a_naive_model_says",
     ),
     one(
         "row-in-between-is-told",
@@ -1357,7 +1359,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "            old = self.changes.pop(row, change).old\n",
         "            old = change.old\n",
-        "core/test_metadata_txn.py::test_a_branch_is_done_in_one_slot_and_each_operation_sees_those_before_it",
+        "core/metadata/test_transactions.py::test_a_branch_is_done_in_one_slot_and_each_operation_sees_those_before_it",
     ),
     one(
         "what-came-and-went-is-told",
@@ -1365,7 +1367,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "            if old is not None or change.new is not None:\n",
         "            if change is not None:\n",
-        "core/test_metadata_txn.py::test_a_branch_is_done_in_one_slot_and_each_operation_sees_those_before_it",
+        "core/metadata/test_transactions.py::test_a_branch_is_done_in_one_slot_and_each_operation_sees_those_before_it",
     ),
     one(
         "two-leases-of-one-name",
@@ -1373,7 +1375,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "                if self._granted:\n",
         "                if not self._granted and self._rows < 0:\n",
-        "core/test_metadata_txn.py::test_the_lease_granted_is_known_to_what_follows",
+        "core/metadata/test_transactions.py::test_the_lease_granted_is_known_to_what_follows",
     ),
     one(
         "member-moved-to-another-lease",
@@ -1381,7 +1383,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "        and compare.lease in (None, member.lease)\n",
         "",
-        "core/test_metadata_txn.py::test_each_field_of_a_member_is_compared",
+        "core/metadata/test_transactions.py::test_each_field_of_a_member_is_compared",
     ),
     one(
         "rows-without-number",
@@ -1389,7 +1391,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "        if self._rows > limits.TXN_ROWS_MAX:\n",
         "        if self._rows < 0:\n",
-        "core/test_metadata_txn.py::test_a_transaction_touches_a_limited_number_of_rows",
+        "core/metadata/test_transactions.py::test_a_transaction_touches_a_limited_number_of_rows",
     ),
     one(
         "result-of-any-size",
@@ -1397,7 +1399,7 @@ _TRANSACTIONS = (
         TRANSACTIONS,
         "        if self._result_bytes > limits.TXN_RESULT_BYTES_MAX:\n",
         "        if self._result_bytes < 0:\n",
-        "core/test_metadata_txn.py::test_results_are_refused_before_they_are_too_large",
+        "core/metadata/test_transactions.py::test_results_are_refused_before_they_are_too_large",
     ),
 )
 
@@ -1409,7 +1411,7 @@ _CLAIMS = (
         CLAIMS,
         "return self.holders < self.permits or",
         "return self.holders <= self.permits or",
-        "core/test_metadata_claims.py::test_one_holds_and_the_next_is_granted_by_the_slot_that_ends_it",
+        "core/metadata/test_claims.py::test_one_holds_and_the_next_is_granted_by_the_slot_that_ends_it",
     ),
     one(
         "reader-beside-a-writer",
@@ -1417,7 +1419,7 @@ _CLAIMS = (
         CLAIMS,
         "or (self.shared and claim.shared)",
         "or claim.shared",
-        "core/test_metadata_claims.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
     ),
     one(
         "reader-overtakes",
@@ -1425,7 +1427,7 @@ _CLAIMS = (
         CLAIMS,
         "    if not waiting and queue.fits(claim):\n",
         "    if queue.fits(claim):\n",
-        "core/test_metadata_claims.py::test_shared_ones_hold_together_and_nobody_overtakes",
+        "core/metadata/test_claims.py::test_shared_ones_hold_together_and_nobody_overtakes",
     ),
     one(
         "token-of-the-question",
@@ -1433,7 +1435,7 @@ _CLAIMS = (
         CLAIMS,
         "            new = msgspec.structs.replace(old, token=slot)\n",
         "            new = msgspec.structs.replace(old, token=id_)\n",
-        "core/test_metadata_claims.py::test_one_holds_and_the_next_is_granted_by_the_slot_that_ends_it",
+        "core/metadata/test_claims.py::test_one_holds_and_the_next_is_granted_by_the_slot_that_ends_it",
     ),
     one(
         "snapshot-forgets-who-holds",
@@ -1441,7 +1443,7 @@ _CLAIMS = (
         CLAIMS,
         "        len(holding),\n",
         "        0,\n",
-        "core/test_metadata_claims.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
     ),
     one(
         "permits-of-ones-own",
@@ -1449,7 +1451,7 @@ _CLAIMS = (
         CLAIMS,
         "    if queue.permits != put.permits:\n",
         "    if queue.permits < 0:\n",
-        "core/test_metadata_claims.py::test_a_semaphore_has_so_many_holders",
+        "core/metadata/test_claims.py::test_a_semaphore_has_so_many_holders",
     ),
     one(
         "lock-outlives-its-lease",
@@ -1457,7 +1459,7 @@ _CLAIMS = (
         METADATA,
         "    if lease in state.claims.on_lease:\n",
         "    if lease in state.held:\n",
-        "core/test_metadata_claims.py::test_any_history_is_what_a_naive_model_says",
+        "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
     ),
     one(
         "claim-ended-by-another-name",
@@ -1465,7 +1467,7 @@ _CLAIMS = (
         METADATA,
         "    if claim is None or claim.name != command.name:\n",
         "    if claim is None:\n",
-        "core/test_metadata_claims.py::test_bad_claims_are_refused",
+        "core/metadata/test_claims.py::test_bad_claims_are_refused",
     ),
     one(
         "ended-leader-is-heard",
@@ -1473,7 +1475,7 @@ _CLAIMS = (
         PAXOS,
         "                heard_tick=min(state.heard_tick, state.tick - self.config.election_ticks_min),\n",
         "",
-        "core/test_exhaustive.py::test_ended",
+        "core/paxos/test_exhaustive.py::test_ended",
     ),
     one(
         "all-succeed-at-once",
@@ -1481,7 +1483,7 @@ _CLAIMS = (
         PAXOS,
         "            place = (voters.index(me) - voters.index(voter)) % len(voters)\n",
         "            place = 1\n",
-        "core/test_exhaustive.py::test_ended",
+        "core/paxos/test_exhaustive.py::test_ended",
     ),
     one(
         "key-stays-on-its-lease",
@@ -1489,7 +1491,7 @@ _CLAIMS = (
         METADATA,
         "        if old.lease:\n            leased = ungrouped(leased, old.lease, (key,))\n",
         "",
-        "core/test_metadata_claims.py::test_a_key_that_is_written_again_leaves_its_lease",
+        "core/metadata/test_claims.py::test_a_key_that_is_written_again_leaves_its_lease",
     ),
     one(
         "rewritten-value-is-not-counted",
@@ -1497,7 +1499,7 @@ _CLAIMS = (
         METADATA,
         "        grown = size - text_bytes(",
         "        grown = 0 * text_bytes(",
-        "core/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
+        "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
     ),
     one(
         "results-of-owners-are-not-counted",
@@ -1513,7 +1515,7 @@ _CLAIMS = (
         METADATA,
         "    if command.key.startswith(SETTING_PREFIX):",
         "    if not command.key:",
-        "core/test_metadata_claims.py::test_a_key_goes_with_its_lease",
+        "core/metadata/test_claims.py::test_a_key_goes_with_its_lease",
     ),
     one(
         "grant-is-no-news",
@@ -1521,7 +1523,7 @@ _CLAIMS = (
         METADATA,
         "    return claim.token or claim.id if",
         "    return claim.id if",
-        "core/test_metadata_claims.py::test_the_version_of_a_row_is_the_slot_that_wrote_it_last",
+        "core/metadata/test_claims.py::test_the_version_of_a_row_is_the_slot_that_wrote_it_last",
     ),
     one(
         "lock-of-anybody",
@@ -1529,7 +1531,7 @@ _CLAIMS = (
         ACCESS,
         '    if kind in ("config", "member", "claim"):\n',
         '    if kind == "claim":\n        return ""\n    if kind in ("config", "member"):\n',
-        "core/test_metadata_claims.py::test_who_may_write_names_may_claim_them",
+        "core/metadata/test_claims.py::test_who_may_write_names_may_claim_them",
     ),
 )
 
@@ -1597,7 +1599,7 @@ _RIGHTS = (
         ACCESS,
         "for named in names(request.command))",
         "for named in names(request.command)[:1])",
-        "core/test_metadata_txn.py::test_each_operation_is_held_to_the_prefixes_of_a_writer",
+        "core/metadata/test_transactions.py::test_each_operation_is_held_to_the_prefixes_of_a_writer",
     ),
     one(
         "other-branch-is-not-asked",
@@ -1605,7 +1607,7 @@ _RIGHTS = (
         COMMANDS,
         "    operations = (*command.then, *command.otherwise)\n",
         "    operations = command.then\n",
-        "core/test_metadata_txn.py::test_each_operation_is_held_to_the_prefixes_of_a_writer",
+        "core/metadata/test_transactions.py::test_each_operation_is_held_to_the_prefixes_of_a_writer",
     ),
     one(
         "range-over-the-clusters-keys",
@@ -1613,7 +1615,7 @@ _RIGHTS = (
         ACCESS,
         "    return name < prefix and (not end or end > prefix)\n",
         "    return False\n",
-        "core/test_metadata_txn.py::test_no_range_of_a_writer_holds_the_clusters_own_keys",
+        "core/metadata/test_transactions.py::test_no_range_of_a_writer_holds_the_clusters_own_keys",
     ),
 )
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from tests.mutants.sources import RELAY, SOURCE, one
 
-WAY, FOLLOWING = "listeners/way.py", "listeners/following.py"
-_WAY, _UNICAST = "listeners/test_way.py::", "listeners/test_unicast.py::"
+WAY, FOLLOWING = "listeners/source/mode.py", "listeners/source/unicast.py"
+_WAY, _UNICAST = "listeners/source/test_mode.py::", "listeners/source/test_unicast.py::"
 
 FOLLOW: Final = (
     one(
@@ -76,6 +76,6 @@ FOLLOW: Final = (
         RELAY,
         "lambda: _helped(holder, revoked)",
         "lambda: bool(holder)",
-        "listeners/test_relay.py::test_a_relay_drops_a_follower_whose_certificate_is_revoked",
+        "listeners/source/test_relay.py::test_a_relay_drops_a_follower_whose_certificate_is_revoked",
     ),
 )

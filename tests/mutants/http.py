@@ -7,12 +7,15 @@ from typing import Final
 from tests.mutants.sources import one
 
 EVENTS, RESOURCES = "listeners/http/events.py", "listeners/http/resources.py"
-WATCH, GUARD = "listeners/http/watch.py", "trex_core/host/http/guard.py"
-VITALS = "trex_core/vitals.py"
-PLACE, CREDENTIALS = "trex_core/host/http/place.py", "trex_core/host/http/credentials.py"
-_API: Final = "listeners/test_http.py::"
-_SERVICE: Final = "listeners/test_http_service.py::"
-_READY: Final = "core/test_vitals.py::test_who_is_ready"
+WATCH, GUARD = "listeners/http/watch.py", "src/trex_paxos/runtime/http/auth.py"
+VITALS = "trex_core/monitoring/vitals.py"
+PLACE, CREDENTIALS = (
+    "src/trex_paxos/runtime/http/binding.py",
+    "src/trex_paxos/runtime/http/credentials.py",
+)
+_API: Final = "listeners/http/test_http.py::"
+_SERVICE: Final = "listeners/http/test_service.py::"
+_READY: Final = "core/monitoring/test_vitals.py::test_who_is_ready"
 
 HTTP: Final = (
     one(
@@ -90,7 +93,7 @@ HTTP: Final = (
     one(
         "http-socket-for-all",
         "the unix socket is its owner's alone",
-        "trex_core/host/unix.py",
+        "src/trex_paxos/runtime/net/unix.py",
         "        inode = make_private(path)  # before anybody can connect\n",
         "        inode = 0\n",
         _SERVICE + "test_the_service_lives_beside_its_listener_and_ends_with_it",

@@ -18,7 +18,7 @@ from tests.mutants.sources import (
     one,
 )
 
-TABLES: Final = "listeners/tables.py"
+TABLES: Final = "listeners/store/schema.py"
 
 LISTENERS: Final = (
     one(
@@ -27,7 +27,7 @@ LISTENERS: Final = (
         TRUST,
         "        if chain != end.chain or not (self.proof.tip(end) and self.proof.tip(tip)):\n",
         "        if chain != end.chain or not self.proof.tip(tip):\n",
-        "listeners/test_relay.py::test_nothing_in_an_answer_can_be_changed",
+        "listeners/source/test_relay.py::test_nothing_in_an_answer_can_be_changed",
     ),
     one(
         "tip-is-not-verified",
@@ -35,7 +35,7 @@ LISTENERS: Final = (
         TRUST,
         "        if chain != end.chain or not (self.proof.tip(end) and self.proof.tip(tip)):\n",
         "        if chain != end.chain or not self.proof.tip(end):\n",
-        "listeners/test_relay.py::test_nothing_in_an_answer_can_be_changed",
+        "listeners/source/test_relay.py::test_nothing_in_an_answer_can_be_changed",
     ),
     one(
         "fixed-by-tip-without-chain",
@@ -43,7 +43,7 @@ LISTENERS: Final = (
         TRUST,
         "        if chain != end.chain or not (self",
         "        if not (self",
-        "listeners/test_relay.py::test_nothing_in_an_answer_can_be_changed",
+        "listeners/source/test_relay.py::test_nothing_in_an_answer_can_be_changed",
     ),
     one(
         "another-past-is-believed",
@@ -51,7 +51,7 @@ LISTENERS: Final = (
         TRUST,
         "        self.proof.compare(\n            answer.first - 1 if",
         "        (lambda *_: None)(\n            answer.first - 1 if",
-        "listeners/test_relay.py::test_what_contradicts_what_is_proven_stops_it",
+        "listeners/source/test_relay.py::test_what_contradicts_what_is_proven_stops_it",
     ),
     one(
         "unsigned-snapshot-is-taken",
@@ -59,7 +59,7 @@ LISTENERS: Final = (
         TRUST,
         "        if not self._verifier.offer(offer):\n",
         "        if not offer.digest:\n",
-        "listeners/test_relay.py::test_a_snapshot_is_only_believed_as_a_voter_offers_it",
+        "listeners/source/test_relay.py::test_a_snapshot_is_only_believed_as_a_voter_offers_it",
     ),
     one(
         "forgeries-cost-without-limit",
@@ -67,7 +67,7 @@ LISTENERS: Final = (
         TRUST,
         "        self._failures_left -= 1\n",
         "",
-        "listeners/test_relay.py::test_forged_tips_use_up_what_may_be_looked_at",
+        "listeners/source/test_relay.py::test_forged_tips_use_up_what_may_be_looked_at",
     ),
     one(
         "forgeries-pause-for-nothing",
@@ -75,7 +75,7 @@ LISTENERS: Final = (
         TRUST,
         "            self._forged_s = time.monotonic()\n        self._forged += 1\n",
         "            pass\n        self._forged += 1\n",
-        "listeners/test_relay.py::test_forged_tips_use_up_what_may_be_looked_at",
+        "listeners/source/test_relay.py::test_forged_tips_use_up_what_may_be_looked_at",
     ),
     one(
         "one-forgery-costs-genuine-ones",
@@ -83,7 +83,7 @@ LISTENERS: Final = (
         TRUST,
         " draw * self._forged < FORGED_FREE:\n",
         " draw * (FORGED_FREE + self._forged) < FORGED_FREE:\n",
-        "listeners/test_relay.py::test_a_few_forgeries_cost_nothing_genuine",
+        "listeners/source/test_relay.py::test_a_few_forgeries_cost_nothing_genuine",
     ),
     one(
         "a-burst-hides-the-next-heartbeat",
@@ -91,7 +91,7 @@ LISTENERS: Final = (
         TRUST,
         " draw * self._forged < FORGED_FREE:\n",
         " draw * FORGED_FREE < self._failures_left:\n",
-        "listeners/test_relay.py::test_a_burst_before_each_heartbeat_leaves_it_its_chance",
+        "listeners/source/test_relay.py::test_a_burst_before_each_heartbeat_leaves_it_its_chance",
     ),
     one(
         "what-was-passed-over-never-came",
@@ -99,7 +99,7 @@ LISTENERS: Final = (
         TRUST,
         "        self._forged += 1\n        return False\n",
         "        return False\n",
-        "listeners/test_relay.py::test_a_burst_before_each_heartbeat_leaves_it_its_chance",
+        "listeners/source/test_relay.py::test_a_burst_before_each_heartbeat_leaves_it_its_chance",
     ),
     one(
         "answer-beyond-what-is-proven",
@@ -107,7 +107,7 @@ LISTENERS: Final = (
         RELAY,
         "    piece = shelf.run(first, end.slot) if end is not None else None\n",
         "    piece = shelf.run(first, shelf.last) if end is not None else None\n",
-        "listeners/test_relay.py::test_an_answer_ends_at_a_signed_tip_and_is_believed_by_whoever_hears_it",
+        "listeners/source/test_relay.py::test_an_answer_ends_at_a_signed_tip_and_is_believed_by_whoever_hears_it",
     ),
     one(
         "revoked-certificate-is-served",
@@ -115,7 +115,7 @@ LISTENERS: Final = (
         RELAY,
         "    return holder.grant.role in HELPED_ROLES and holder.serial not in revoked()\n",
         "    return holder.grant.role in HELPED_ROLES\n",
-        "listeners/test_relay.py::test_a_reader_and_a_revoked_certificate_are_turned_away_on_both_sides",
+        "listeners/source/test_relay.py::test_a_reader_and_a_revoked_certificate_are_turned_away_on_both_sides",
     ),
     one(
         "reader-is-served-the-log",
@@ -123,7 +123,7 @@ LISTENERS: Final = (
         RELAY,
         "    return holder.grant.role in HELPED_ROLES and holder.serial not in revoked()\n",
         "    return holder.serial not in revoked()\n",
-        "listeners/test_relay.py::test_a_reader_and_a_revoked_certificate_are_turned_away_on_both_sides",
+        "listeners/source/test_relay.py::test_a_reader_and_a_revoked_certificate_are_turned_away_on_both_sides",
     ),
     one(
         "listener-passes-as-a-voter",
@@ -131,7 +131,7 @@ LISTENERS: Final = (
         SOURCE,
         "        if not is_repair and whole.sender == 0 and not again:\n",
         "        if is_repair and whole.sender == 0 and not message:\n",
-        "listeners/test_relay.py::test_what_a_listener_multicasts_is_a_repair_or_nothing",
+        "listeners/source/test_relay.py::test_what_a_listener_multicasts_is_a_repair_or_nothing",
     ),
     one(
         "newest-claims-are-looked-at",
@@ -139,7 +139,7 @@ LISTENERS: Final = (
         SOURCE,
         "        if len(runs) > TIPS_TRIED_MAX:\n",
         "        if not runs:\n",
-        "listeners/test_source.py::test_a_flood_of_forged_runs_cannot_choose_which_tips_are_looked_at",
+        "listeners/source/test_receiver.py::test_a_flood_of_forged_runs_cannot_choose_which_tips_are_looked_at",
     ),
     one(
         "heartbeat-is-taken-twice",
@@ -147,7 +147,7 @@ LISTENERS: Final = (
         SOURCE,
         "        if boot == newest.boot and (second < newest.second or message.words in newest.words):\n",
         "        if boot == newest.boot and second < newest.second:\n",
-        "listeners/test_source.py::test_a_heartbeat_is_taken_once_and_none_that_is_older",
+        "listeners/source/test_receiver.py::test_a_heartbeat_is_taken_once_and_none_that_is_older",
     ),
     one(
         "heartbeat-of-anybody",
@@ -155,7 +155,7 @@ LISTENERS: Final = (
         SOURCE,
         "        if message.signer != sender or not self.trust.words(sender, said, message.words):\n",
         "        if message.signer != sender:\n",
-        "listeners/test_source.py::test_what_a_heartbeat_tells_beside_its_tip_is_signed_too",
+        "listeners/source/test_receiver.py::test_what_a_heartbeat_tells_beside_its_tip_is_signed_too",
     ),
     one(
         "another-answer-than-was-asked-for",
@@ -163,7 +163,7 @@ LISTENERS: Final = (
         CATCHUP,
         "                good = answer.first == first and values_good(answer.values)\n",
         "                good = values_good(answer.values)\n",
-        "listeners/test_source.py::test_an_answer_from_another_slot_is_an_error_though_it_is_signed",
+        "listeners/source/test_receiver.py::test_an_answer_from_another_slot_is_an_error_though_it_is_signed",
     ),
     one(
         "flood-drives-listeners-out",
@@ -171,7 +171,7 @@ LISTENERS: Final = (
         ROSTER,
         "        if not oldest.silent(now_ms, self._mean_ms(now_ms)):\n",
         "        if oldest.gone:\n",
-        "core/test_roster.py::test_a_flood_of_names_drives_nobody_out_and_is_forgotten",
+        "core/stream/test_roster.py::test_a_flood_of_names_drives_nobody_out_and_is_forgotten",
     ),
     one(
         "rows-and-cursor-apart",
@@ -179,7 +179,7 @@ LISTENERS: Final = (
         STORE,
         "                self._writer.execute(statement.sql, statement.parameters)\n",
         "                self._writer.execute(statement.sql, statement.parameters)\n                self._writer.commit()\n                self._writer.begin()\n",
-        "listeners/test_store.py::test_a_failed_transaction_leaves_all_as_it_was",
+        "listeners/store/test_database.py::test_a_failed_transaction_leaves_all_as_it_was",
     ),
     one(
         "failed-transaction-in-memory-is-believed",
@@ -187,7 +187,7 @@ LISTENERS: Final = (
         STORE,
         "                        self._open()\n                        self._loaded = None\n",
         "                        self._failed = False\n",
-        "listeners/test_store.py::test_what_a_failed_transaction_left_in_memory_is_not_believed",
+        "listeners/store/test_database.py::test_what_a_failed_transaction_left_in_memory_is_not_believed",
     ),
     one(
         "commit-that-failed-is-written-twice",
@@ -195,7 +195,7 @@ LISTENERS: Final = (
         STORE,
         "                                return  # what failed was in the file by then\n",
         "                                pass\n",
-        "listeners/test_store.py::test_a_commit_that_failed_but_is_in_the_file_is_not_written_twice",
+        "listeners/store/test_database.py::test_a_commit_that_failed_but_is_in_the_file_is_not_written_twice",
         dies_of="StoreMovedError",
     ),
     one(
@@ -204,7 +204,7 @@ LISTENERS: Final = (
         STORE,
         "            if entry.slot != at:\n",
         "            if entry.slot < at:\n",
-        "listeners/test_store.py::test_a_gap_or_a_repeat_is_refused",
+        "listeners/store/test_database.py::test_a_gap_or_a_repeat_is_refused",
     ),
     one(
         "slots-of-the-file-are-stored-twice",
@@ -212,7 +212,7 @@ LISTENERS: Final = (
         WRITER,
         "            del slots[:stored]\n",
         "",
-        "listeners/test_store.py::test_a_store_that_was_away_at_the_start_goes_on_from_what_it_holds",
+        "listeners/store/test_database.py::test_a_store_that_was_away_at_the_start_goes_on_from_what_it_holds",
         dies_of="ExceptionGroup",
     ),
     one(
@@ -221,7 +221,7 @@ LISTENERS: Final = (
         WRITER,
         "            self._lacks_whole = patience.cancelled_caught\n",
         "            return True\n",
-        "listeners/test_store.py::test_a_backlog_over_its_limit_becomes_one_snapshot",
+        "listeners/store/test_database.py::test_a_backlog_over_its_limit_becomes_one_snapshot",
     ),
     one(
         "expired-session-stays-stored",
@@ -229,7 +229,7 @@ LISTENERS: Final = (
         STORE,
         "            expired = set(names) - after\n",
         "            expired = set()\n",
-        "listeners/test_store.py::test_an_expired_session_leaves_the_store",
+        "listeners/store/test_database.py::test_an_expired_session_leaves_the_store",
     ),
     one(
         "history-with-a-hole",
@@ -237,7 +237,7 @@ LISTENERS: Final = (
         STORE,
         "    yield from (Statement(table.clear, ()) for table in LOG_TABLES)\n",
         "    yield from ()\n",
-        "listeners/test_store.py::test_reset_replaces_everything_and_history_claims_nothing_below",
+        "listeners/store/test_database.py::test_reset_replaces_everything_and_history_claims_nothing_below",
     ),
     one(
         "bytes-are-not-stored",
@@ -245,7 +245,7 @@ LISTENERS: Final = (
         TABLES,
         "    return CONFIG_3 if level >= 3 else CONFIG\n",
         "    return CONFIG\n",
-        "listeners/test_store.py::test_the_column_for_bytes_comes_with_level_3",
+        "listeners/store/test_database.py::test_the_column_for_bytes_comes_with_level_3",
     ),
     one(
         "store-of-another-cluster",
@@ -253,7 +253,7 @@ LISTENERS: Final = (
         STORE,
         "        if row[1] != cluster_id:\n",
         "        if not row[1]:\n",
-        "listeners/test_store.py::test_a_store_of_another_cluster_or_listener_or_a_newer_format_is_refused",
+        "listeners/store/test_database.py::test_a_store_of_another_cluster_or_listener_or_a_newer_format_is_refused",
     ),
     one(
         "coming-voters-are-unknown",
@@ -261,7 +261,7 @@ LISTENERS: Final = (
         VOTERS,
         "        seats = eras.now.seats + (eras.coming.seats if eras.coming is not None else ())\n",
         "        seats = eras.now.seats\n",
-        "listeners/test_voters.py::test_killed_between_change_and_border_it_finds_the_new_voters_alone",
+        "listeners/source/test_voter_set.py::test_killed_between_change_and_border_it_finds_the_new_voters_alone",
     ),
     one(
         "coming-keys-are-unknown",
@@ -269,7 +269,7 @@ LISTENERS: Final = (
         VOTERS,
         '        told = {(seat.id, seat.key or public.get(seat.id, b"")) for seat in self.seats}\n',
         '        told = {(seat.id, seat.key or public.get(seat.id, b"")) for seat in self.seats[:3]}\n',
-        "listeners/test_voters.py::test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key",
+        "listeners/source/test_voter_set.py::test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key",
     ),
     one(
         "removed-voter-is-believed",
@@ -277,7 +277,7 @@ LISTENERS: Final = (
         VOTERS,
         " in public.items() if voter not in self.named}\n",
         " in public.items()}\n",
-        "listeners/test_voters.py::test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key",
+        "listeners/source/test_voter_set.py::test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key",
     ),
     one(
         "removed-voter-is-back-after-a-restart",
@@ -285,7 +285,7 @@ LISTENERS: Final = (
         FOLLOWER,
         "                self._voters = Voters(cluster, named=store.voters)\n",
         "",
-        "listeners/test_voters.py::test_who_was_removed_stays_so_after_a_restart",
+        "listeners/source/test_voter_set.py::test_who_was_removed_stays_so_after_a_restart",
     ),
     one(
         "voters-are-forgotten-at-a-restart",
@@ -293,7 +293,7 @@ LISTENERS: Final = (
         FOLLOWER,
         "                self._eras = stored.eras\n",
         "",
-        "listeners/test_voters.py::test_killed_between_change_and_border_it_finds_the_new_voters_alone",
+        "listeners/source/test_voter_set.py::test_killed_between_change_and_border_it_finds_the_new_voters_alone",
     ),
     one(
         "capture-without-voters",
@@ -301,7 +301,7 @@ LISTENERS: Final = (
         FOLLOWER,
         "                state_chunks(self.state),\n                self._eras,\n",
         "                state_chunks(self.state),\n",
-        "listeners/test_voters.py::test_a_capture_is_a_voters_snapshot_before_in_and_after_a_change",
+        "listeners/source/test_voter_set.py::test_a_capture_is_a_voters_snapshot_before_in_and_after_a_change",
     ),
     one(
         "unknown-voter-is-not-heard",
@@ -309,7 +309,7 @@ LISTENERS: Final = (
         SOURCE,
         "            if not isinstance(message, StreamRun):\n                raise",
         "            if message:\n                raise",
-        "listeners/test_voters.py::test_what_an_unknown_voter_signed_waits_until_another_proves_it",
+        "listeners/source/test_voter_set.py::test_what_an_unknown_voter_signed_waits_until_another_proves_it",
     ),
     one(
         "key-stays-leased-in-sql",
@@ -317,7 +317,7 @@ LISTENERS: Final = (
         TABLES,
         "                if was or is_:\n",
         "                if is_:\n",
-        "listeners/test_locks.py::test_every_slot_is_told_also_after_a_restart_and_a_reset",
+        "listeners/store/test_locks.py::test_every_slot_is_told_also_after_a_restart_and_a_reset",
     ),
     one(
         "jump-without-locks-in-sql",
@@ -325,7 +325,7 @@ LISTENERS: Final = (
         STORE,
         "            inserts(CLAIMS, map(row_json, metadata.claims.rows.values())),\n",
         "",
-        "listeners/test_locks.py::test_every_slot_is_told_also_after_a_restart_and_a_reset",
+        "listeners/store/test_locks.py::test_every_slot_is_told_also_after_a_restart_and_a_reset",
     ),
     one(
         "jump-without-claims",

@@ -43,7 +43,7 @@ LOCKS: Final = (
         KEEPER,
         "            self._extend(lease, now_s)\n",
         "            self._extend(lease, clock_s())\n",
-        "voters/test_states.py::test_a_renewal_counts_from_when_it_was_asked_for",
+        "voters/driver/test_connection_state.py::test_a_renewal_counts_from_when_it_was_asked_for",
     ),
     one(
         "compared-in-vain",

@@ -1,3 +1,4 @@
+# ruff: noqa: E501 - the names of tests are long
 """Mutants of the ring's plans: which rule each breaks, and the test that must notice."""
 
 from __future__ import annotations
@@ -6,15 +7,15 @@ from typing import Final
 
 from tests.mutants.sources import RING, ROSTER, one
 
-PLANS_OF_CORE, PLANS_OF_CLIENT = "trex_core/metadata/plans.py", "voters/plans.py"
-PLANNING, APPLIED = "voters/planning.py", "voters/applied.py"
+PLANS_OF_CORE, PLANS_OF_CLIENT = "trex_core/metadata/plans.py", "voters/client/plans.py"
+PLANNING, APPLIED = "voters/client/plan_steps.py", "voters/server/listener_waits.py"
 
-_STEPS = "voters/test_plans.py::test_each_step_says_what_has_to_come_first"
-_LAST_MOMENT = "voters/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed"
-_APART = (
-    "core/test_plans.py::test_changes_that_do_not_meet_move_the_same_ranges_whichever_is_done_first"
+_STEPS = "voters/client/test_plans.py::test_each_step_says_what_has_to_come_first"
+_LAST_MOMENT = (
+    "voters/client/test_plans.py::test_what_changes_the_ring_at_the_last_moment_is_noticed"
 )
-_CHAOS = "voters/test_plans.py::test_each_range_is_held_by_all_its_owners_whatever_happens"
+_APART = "core/metadata/test_plans.py::test_changes_that_do_not_meet_move_the_same_ranges_whichever_is_done_first"
+_CHAOS = "voters/client/test_plans.py::test_each_range_is_held_by_all_its_owners_whatever_happens"
 
 PLANS: Final = (
     one(
@@ -31,7 +32,7 @@ PLANS: Final = (
         PLANS_OF_CORE,
         "        if at >= 0 and token <= plan.moves[at].end:\n",
         "        if at >= 0 and token < plan.moves[at].start:\n",
-        "core/test_plans.py::test_who_gains_a_range_fetches_it_and_gets_what_is_written_meanwhile",
+        "core/metadata/test_plans.py::test_who_gains_a_range_fetches_it_and_gets_what_is_written_meanwhile",
     ),
     one(
         "started-before-all-write-to-both",
@@ -103,7 +104,7 @@ PLANS: Final = (
         ROSTER,
         "            self.next_ms = min(self.next_ms, self._promised_ms)\n",
         "",
-        "core/test_roster.py::test_who_waits_hears_it_soon_and_all_together_keep_their_rate",
+        "core/stream/test_roster.py::test_who_waits_hears_it_soon_and_all_together_keep_their_rate",
     ),
     one(
         "who-is-behind-counts-as-there",
@@ -111,6 +112,6 @@ PLANS: Final = (
         APPLIED,
         "        while behind and applied.get(behind[-1], -1) >= slot:\n",
         "        while behind and behind[-1] in applied:\n",
-        "voters/test_plans.py::test_a_voter_answers_once_all_have_reported_or_time_is_over",
+        "voters/client/test_plans.py::test_a_voter_answers_once_all_have_reported_or_time_is_over",
     ),
 )

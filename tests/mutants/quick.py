@@ -1,22 +1,23 @@
+# ruff: noqa: E501 - the names of tests are long
 """Mutants of what makes commits quick: working copies of the state, merged Accepts, batches."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from tests.mutants.sources import LEADERSHIP, PAXOS, SERVER, WIRE, one
+from tests.mutants.sources import ARCHIVE_SERVER, LEADERSHIP, PAXOS, SERVER, WIRE, one
 
-DELIVERY: Final = "trex_core/delivery.py"
+DELIVERY: Final = "trex_core/sessions_fastpath.py"
 MACHINE: Final = "trex_core/metadata/state.py"
-SPARES: Final = "voters/spares.py"
-_SHORT: Final = "core/test_delivery.py::test_every_short_history_of_one_session"
-_SESSIONS: Final = "core/test_delivery.py::test_sessions_at_a_limit"
-_METADATA: Final = "core/test_delivery.py::test_metadata_at_a_limit"
-_ORDER: Final = (
-    "voters/test_spares.py::test_no_value_changes_its_slot_or_ballot_in_any_order_of_sends"
+SPARES: Final = "voters/server/accept_batching.py"
+_SHORT: Final = "core/test_sessions_fastpath.py::test_every_short_history_of_one_session"
+_SESSIONS: Final = "core/test_sessions_fastpath.py::test_sessions_at_a_limit"
+_METADATA: Final = "core/test_sessions_fastpath.py::test_metadata_at_a_limit"
+_ORDER: Final = "voters/server/test_accept_batching.py::test_no_value_changes_its_slot_or_ballot_in_any_order_of_sends"
+_TICK: Final = "core/paxos/test_exhaustive.py::test_tick"
+_FRAMES: Final = (
+    "core/wire/test_frames.py::test_later_frames_of_a_connection_are_checked_like_the_first"
 )
-_TICK: Final = "core/test_exhaustive.py::test_tick"
-_FRAMES: Final = "core/test_wire.py::test_later_frames_of_a_connection_are_checked_like_the_first"
 
 QUICK: Final = (
     one(
@@ -73,31 +74,31 @@ QUICK: Final = (
         PAXOS,
         "bisect.bisect(",
         "bisect.bisect_left(",
-        "core/test_delivery.py::test_every_short_run_is_clipped_at_its_limits",
+        "core/test_sessions_fastpath.py::test_every_short_run_is_clipped_at_its_limits",
     ),
     one(
         "archive-without-a-pace",
         "a listener never slows a commit",
-        "voters/archive.py",
+        ARCHIVE_SERVER,
         "self._send(writer, answer, pace)",
         "self._send(writer, answer)",
-        "voters/test_pacing.py::test_a_listener_that_repeats_itself_waits_and_nobody_else_does",
+        "voters/archive/test_rate_limit.py::test_a_listener_that_repeats_itself_waits_and_nobody_else_does",
     ),
     one(
         "stream-falls-off-the-shelf",
         "every fixed slot is streamed",
-        "voters/publisher.py",
+        "voters/server/publisher.py",
         ">= BACKLOG_SLOTS_MAX:",
         ">= 1 << 20:",
-        "voters/test_publisher.py::test_no_slot_is_left_out_when_more_are_fixed_than_bursts_send",
+        "voters/server/test_publisher.py::test_no_slot_is_left_out_when_more_are_fixed_than_bursts_send",
     ),
     one(
         "delivered-runs-fill-the-buffer",
         "only what waits counts against the buffer",
-        "trex_core/learner.py",
+        "trex_core/stream/learner.py",
         "self.count_kept(piece, -1)",
         "pass",
-        "core/test_learner.py::test_early_runs_in_any_order_are_counted_while_they_wait_and_delivered_once",
+        "core/stream/test_learner.py::test_early_runs_in_any_order_are_counted_while_they_wait_and_delivered_once",
     ),
     one(
         "quick-retry-is-applied",
@@ -225,7 +226,7 @@ QUICK: Final = (
         SPARES,
         "elif to in self._held:",
         "elif False:",
-        "voters/test_spares.py::test_a_heartbeat_does_not_overtake",
+        "voters/server/test_accept_batching.py::test_a_heartbeat_does_not_overtake",
     ),
     one(
         "busy-leader-sends-no-heartbeat",
@@ -249,7 +250,7 @@ QUICK: Final = (
         SPARES,
         "return self._may_hold and now_s < self._busy_until_s",
         "return self._may_hold",
-        "voters/test_spares.py::test_a_leader_is_busy_only_while_accepts_follow_each_other",
+        "voters/server/test_accept_batching.py::test_a_leader_is_busy_only_while_accepts_follow_each_other",
     ),
     one(
         "old-tip-for-ever",
@@ -257,7 +258,7 @@ QUICK: Final = (
         SPARES,
         "        self._tip = None\n",
         "",
-        "voters/test_spares.py::test_needed_followers_get_a_newer_tip_once_a_tick",
+        "voters/server/test_accept_batching.py::test_needed_followers_get_a_newer_tip_once_a_tick",
     ),
     one(
         "busy-follower-applies-at-no-tick",
@@ -265,7 +266,7 @@ QUICK: Final = (
         SERVER,
         "and now_s < self._applied_s + APPLY_S",
         "",
-        "voters/test_server.py::test_a_follower_under_load_puts_off_little_and_not_for_long",
+        "voters/server/test_voter.py::test_a_follower_under_load_puts_off_little_and_not_for_long",
     ),
     one(
         "session-of-the-client-before",
@@ -273,23 +274,23 @@ QUICK: Final = (
         LEADERSHIP,
         "elif allowed != (caller, submit.session):",
         "elif allowed is None or allowed[1] != submit.session:",
-        "voters/test_leadership.py::test_each_command_of_a_batch_needs_a_session_of_its_sender",
+        "voters/server/test_leadership.py::test_each_command_of_a_batch_needs_a_session_of_its_sender",
     ),
     one(
         "repair-before-the-slot-is-lost",
         "a request for repair waits for its slots",
-        "voters/publisher.py",
+        "voters/server/publisher.py",
         "self._early[early] = until_s",
         "pass",
-        "voters/test_publisher.py::"
+        "voters/server/test_publisher.py::"
         "test_slots_that_a_follower_is_about_to_learn_are_repaired_when_it_has_them",
     ),
     one(
         "gathering-holds-up-everybody",
         "only regulars wait",
-        "voters/gathering.py",
+        "voters/net/write_batching.py",
         " and not self._is_urgent",
         "",
-        "voters/test_gathering.py::test_any_other_client_ends_the_wait",
+        "voters/net/test_write_batching.py::test_any_other_client_ends_the_wait",
     ),
 )

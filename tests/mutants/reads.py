@@ -6,19 +6,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.mutants.sources import ARCHIVE, DRIVER, one
+from tests.mutants.sources import ARCHIVE_ANSWERS, DRIVER, one
 
-BARRIER: Final = "listeners/barrier.py"
-_TEST: Final = "listeners/test_barrier.py::"
+BARRIER: Final = "listeners/read_barrier.py"
+_TEST: Final = "listeners/test_read_barrier.py::"
 
 READS: Final = (
     one(
         "fixed-instead-of-accepted",
         "a voter tells the highest slot that it has accepted: one that it does not know to be fixed may be acknowledged",
-        ARCHIVE,
+        ARCHIVE_ANSWERS,
         ".last_accepted)",
         ".tip[0])",
-        "voters/test_archive.py::test_the_highest_accepted_slot_is_told_as_soon_as_it_is_written",
+        "voters/archive/test_archive.py::test_the_highest_accepted_slot_is_told_as_soon_as_it_is_written",
     ),
     one(
         "one-voter-too-few",
@@ -90,6 +90,6 @@ READS: Final = (
         DRIVER,
         "            if answer.slot >= at_least:\n                return",
         "            if answer.slot >= 0:\n                return",
-        "voters/test_local.py::test_one_sees_ones_own_writes_at_a_voter_that_is_late",
+        "voters/driver/test_local_reads.py::test_one_sees_ones_own_writes_at_a_voter_that_is_late",
     ),
 )

@@ -7,7 +7,11 @@ from typing import Final
 
 from tests.mutants.sources import one
 
-SEED, LIFE, SALVAGE = "trex_core/seed.py", "voters/life.py", "voters/salvage.py"
+SEED, LIFE, SALVAGE = (
+    "trex_core/seed.py",
+    "voters/recovery/restore.py",
+    "voters/recovery/salvage.py",
+)
 MERGE = "core/test_seed.py::test_the_merge_is_what_was_promised"
 
 RECOVERY: Final = (
@@ -81,7 +85,7 @@ RECOVERY: Final = (
         LIFE,
         "    yield from encode_seed(capture(snapshot_digest(data)).encode(), tail)\n",
         "    yield from encode_seed(capture(chain_start(cluster.cluster_id_bytes)).encode(), tail)\n",
-        "voters/test_salvage.py::test_the_chain_is_made_of_the_cluster_the_slot_and_the_data",
+        "voters/recovery/test_salvage.py::test_the_chain_is_made_of_the_cluster_the_slot_and_the_data",
     ),
     one(
         "running-voter-is-salvaged",
@@ -89,6 +93,6 @@ RECOVERY: Final = (
         SALVAGE,
         "                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)\n",
         "                fcntl.flock(fd, fcntl.LOCK_UN)\n",
-        "voters/test_salvage.py::test_a_running_voter_is_refused",
+        "voters/recovery/test_salvage.py::test_a_running_voter_is_refused",
     ),
 )

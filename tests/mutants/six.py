@@ -7,9 +7,9 @@ from typing import Final
 from tests.mutants.sources import one
 
 ADDRESSES, HOSTS, ROSTER = (
-    "trex_core/host/addresses.py",
-    "trex_core/hosts.py",
-    "trex_core/roster.py",
+    "src/trex_paxos/runtime/net/sockets.py",
+    "trex_core/addresses.py",
+    "trex_core/stream/roster.py",
 )
 
 SIX: Final = (
@@ -19,7 +19,7 @@ SIX: Final = (
         ADDRESSES,
         "    if others and not found:\n",
         "    if not others:\n",
-        "core/test_addresses.py::test_a_name_service_that_comes_up_meanwhile_gives_the_same_address_as_later",
+        "runtime/test_sockets.py::test_a_name_service_that_comes_up_meanwhile_gives_the_same_address_as_later",
     ),
     one(
         "ipv6-comes-first",
@@ -27,7 +27,7 @@ SIX: Final = (
         ADDRESSES,
         "    if any(map(_has_way, found)):\n        return found\n",
         "",
-        "core/test_addresses.py::test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_is_a_way",
+        "runtime/test_sockets.py::test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_is_a_way",
     ),
     one(
         "one-address-many-forms",
@@ -35,7 +35,7 @@ SIX: Final = (
         HOSTS,
         "    return str(address) if address is not None and address.version == 6 else host\n",
         "    return bare if address is not None and address.version == 6 else host\n",
-        "core/test_hosts.py::test_one_machine_is_written_in_one_way",
+        "core/test_addresses.py::test_one_machine_is_written_in_one_way",
     ),
     one(
         "reports-that-older-nodes-drop",
@@ -43,6 +43,6 @@ SIX: Final = (
         ROSTER,
         '    if not report.helps.startswith("["):\n',
         "    if not report.helps_ipv6:\n",
-        "core/test_roster.py::test_an_ipv6_address_travels_where_older_versions_do_not_look_for_one",
+        "core/stream/test_roster.py::test_an_ipv6_address_travels_where_older_versions_do_not_look_for_one",
     ),
 )

@@ -6,8 +6,8 @@ from typing import Final
 
 from tests.mutants.sources import STORE, one
 
-HISTORY: Final = "listeners/history.py"
-_TEST: Final = "listeners/test_history.py::"
+HISTORY: Final = "listeners/store/backfill.py"
+_TEST: Final = "listeners/store/test_backfill.py::"
 
 STATE: Final = (
     one(

@@ -34,7 +34,7 @@ VOTERS: Final = (
         CHANGING,
         "    if len(vote) == len(new) and not {*gone} - {*vote} & {*era.voters}:\n",
         "    if len(vote) == len(new) and not {*gone} & {*era.voters}:\n",
-        "voters/test_changing.py::test_a_lost_disk_is_replaced_under_its_id",
+        "voters/client/test_change_voters.py::test_a_lost_disk_is_replaced_under_its_id",
         dies_of="Rejected",
     ),
     one(
@@ -43,7 +43,7 @@ VOTERS: Final = (
         CHANGING,
         "    same = now.fixed > first.fixed or now.fixed == leader.fixed\n",
         "    same = True\n",
-        "voters/test_changing.py::test_a_new_voter_that_copies_nothing_is_not_waited_for_for_ever",
+        "voters/client/test_change_voters.py::test_a_new_voter_that_copies_nothing_is_not_waited_for_for_ever",
         dies_of="Failed",
     ),
     one(
@@ -52,7 +52,7 @@ VOTERS: Final = (
         DRIVER,
         "            self._heed(reply)\n            return None if reply.role",
         "            return None if reply.role",
-        "voters/test_changing.py::test_an_idle_client_asks_now_and_then",
+        "voters/client/test_change_voters.py::test_an_idle_client_asks_now_and_then",
         dies_of="TimeoutError",
     ),
     one(
@@ -61,7 +61,7 @@ VOTERS: Final = (
         SEATS,
         "        return (voter, incarnation) in self._disks\n",
         "        return any(voter in era.voters for era in self._eras)\n",
-        "voters/test_transport.py::test_a_disk_without_a_seat_is_not_heard_and_the_other_of_its_voter_is",
+        "voters/net/test_peers.py::test_a_disk_without_a_seat_is_not_heard_and_the_other_of_its_voter_is",
     ),
     one(
         "address-of-the-file-only",
@@ -69,7 +69,7 @@ VOTERS: Final = (
         SEATS,
         "        for seat in (*said, *held, *passed_on, *file):\n",
         "        for seat in file:\n",
-        "voters/test_transport.py::test_a_voter_is_reached_where_it_says_that_it_is",
+        "voters/net/test_peers.py::test_a_voter_is_reached_where_it_says_that_it_is",
         dies_of="TimeoutError",
     ),
     one(
@@ -78,7 +78,7 @@ VOTERS: Final = (
         SEATS,
         "        for seat in (*said, *held, *passed_on, *file):\n",
         "        for seat in (*said, *held, *file):\n",
-        "voters/test_membership.py::test_an_address_that_others_pass_on_comes_before_the_files",
+        "voters/server/test_reconfiguration.py::test_an_address_that_others_pass_on_comes_before_the_files",
     ),
     one(
         "links-of-who-has-gone-stay-open",
@@ -86,7 +86,7 @@ VOTERS: Final = (
         TRANSPORT,
         "        for peer in self._links.keys() - peers:\n",
         "        for peer in ():\n",
-        "voters/test_transport.py::test_links_open_and_close_with_the_seats",
+        "voters/net/test_peers.py::test_links_open_and_close_with_the_seats",
     ),
     one(
         "silent-newcomer-counts",
@@ -94,7 +94,7 @@ VOTERS: Final = (
         MEMBERSHIP,
         "        if len(able) >= needed:\n",
         "        if len(able) + len(new) >= needed:\n",
-        "voters/test_membership.py::test_a_change_that_the_cluster_would_hardly_live_with_is_refused",
+        "voters/server/test_reconfiguration.py::test_a_change_that_the_cluster_would_hardly_live_with_is_refused",
     ),
     one(
         "old-disk-answers-for-the-new",
@@ -102,7 +102,7 @@ VOTERS: Final = (
         MEMBERSHIP,
         "fixed.items() if voter not in new}\n",
         "fixed.items()}\n",
-        "voters/test_membership.py::test_the_old_disk_does_not_answer_for_the_new_one",
+        "voters/server/test_reconfiguration.py::test_the_old_disk_does_not_answer_for_the_new_one",
     ),
     one(
         "older-versions-are-not-asked",
@@ -110,7 +110,7 @@ VOTERS: Final = (
         MEMBERSHIP,
         "if not ack.knows_eras]\n",
         "if ack.voter < 0]\n",
-        "voters/test_membership.py::test_a_change_that_the_cluster_would_hardly_live_with_is_refused",
+        "voters/server/test_reconfiguration.py::test_a_change_that_the_cluster_would_hardly_live_with_is_refused",
     ),
     one(
         "change-is-answered-when-it-is-proposed",
@@ -118,7 +118,7 @@ VOTERS: Final = (
         MEMBERSHIP,
         "            if state.fixed >= eras.now.first:\n",
         "            if True:\n",
-        "voters/test_membership.py::test_the_same_request_again_is_answered_as_done",
+        "voters/server/test_reconfiguration.py::test_the_same_request_again_is_answered_as_done",
     ),
     one(
         "done-twice",
@@ -126,7 +126,7 @@ VOTERS: Final = (
         MEMBERSHIP,
         "        if _is_done(request, eras.now):\n",
         "        if _is_done(request, eras.now) and request.after == eras.now.slot:\n",
-        "voters/test_membership.py::test_the_same_request_again_is_answered_as_done",
+        "voters/server/test_reconfiguration.py::test_the_same_request_again_is_answered_as_done",
     ),
     one(
         "leader-removes-itself-first",
@@ -134,7 +134,7 @@ VOTERS: Final = (
         MEMBERSHIP,
         "            if heir := self._heir(state, role, change.seats):\n",
         "            if heir := 0:\n",
-        "voters/test_membership.py::test_a_leader_that_goes_hands_over_first_if_somebody_stays",
+        "voters/server/test_reconfiguration.py::test_a_leader_that_goes_hands_over_first_if_somebody_stays",
     ),
     one(
         "sent-away-during-the-election",
@@ -142,7 +142,7 @@ VOTERS: Final = (
         SERVER,
         "        if type(role) is Candidate:\n            return  # who asks",
         "        if role is None:\n            return  # who asks",
-        "voters/test_server.py::test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election",
+        "voters/server/test_voter.py::test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election",
     ),
     one(
         "replies-without-bounds",
@@ -150,7 +150,7 @@ VOTERS: Final = (
         SERVER,
         " or self._gateway.reply_bytes >= bytes_max\n",
         "\n",
-        "voters/test_server.py::test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once",
+        "voters/server/test_voter.py::test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once",
     ),
     one(
         "follower-applies-before-it-votes",
@@ -158,7 +158,7 @@ VOTERS: Final = (
         SERVER,
         "            self._write()  # the leader waits for the votes\n",
         "",
-        "voters/test_server.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
+        "voters/server/test_voter.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
     ),
     one(
         "busy-follower-never-applies",
@@ -166,7 +166,7 @@ VOTERS: Final = (
         SERVER,
         "            if only_votes and not (self._events or self._publisher.awaits_slots):\n",
         "            if self._fixed and self.replica.applied > 8:\n",
-        "voters/test_server.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
+        "voters/server/test_voter.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
     ),
     one(
         "what-was-put-off-goes-before-synced-votes",
@@ -174,7 +174,7 @@ VOTERS: Final = (
         SERVER,
         "        if self._synced_ready:\n            self._synced_ready = False\n",
         "        self._apply()\n        if self._synced_ready:\n            self._synced_ready = False\n",
-        "voters/test_server.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
+        "voters/server/test_voter.py::test_a_follower_votes_before_it_applies_and_applies_soon_after",
     ),
     one(
         "answers-without-what-was-put-off",
@@ -182,7 +182,7 @@ VOTERS: Final = (
         SERVER,
         "            self._apply()  # before any request is answered\n",
         "",
-        "voters/test_server.py::test_a_follower_answers_with_all_that_it_knows_to_be_fixed",
+        "voters/server/test_voter.py::test_a_follower_answers_with_all_that_it_knows_to_be_fixed",
     ),
     one(
         "votes-before-the-sync",
@@ -190,7 +190,7 @@ VOTERS: Final = (
         SERVER,
         "            if type(message) in VOTES:\n                self._hold(send)\n            elif",
         "            if",
-        "voters/test_server.py::test_votes_wait_for_the_disk_and_nothing_else_does",
+        "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
         "held-votes-leave-at-any-sync",
@@ -198,7 +198,7 @@ VOTERS: Final = (
         SERVER,
         "        while self._held and self._held[0][0] <= synced:\n",
         "        while self._held:\n",
-        "voters/test_server.py::test_a_vote_waits_for_its_own_batch",
+        "voters/server/test_voter.py::test_a_vote_waits_for_its_own_batch",
     ),
     one(
         "what-is-fixed-is-never-written",
@@ -206,7 +206,7 @@ VOTERS: Final = (
         SERVER,
         "        if not self._votes and self.state.tick < self._due_tick:\n",
         "        if not self._votes:\n",
-        "voters/test_server.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
     ),
     one(
         "what-is-learned-is-held-back",
@@ -214,7 +214,7 @@ VOTERS: Final = (
         SERVER,
         "if patient else 1",
         "if patient else FIXED_HELD_TICKS",
-        "voters/test_server.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
     ),
     one(
         "what-is-fixed-syncs-for-itself",
@@ -222,7 +222,7 @@ VOTERS: Final = (
         SERVER,
         "FIXED_HELD_TICKS if patient",
         "1 if patient",
-        "voters/test_server.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
     ),
     one(
         "each-record-puts-off-those-before",
@@ -230,7 +230,7 @@ VOTERS: Final = (
         SERVER,
         "                self._due_tick = min(self._due_tick, due)\n",
         "                self._due_tick = due\n",
-        "voters/test_server.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
     ),
     one(
         "own-disk-holds-up-the-commit",
@@ -238,7 +238,7 @@ VOTERS: Final = (
         SERVER,
         "            if type(message) in VOTES:\n                self._hold(send)\n            elif",
         "            if not isinstance(message, CatchUp):\n                self._hold(send)\n            elif",
-        "voters/test_server.py::test_votes_wait_for_the_disk_and_nothing_else_does",
+        "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
         "invariants-are-not-checked",
@@ -246,7 +246,7 @@ VOTERS: Final = (
         SERVER,
         "        check_step(self.config, before, event, after, effects)\n",
         "",
-        "voters/test_server.py::test_a_broken_invariant_ends_the_voter_before_anything_leaves",
+        "voters/server/test_voter.py::test_a_broken_invariant_ends_the_voter_before_anything_leaves",
     ),
     one(
         "read-of-a-deposed-leader",
@@ -254,7 +254,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "            if role.beat_acked <= read.after_beat or self._replica.applied",
         "            if self._replica.applied",
-        "voters/test_server.py::test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write",
+        "voters/server/test_voter.py::test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write",
     ),
     one(
         "read-before-what-was-recovered",
@@ -262,7 +262,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "        self.barrier: Final = max(role.barrier, role.next_slot - 1)\n",
         "        self.barrier: Final = 0\n",
-        "voters/test_server.py::test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied",
+        "voters/server/test_voter.py::test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied",
     ),
     one(
         "anothers-value-is-answered",
@@ -270,7 +270,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "        if delivered is not None and mine == value:\n",
         "        if delivered is not None:\n",
-        "voters/test_server.py::test_who_waits_for_a_slot_is_answered_for_its_own_value_only",
+        "voters/server/test_voter.py::test_who_waits_for_a_slot_is_answered_for_its_own_value_only",
     ),
     one(
         "lost-leadership-is-not-told",
@@ -278,7 +278,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "        for caller, request_id, _ in self.pending.values():\n",
         "        for caller, request_id, _ in ():\n",
-        "voters/test_server.py::test_who_waits_for_a_slot_is_told_when_leadership_is_lost",
+        "voters/server/test_voter.py::test_who_waits_for_a_slot_is_told_when_leadership_is_lost",
     ),
     one(
         "full-disks-are-written",
@@ -286,7 +286,7 @@ VOTERS: Final = (
         SERVER,
         "        if not leadership.quorum_has_room(self.state, role):\n",
         "        if not role:\n",
-        "voters/test_server.py::test_full_disks_refuse_proposals_and_room_lets_them_pass",
+        "voters/server/test_voter.py::test_full_disks_refuse_proposals_and_room_lets_them_pass",
     ),
     one(
         "newer-level-is-proposed",
@@ -294,7 +294,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "detail := self._replica.why_inadmissible(command)",
         'detail := ""',
-        "voters/test_server.py::test_a_command_of_a_newer_level_is_refused_and_never_proposed",
+        "voters/server/test_voter.py::test_a_command_of_a_newer_level_is_refused_and_never_proposed",
     ),
     one(
         "older-voter-is-left-behind",
@@ -302,7 +302,7 @@ VOTERS: Final = (
         LEVELS,
         "if self._seats.levels.get(voter, 0) < level]:\n",
         "if self._seats.levels.get(voter, 0) < 0]:\n",
-        "voters/test_levels.py::test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks",
+        "voters/server/test_feature_levels.py::test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks",
     ),
     one(
         "older-listener-is-left-behind",
@@ -310,7 +310,7 @@ VOTERS: Final = (
         LEVELS,
         "for row in rows if row.level_known < level}):\n",
         "for row in rows if row.level_known < 0}):\n",
-        "voters/test_levels.py::test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks",
+        "voters/server/test_feature_levels.py::test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks",
     ),
     one(
         "older-cluster-raises-itself",
@@ -318,7 +318,7 @@ VOTERS: Final = (
         LEVELS,
         "        known = min(self._seats.levels.get(voter, 0) for voter in self._config.voters)\n",
         "        known = max(self._seats.levels.get(voter, 0) for voter in self._config.voters)\n",
-        "voters/test_levels.py::test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks",
+        "voters/server/test_feature_levels.py::test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks",
     ),
     one(
         "first-leader-alone-raises",
@@ -326,7 +326,7 @@ VOTERS: Final = (
         REPLICA,
         "                self.level_first = decoded.sequence\n",
         "                self.level_first = 0\n",
-        "voters/test_levels.py::test_whoever_leads_raises_a_new_cluster_if_the_first_leader_died_before",
+        "voters/server/test_feature_levels.py::test_whoever_leads_raises_a_new_cluster_if_the_first_leader_died_before",
     ),
     one(
         "rights-are-not-asked",
@@ -334,7 +334,7 @@ VOTERS: Final = (
         GATEWAY,
         "            if why := why_denied(grant, request, self._names):\n",
         '            if why := "":\n',
-        "voters/test_gateway.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
+        "voters/net/test_clients.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
     ),
     one(
         "revoked-client-is-served",
@@ -342,7 +342,7 @@ VOTERS: Final = (
         GATEWAY,
         "        if client.holder.serial in self.revoked:\n",
         "        if not client.holder.serial:\n",
-        "voters/test_gateway.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
+        "voters/net/test_clients.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
     ),
     one(
         "said-to-another-voter",
@@ -350,7 +350,7 @@ VOTERS: Final = (
         TRANSPORT,
         "                if part.receiver not in (0, self._me.id):\n",
         "                if part.receiver < 0:\n",
-        "voters/test_transport.py::test_what_is_said_to_one_voter_is_nothing_to_another",
+        "voters/net/test_peers.py::test_what_is_said_to_one_voter_is_nothing_to_another",
     ),
     one(
         "secret-told-to-an-impostor",
@@ -358,7 +358,7 @@ VOTERS: Final = (
         TRANSPORT,
         "        if why_not_voter(holder.grant, self._peer):\n",
         "        if not holder.grant.name:\n",
-        "voters/test_transport.py::test_who_answers_with_another_voters_certificate_is_told_nothing",
+        "voters/net/test_peers.py::test_who_answers_with_another_voters_certificate_is_told_nothing",
     ),
     one(
         "expiries-of-earlier-leaders-count",
@@ -390,7 +390,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "Value(Kind.ENGINE, role.ballot, time_ms, self.lease_session, command=command)",
         "Value(Kind.ENGINE, role.ballot, time_ms, command=command)",
-        "voters/test_server.py::test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease",
+        "voters/server/test_voter.py::test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease",
     ),
     one(
         "renewed-before-earlier-expiries-are-void",
@@ -398,7 +398,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "        counts = self.leases is not None or not self._replica.lease_times_ms()\n",
         "        counts = True\n",
-        "voters/test_server.py::"
+        "voters/server/test_voter.py::"
         "test_a_renewal_waits_until_the_expiries_of_earlier_leaders_are_void",
     ),
     one(
@@ -407,7 +407,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "            or self.lease_session >= role.counted  # under",
         "            or self.lease_session > 0  # under",
-        "voters/test_server.py::test_a_leader_whose_session_was_not_fixed_after_all_opens_another",
+        "voters/server/test_voter.py::test_a_leader_whose_session_was_not_fixed_after_all_opens_another",
     ),
     one(
         "lease-expired-by-a-woken-leader",
@@ -415,7 +415,7 @@ VOTERS: Final = (
         LEASES,
         "        return max(0, min(now_ms - self._advanced_ms, self._advance_ms_max))\n",
         "        return max(0, now_ms - self._advanced_ms)\n",
-        "voters/test_leases.py::test_a_pause_counts_as_two_heartbeats_at_most",
+        "voters/server/test_lease_clock.py::test_a_pause_counts_as_two_heartbeats_at_most",
     ),
     one(
         "lease-clock-without-a-quorum",
@@ -423,7 +423,7 @@ VOTERS: Final = (
         LEASES,
         "        if acked_round <= self._round:\n",
         "        if acked_round < self._round:\n",
-        "voters/test_leases.py::test_without_a_newer_round_no_time_passes",
+        "voters/server/test_lease_clock.py::test_without_a_newer_round_no_time_passes",
     ),
     one(
         "expiring-lease-is-renewed",
@@ -431,7 +431,7 @@ VOTERS: Final = (
         LEASES,
         "            if time_ms is not None and lease not in self._expiring:\n",
         "            if time_ms is not None:\n",
-        "voters/test_leases.py::test_what_is_being_expired_is_renewed_no_more_and_proposed_once",
+        "voters/server/test_lease_clock.py::test_what_is_being_expired_is_renewed_no_more_and_proposed_once",
     ),
     one(
         "renewed-lease-ends-early",
@@ -439,7 +439,7 @@ VOTERS: Final = (
         LEASES,
         "        end = self._clock_ms + self._passed_ms(now_ms) + time_ms\n",
         "        end = self._clock_ms + time_ms\n",
-        "voters/test_leases.py::test_what_passed_before_a_renewal_is_not_taken_from_its_time",
+        "voters/server/test_lease_clock.py::test_what_passed_before_a_renewal_is_not_taken_from_its_time",
     ),
     one(
         "renewed-lease-expires-all-the-same",
@@ -447,7 +447,7 @@ VOTERS: Final = (
         LEASES,
         "            if end != queued:  # renewed",
         "            if end < queued:  # renewed",
-        "voters/test_leases.py::test_a_renewal_gives_the_full_time_again",
+        "voters/server/test_lease_clock.py::test_a_renewal_gives_the_full_time_again",
     ),
     one(
         "bounced-commands-overtake",
@@ -455,7 +455,7 @@ VOTERS: Final = (
         PIPELINE,
         "        self._ready = deque(everything[place] for place in sorted(everything))\n",
         "        self._ready = deque(everything[place] for place in sorted(everything, reverse=True))\n",
-        "voters/test_pipeline.py::test_a_bounced_copy_stops_all_behind_it_which_go_again_in_order",
+        "voters/driver/test_pipeline.py::test_a_bounced_copy_stops_all_behind_it_which_go_again_in_order",
     ),
     one(
         "maybe-applied-moves-to-a-new-session",
@@ -463,7 +463,7 @@ VOTERS: Final = (
         PIPELINE,
         "        if call.copies or self.pinned:\n            self._finish(call, reply)\n",
         "        if self.pinned:\n            self._finish(call, reply)\n",
-        "voters/test_pipeline.py::test_a_retried_command_ends_as_unknown_when_its_session_expired",
+        "voters/driver/test_pipeline.py::test_a_retried_command_ends_as_unknown_when_its_session_expired",
     ),
     one(
         "maybe-applied-is-given-up-as-never",
@@ -471,7 +471,7 @@ VOTERS: Final = (
         PIPELINE,
         "        if call.copies or self.pinned:\n            return False\n",
         "        if self.pinned:\n            return False\n",
-        "voters/test_pipeline.py::test_giving_up_what_may_be_proposed_keeps_it_going",
+        "voters/driver/test_pipeline.py::test_giving_up_what_may_be_proposed_keeps_it_going",
     ),
     one(
         "given-up-blocks-all-behind-it",
@@ -479,7 +479,7 @@ VOTERS: Final = (
         PIPELINE,
         "        self._fill(call)\n        return True\n",
         "        return True\n",
-        "voters/test_pipeline.py::test_giving_up_what_was_refused_fills_its_sequence_with_a_skip",
+        "voters/driver/test_pipeline.py::test_giving_up_what_was_refused_fills_its_sequence_with_a_skip",
     ),
     one(
         "resent-under-a-new-sequence",
@@ -487,7 +487,7 @@ VOTERS: Final = (
         PIPELINE,
         "        self._again(self._waiting())\n",
         "        self._queue.extendleft(reversed(self._waiting()))\n        self._pending.clear()\n",
-        "voters/test_pipeline.py::test_after_a_cut_everything_unanswered_goes_again_under_the_same_sequence",
+        "voters/driver/test_pipeline.py::test_after_a_cut_everything_unanswered_goes_again_under_the_same_sequence",
     ),
     one(
         "unreadable-command-is-queued",
@@ -495,7 +495,7 @@ VOTERS: Final = (
         DRIVER,
         '        command = _octets(command, "command", COMMAND_BYTES_MAX)\n',
         "",
-        "voters/test_client.py::test_a_call_that_no_voter_could_read_fails_at_once_and_disturbs_no_other",
+        "voters/client/test_client.py::test_a_call_that_no_voter_could_read_fails_at_once_and_disturbs_no_other",
         dies_of="ExceptionGroup",
     ),
     one(
@@ -504,7 +504,7 @@ VOTERS: Final = (
         DRIVER,
         "            elif not self._pinged:\n",
         "            elif not self._pinged and silent_s < self._silence_s:\n",
-        "voters/test_client.py::test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent",
+        "voters/client/test_client.py::test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent",
     ),
     one(
         "refusals-put-off-what-is-to-be-sent-for-ever",
@@ -512,7 +512,7 @@ VOTERS: Final = (
         DRIVER,
         "        if self._pausing is None:\n",
         "        if self._pausing is None or self._pausing.cancel() is None:\n",
-        "voters/test_client.py::test_refusals_that_trickle_in_stop_nothing_else",
+        "voters/client/test_client.py::test_refusals_that_trickle_in_stop_nothing_else",
     ),
     one(
         "pauses-grow-though-reads-are-answered",
@@ -520,7 +520,7 @@ VOTERS: Final = (
         DRIVER,
         "            self._backoff_s = PAUSE_S_MIN\n            ask.reply",
         "            ask.reply",
-        "voters/test_client.py::test_a_read_that_is_answered_ends_the_growth_of_pauses",
+        "voters/client/test_client.py::test_a_read_that_is_answered_ends_the_growth_of_pauses",
     ),
     one(
         "asks-of-nobody-pile-up",
@@ -528,7 +528,7 @@ VOTERS: Final = (
         DRIVER,
         "        self._asks = deque(ask for ask in self._asks if not ask.given_up)\n        return bool(self._asks) or",
         "        return any(not ask.given_up for ask in self._asks) or",
-        "voters/test_client.py::test_what_nobody_waits_for_any_more_is_forgotten",
+        "voters/client/test_client.py::test_what_nobody_waits_for_any_more_is_forgotten",
         dies_of="TimeoutError",
     ),
     one(
@@ -537,7 +537,7 @@ VOTERS: Final = (
         DRIVER,
         "                self._unanswered = True\n",
         "                pass\n",
-        "voters/test_client.py::test_who_asks_with_short_deadlines_leaves_a_mute_leader",
+        "voters/client/test_client.py::test_who_asks_with_short_deadlines_leaves_a_mute_leader",
         dies_of="TimeoutError",
     ),
     one(
@@ -546,7 +546,7 @@ VOTERS: Final = (
         SERVER,
         "        if now_s >= self._heirs_s:\n",
         "        if not self._heirs:\n",
-        "voters/test_server.py::test_when_no_voter_can_serve_leadership_goes_round_once_and_stays",
+        "voters/server/test_voter.py::test_when_no_voter_can_serve_leadership_goes_round_once_and_stays",
     ),
     one(
         "a-waiting-start-boots-again-and-again",
@@ -578,7 +578,7 @@ VOTERS: Final = (
         DRIVER,
         "            self._look_at = _now() + LOOK_S\n            self._unanswered = True\n",
         "            self._look_at = _now() + LOOK_S\n",
-        "voters/test_states.py::test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more",
+        "voters/driver/test_connection_state.py::test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more",
         dies_of="TimeoutError",
     ),
     one(
@@ -587,7 +587,7 @@ VOTERS: Final = (
         STATES,
         "            if self._losses != record.losses:\n",
         "            if self._losses > record.losses:\n",
-        "voters/test_states.py::test_a_slow_reader_gets_the_newest_state_and_misses_no_loss",
+        "voters/driver/test_connection_state.py::test_a_slow_reader_gets_the_newest_state_and_misses_no_loss",
         dies_of="TimeoutError",
     ),
     one(
@@ -596,7 +596,7 @@ VOTERS: Final = (
         DRIVER,
         "            if not self._give_up(ticket):\n",
         "            if self._give_up(ticket):\n",
-        "voters/test_client.py::test_a_cancelled_command_may_be_applied_or_surely_not",
+        "voters/client/test_client.py::test_a_cancelled_command_may_be_applied_or_surely_not",
     ),
     one(
         "who-went-away-still-waits",
@@ -604,7 +604,7 @@ VOTERS: Final = (
         GATEWAY,
         "        self.server.on_gone(self)\n",
         "",
-        "voters/test_awaits.py::test_nothing_is_left_of_who_gives_up_or_goes_away",
+        "voters/server/test_watches.py::test_nothing_is_left_of_who_gives_up_or_goes_away",
         dies_of="ExceptionGroup",
     ),
     one(
@@ -613,7 +613,7 @@ VOTERS: Final = (
         LEADERSHIP,
         "        return [*self.awaits.all(), *reads]\n",
         "        return reads\n",
-        "voters/test_awaits.py::test_who_waits_asks_the_next_leader",
+        "voters/server/test_watches.py::test_who_waits_asks_the_next_leader",
         dies_of="ExceptionGroup",
     ),
     one(
@@ -622,7 +622,7 @@ VOTERS: Final = (
         LOCKS,
         "                await _release(client, name, lease, claim, patience_s)\n",
         "                pass\n",
-        "voters/test_locks.py::test_who_gives_up_leaves_the_queue_at_once",
+        "voters/client/test_locks.py::test_who_gives_up_leaves_the_queue_at_once",
         dies_of="TimeoutError",
     ),
     one(
@@ -631,7 +631,7 @@ VOTERS: Final = (
         LOCKS,
         "                        group.start_soon(_watch, client, keeper, name, claim, token, kept)\n",
         "",
-        "voters/test_locks.py::test_a_lost_lease_cancels_the_block_and_frees_the_lock",
+        "voters/client/test_locks.py::test_a_lost_lease_cancels_the_block_and_frees_the_lock",
         dies_of="TimeoutError",
     ),
     one(
@@ -640,6 +640,6 @@ VOTERS: Final = (
         LOCKS,
         "            if token < self.highest:\n",
         "            if token < 0:\n",
-        "voters/test_locks.py::test_a_guard_remembers_the_newest_holder",
+        "voters/client/test_locks.py::test_a_guard_remembers_the_newest_holder",
     ),
 )

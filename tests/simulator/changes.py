@@ -12,7 +12,8 @@ from typing import Final
 
 from tests.simulator.table import Table, begin, expect, of
 from trex_paxos.core import eras
-from trex_paxos.core.messages import (
+from trex_paxos.core.paxos.state import Candidate, Follower, Learn, Receive
+from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Accept,
     Accepted,
@@ -24,7 +25,6 @@ from trex_paxos.core.messages import (
     Prepare,
     Refused,
 )
-from trex_paxos.core.state import Candidate, Follower, Learn, Receive
 
 SETTLE_TICKS = 40
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from tests.simulator.options import TICK_US
 from trex_paxos.core.eras import era_value
-from trex_paxos.core.messages import VOTERS_MAX, EraChange, Kind, Seat, Value
-from trex_paxos.core.state import Leader, Propose
+from trex_paxos.core.paxos.state import Leader, Propose
+from trex_paxos.core.wire.messages import VOTERS_MAX, EraChange, Kind, Seat, Value
 
 if TYPE_CHECKING:
     from tests.simulator.voter import Voter

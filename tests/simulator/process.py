@@ -18,9 +18,12 @@ from unittest.mock import patch
 from tests.simulator.judge import Violation
 from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, TimingConfig, VoterEntry
-from trex_paxos.core.messages import ClientReply
-from trex_paxos.core.wire import Channel, encode_body, frame
-from trex_paxos.voters import client, driver, keeper, leadership, link, locks, states
+from trex_paxos.core.wire.frames import Channel, encode_body, frame
+from trex_paxos.core.wire.messages import ClientReply
+from trex_paxos.voters.client import api, leases, locks
+from trex_paxos.voters.driver import connection as link
+from trex_paxos.voters.driver import connection_state, driver
+from trex_paxos.voters.server import leadership
 
 if TYPE_CHECKING:
     from tests.simulator.voter import Voter
@@ -56,15 +59,15 @@ def machines_of(world: World) -> Iterator[None]:
 
     with ExitStack() as stack:
         for module, name, ours in (
-            (client, "clock_s", clock_s),
+            (api, "clock_s", clock_s),
             (driver, "_random", Random(f"clients {world.seed}")),
             (driver, "Credentials", lambda *_: NoTls),
-            (keeper, "clock_s", clock_s),
+            (leases, "clock_s", clock_s),
             (leadership, "room", world.core.room),
             (leadership, "wall_ms", lambda: world.now // 1000),
             (link, "other_end", lambda session, _: session.other_end),
             (locks, "clock_s", clock_s),
-            (states, "clock_s", clock_s),
+            (connection_state, "clock_s", clock_s),
         ):
             stack.enter_context(patch.object(module, name, ours))
         yield

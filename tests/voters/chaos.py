@@ -18,7 +18,6 @@ from bisect import bisect_left
 from collections import Counter
 from types import SimpleNamespace
 
-from trex_paxos.core.messages import Answer, Outcome
 from trex_paxos.core.metadata.commands import (
     ConfigPut,
     LevelRaise,
@@ -30,8 +29,9 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.plans import KeptPlans, writers
 from trex_paxos.core.metadata.ring import TOKEN_MAX, derived_tokens, key_token
 from trex_paxos.core.metadata.state import MetadataMachine, ring_of, version_of
+from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.voters.client import Client
-from trex_paxos.voters.errors import OutcomeUnknown, Rejected
+from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected
 
 WEIGHT_MAX = 2
 TOKENS_PER_WEIGHT = 2

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from trex_paxos.voters import client, keeper, locks, states
+from trex_paxos.voters.client import api, leases, locks
+from trex_paxos.voters.driver import connection_state
 
 
 class HeldClock:
@@ -10,7 +11,7 @@ class HeldClock:
     paused the test, and none is renewed unasked."""
 
     def __init__(self, monkeypatch):
-        self.now_s = states.clock_s()
-        for module in (client, keeper, locks, states):
+        self.now_s = connection_state.clock_s()
+        for module in (api, leases, locks, connection_state):
             monkeypatch.setattr(module, "clock_s", lambda: self.now_s)
-        monkeypatch.setattr(keeper, "SLEPT_S", 0.01)
+        monkeypatch.setattr(leases, "SLEPT_S", 0.01)

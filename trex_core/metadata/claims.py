@@ -14,14 +14,7 @@ import msgspec
 
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
-from trex_paxos.core.metadata.commands import (
-    Change,
-    Claim,
-    ClaimList,
-    ClaimPut,
-    Reason,
-    Rejection,
-)
+from trex_paxos.core.metadata.commands import Change, Claim, ClaimList, ClaimPut, Reason, Rejection
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered, grouped, ungrouped
 
 

@@ -1,0 +1,1 @@
+"""Making a cluster and keeping it: its files, its certificate authority, its backups."""

@@ -1,0 +1,511 @@
+"""The cluster's own authority: issuing and renewing certificates, rotating keys.
+
+``trex init`` makes one for each cluster, in the folder ``authority`` beside the cluster file: its
+certificate, its private key, and all keys of datagrams.  Whoever holds that folder may let anybody
+in; a running cluster does not need it.  What a node needs is issued from it into a folder of the
+node's own (``trex_core.credentials``), to be copied to its machine.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import os
+import re
+import secrets
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec.structs import replace
+
+from trex_paxos.core.access import (
+    Grant,
+    Holder,
+    holder_of,
+    revoked_serials,
+    revoked_text,
+    uri_of,
+    voter_name,
+    voter_of,
+)
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.credentials import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    FOLDER,
+    KEYS_FILE,
+    PRIVATE_FILE,
+    Keys,
+    keys_text,
+    next_epoch,
+    parse_keys,
+    why_exposed,
+)
+from trex_paxos.core.wire.crypto import EPOCH_MAX, KEY_BYTES, Key, KeyRing, Signer
+from trex_paxos.core.wire.messages import VOTER_ID_MAX
+
+AUTHORITY_FOLDER: Final = "authority"
+AUTHORITY_KEY_FILE: Final = "ca.key"
+AUTHORITY_DAYS: Final = 3650
+"""How long an authority's certificate is valid, in days."""
+DAYS: Final = 365
+"""How long a node's is, unless said otherwise."""
+SPREAD: Final = 0.02
+"""Each voter's certificate ends earlier than the one of the voter before by this part of DAYS, a
+week: if nobody renews them, the voters are not lost all at once."""
+DAY: Final = dt.timedelta(days=1)
+CLOCK_SLACK: Final = dt.timedelta(minutes=10)
+"""A certificate is valid from a little before it was made: clocks differ."""
+FIRST_EPOCH: Final = 1
+ISSUED_FOLDER: Final = "issued"
+"""In the authority's folder: a copy of every certificate it ever made, SERIAL.pem."""
+REVOKED_FILE: Final = "revoked.json"
+"""In the authority's folder: the revoked serials, as the cluster listed them last."""
+FILE_NAME_BYTES_MAX: Final = 255
+_SERIAL: Final = re.compile(r"[0-9a-f]{32,40}")
+"""159 random bits without leading zeros: one in 2^31 is shorter."""
+
+
+def write_whole(path: Path, text: str | bytes) -> None:
+    """Write a file that only its owner may read, whole or not at all, replacing what was there.
+    Raises ``OSError``."""
+    data = text.encode() if isinstance(text, str) else text
+    draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
+    fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    try:
+        with os.fdopen(fd, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        draft.replace(path)
+    except BaseException:
+        draft.unlink(missing_ok=True)
+        raise
+
+
+def _folder(path: Path) -> None:
+    path.mkdir(parents=True, exist_ok=True)
+    path.chmod(0o700)
+
+
+def _pem(key: Ed25519PrivateKey) -> bytes:
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def _name(text: str) -> x509.Name:
+    """A subject. A common name has at most 64 bytes; the full name stands in the URI."""
+    cut = text.encode()[:64].decode(errors="ignore")
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, cut)])
+
+
+def _authority_certificate(name: x509.Name, key: Ed25519PrivateKey) -> x509.Certificate:
+    now = dt.datetime.now(dt.UTC)
+    return (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - CLOCK_SLACK)
+        .not_valid_after(now + AUTHORITY_DAYS * DAY)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage(authority=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, None)
+    )
+
+
+def _usage(authority: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not authority,
+        key_cert_sign=authority,
+        crl_sign=authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+
+
+class Authority:
+    """The authority in ``folder``. Made by :func:`make_authority`, read by
+    :func:`read_authority`."""
+
+    def __init__(
+        self,
+        folder: Path,
+        cluster_id: bytes,
+        certificate: x509.Certificate,
+        key: Ed25519PrivateKey,
+        keys: Keys,
+    ) -> None:
+        self.folder = folder
+        self.keys = keys
+        self._cluster_id = cluster_id
+        self._certificate = certificate
+        self._key = key
+
+    def issue(
+        self, grant: Grant, folder: Path, days: int | None = None, *, new_key: bool = False
+    ) -> Holder:
+        """Write all that ``grant``'s holder needs into ``folder``: a new certificate and private
+        key, and the keys of datagrams of its role. A voter keeps the key it signs with, a folder
+        its role, and a writer that is limited does not become one that is not. A new voter gets a
+        key to sign with, and with ``new_key`` one that has lost its own. The certificate is valid
+        for ``days``, or else for DAYS, a voter's for a little less (SPREAD). Raises
+        :class:`ConfigError`, ``OSError``."""
+        if days is not None and not 0 < days <= AUTHORITY_DAYS:
+            raise ConfigError(f"a certificate is valid for 1 to {AUTHORITY_DAYS} days, not {days}")
+        if len(os.fsencode(folder.name)) > FILE_NAME_BYTES_MAX:
+            raise ConfigError(
+                f"the name of its folder is longer than {FILE_NAME_BYTES_MAX} bytes. Choose a "
+                "shorter name, or another folder with --out"
+            )
+        why = _why_reserved(grant) or self._why_taken(grant, folder)
+        if why:
+            raise ConfigError(why)
+        if grant.role == "voter":
+            voter = voter_of(grant)
+            if not 0 < voter <= VOTER_ID_MAX or grant.name != voter_name(voter):
+                raise ConfigError(f"a voter is called voter-N, N being its id, not {grant.name!r}")
+            self._have_signing(voter, folder, new_key=new_key)
+        elif new_key:
+            raise ConfigError(f"{grant.name!r} is no voter, so it signs nothing. Omit --new-key")
+        key = Ed25519PrivateKey.generate()
+        now = dt.datetime.now(dt.UTC)
+        ends = now + (self._lifetime(grant) if days is None else days * DAY)
+        if ends > self._certificate.not_valid_after_utc + DAY:
+            self._prolong()
+        ends = min(ends, self._certificate.not_valid_after_utc)
+        issuer = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+        uri = x509.UniformResourceIdentifier(uri_of(grant, self._cluster_id))
+        made = (
+            x509.CertificateBuilder()
+            .subject_name(_name(grant.name))
+            .issuer_name(self._certificate.subject)
+            .public_key(key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(now - CLOCK_SLACK)
+            .not_valid_after(ends)
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(_usage(authority=False), critical=True)
+            .add_extension(
+                x509.ExtendedKeyUsage(
+                    [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+                ),
+                critical=False,
+            )
+            .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+            .add_extension(
+                x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False
+            )
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(issuer.value),
+                critical=False,
+            )
+            .sign(self._key, None)
+        )
+        keys = self._keys_of(grant, folder, self.keys)
+        certificate = made.public_bytes(Encoding.PEM)
+        holder = holder_of(certificate, self._cluster_id)
+        issued = self.folder / ISSUED_FOLDER
+        _folder(issued)
+        write_whole(issued / f"{holder.serial}.pem", certificate)  # known before it is of use
+        _folder(folder)
+        write_whole(folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
+        write_whole(folder / KEYS_FILE, keys_text(keys))
+        write_whole(folder / PRIVATE_FILE, _pem(key))
+        write_whole(folder / CERTIFICATE_FILE, certificate)
+        return holder
+
+    def renew(
+        self, base: Path, names: Sequence[str], days: int | None
+    ) -> list[tuple[Path, Holder]]:
+        """Issue a new certificate to each holder of ``names`` into its folder in ``base``, or with
+        no names to all that are not revoked. Raises :class:`ConfigError`, ``OSError``."""
+        revoked = self.revoked()
+        held = read_holders(base, self._cluster_id)
+        known = {path.parent.name for path, _ in held}
+        if missing := [name for name in names if name not in known]:
+            raise ConfigError(
+                f"there is no folder {missing[0]!r} in {base / FOLDER}. `trex cert show` lists them"
+            )
+        due = [
+            (path.parent, holder)
+            for path, holder in held
+            if (path.parent.name in names if names else holder.serial not in revoked)
+        ]
+        return [(folder, self.issue(holder.grant, folder, days)) for folder, holder in due]
+
+    def _lifetime(self, grant: Grant) -> dt.timedelta:
+        voters = sorted(self.keys.public)
+        voter = voter_of(grant)
+        place = voters.index(voter) if voter in voters else 0
+        return DAYS * DAY * (1 - SPREAD * place)
+
+    def _prolong(self) -> None:
+        """Make the authority a new certificate for the same key: what it signed stays valid, and
+        nodes take up the new one with the next certificate of their own."""
+        self._certificate = _authority_certificate(self._certificate.subject, self._key)
+        write_whole(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
+
+    def revoked(self) -> frozenset[str]:
+        """The revoked serials, as far as :meth:`save_revoked` was given them."""
+        try:
+            return revoked_serials((self.folder / REVOKED_FILE).read_text())
+        except FileNotFoundError:
+            return frozenset()
+
+    def save_revoked(self, serials: frozenset[str]) -> None:
+        """Keep the revoked serials where they can be read without the cluster."""
+        write_whole(self.folder / REVOKED_FILE, revoked_text(serials))
+
+    def _why_taken(self, grant: Grant, folder: Path) -> str:
+        """Why ``folder`` must not be written for ``grant``; "" if it may."""
+        instead = "Choose another name or another folder (--out), or move this folder away"
+        try:
+            held = holder_of((folder / CERTIFICATE_FILE).read_bytes(), self._cluster_id).grant
+        except (OSError, ConfigError):
+            held = grant  # nobody's that can be read: it may be repaired
+        if held.role != grant.role:
+            return f"{folder} holds the credentials of {held.name!r} ({held.role}). {instead}"
+        if held.prefixes and not grant.prefixes:
+            return (
+                f"{folder} holds the credentials of {held.name!r}, limited to "
+                f"{', '.join(map(repr, held.prefixes))}. Give the same --prefix again. {instead}"
+            )
+        if grant.role != "voter" and _signs(folder):
+            return f"{folder} holds the only copy of the key that a voter signs with. {instead}"
+        return ""
+
+    def _have_signing(self, voter: int, folder: Path, *, new_key: bool) -> None:
+        """Have a key in ``folder`` that ``voter`` signs with, if it is new or lost its own."""
+        if voter in self.keys.public and not new_key:
+            return
+        signing = b"" if new_key else _signing_of(folder)  # of a command that was interrupted
+        signing = signing or secrets.token_bytes(KEY_BYTES)
+        public = Signer(signing, self._cluster_id, voter).public
+        keys = replace(self.keys, public={**self.keys.public, voter: public})
+        _folder(folder)
+        write_whole(folder / KEYS_FILE, keys_text(replace(keys, signing=signing)))
+        self.save_keys(keys)
+
+    def spread_keys(self, base: Path) -> None:
+        """Give the keys of today to every folder of credentials in ``base``."""
+        self._write_keys(read_holders(base, self._cluster_id), self.keys)
+
+    def _keys_of(self, grant: Grant, folder: Path, keys: Keys) -> Keys:
+        if grant.role == "voter":
+            voter = voter_of(grant)
+            signing = _signing_of(folder)
+            if voter not in keys.public:
+                raise ConfigError(
+                    f"{folder / KEYS_FILE}: the authority does not know {grant.name!r}. Issue its "
+                    "certificate again"
+                )
+            if not signing or Signer(signing, self._cluster_id, voter).public != keys.public[voter]:
+                raise ConfigError(
+                    f"{folder / KEYS_FILE} does not hold the key that voter {voter} signs with. "
+                    "The only copy is in the folder that it was first issued into. Issue into that "
+                    "folder. If it is lost with the disk of the voter, --new-key makes another"
+                )
+            return replace(keys, signing=signing)
+        if grant.role in ("listener", "admin"):
+            return replace(keys, voter=None)
+        return Keys(keys.public)
+
+    def rotate(self, base: Path, *, voter: bool, stream: bool) -> str:
+        """Take the next step to new keys, here and in every folder of credentials in ``base``;
+        returns what was done. If a folder is not as the authority has it, it is written again and
+        no step taken. Raises :class:`ConfigError`, ``OSError``, and then the same may be given
+        again."""
+        holders = read_holders(base, self._cluster_id)
+        if self._write_keys(holders, self.keys):
+            return (
+                "a folder of credentials did not have the current keys (an earlier step was "
+                "interrupted, or an old copy was put there). It has them now, and no step was "
+                "taken. Copy the folders to their machines, then give this command again"
+            )
+        keys = self.keys
+        steps: list[str] = []
+        if voter and keys.voter is not None:
+            ring, step = _next_step(keys.voter)
+            keys, steps = replace(keys, voter=ring), [*steps, f"voter key: {step}"]
+        if stream and keys.stream is not None:
+            ring, step = _next_step(keys.stream)
+            keys, steps = replace(keys, stream=ring), [*steps, f"stream key: {step}"]
+        self._write_keys(holders, keys)
+        self.save_keys(keys)
+        return "; ".join(steps)
+
+    def _write_keys(self, holders: Sequence[tuple[Path, Holder]], keys: Keys) -> bool:
+        """Give each of ``holders`` its part of ``keys``; whether one of them did not have it. What
+        can be refused is refused before anything is written."""
+        due = {}
+        for path, holder in holders:
+            place = path.parent / KEYS_FILE
+            text = keys_text(self._keys_of(holder.grant, path.parent, keys))
+            if not place.exists() or place.read_bytes() != text.encode():
+                due[place] = text
+        for place, text in due.items():
+            write_whole(place, text)
+        return bool(due)
+
+    def save_keys(self, keys: Keys) -> None:
+        """Keep ``keys``: those issued from now on. Raises ``OSError``."""
+        write_whole(self.folder / KEYS_FILE, keys_text(keys))
+        self.keys = keys
+
+
+def _why_reserved(grant: Grant) -> str:
+    """Why nobody of that role may be called so; "" if they may. Processes find their credentials by
+    these names."""
+    named = re.fullmatch(r"(voter)-\d+|listener|admin", grant.name)
+    role = named and (named[1] or named[0])
+    if role in (None, grant.role):
+        return ""
+    return f"the name {grant.name!r} is reserved for the role {role}. Choose another name"
+
+
+def _signs(folder: Path) -> bool:
+    """Whether a key to sign with is in ``folder``, perhaps in a file that is damaged."""
+    try:
+        return b"signing" in (folder / KEYS_FILE).read_bytes()
+    except FileNotFoundError:
+        return False
+
+
+def _signing_of(folder: Path) -> bytes:
+    try:
+        return parse_keys((folder / KEYS_FILE).read_text(), str(folder / KEYS_FILE)).signing
+    except FileNotFoundError:
+        return b""
+
+
+def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
+    """A new authority for ``cluster``, beside its file in ``base``, with the credentials of each
+    voter, of ``listener`` and of ``admin``. Raises :class:`ConfigError` if there is one, and
+    ``OSError``."""
+    folder = base / AUTHORITY_FOLDER
+    if (folder / AUTHORITY_KEY_FILE).exists():
+        raise ConfigError(f"{folder} exists already, so nothing was written")
+    key = Ed25519PrivateKey.generate()
+    certificate = _authority_certificate(_name(f"trex {cluster.name}"), key)
+    cluster_id = cluster.cluster_id_bytes
+    signing = {voter: secrets.token_bytes(KEY_BYTES) for voter in cluster.voter_ids}
+    public = {voter: Signer(own, cluster_id, voter).public for voter, own in signing.items()}
+    keys = Keys(public, _new_ring(), _new_ring())
+    _folder(folder)
+    if not (base / ".gitignore").exists():
+        (base / ".gitignore").write_text(f"# private keys\n{AUTHORITY_FOLDER}/\n{FOLDER}/\n")
+    write_whole(folder / AUTHORITY_FILE, certificate.public_bytes(Encoding.PEM))
+    write_whole(folder / AUTHORITY_KEY_FILE, _pem(key))
+    made = Authority(folder, cluster_id, certificate, key, keys)
+    made.save_keys(keys)
+    for voter, own in signing.items():
+        place = base / FOLDER / voter_name(voter)
+        _folder(place.parent)
+        _folder(place)
+        write_whole(place / KEYS_FILE, keys_text(replace(keys, signing=own)))
+        made.issue(Grant(voter_name(voter), "voter"), place)
+    made.issue(Grant("listener", "listener"), base / FOLDER / "listener")
+    made.issue(Grant("admin", "admin"), base / FOLDER / "admin")
+    return made
+
+
+def _next_step(ring: KeyRing) -> tuple[KeyRing, str]:
+    """The ring after the next step of a rotation, and what that was."""
+    newest = ring.keys[-1]
+    if len(ring.keys) == 1:
+        new = Key(next_epoch(ring), secrets.token_bytes(KEY_BYTES))
+        words = (
+            f"step 1 of 3: nodes can decrypt with key {new.epoch}, and encrypt with {newest.epoch}"
+        )
+        return KeyRing((newest, new)), words
+    if ring.keys[0].epoch != (ring.keys[1].epoch % EPOCH_MAX) + 1:
+        words = f"step 2 of 3: nodes encrypt with key {newest.epoch}, and can decrypt with both"
+        return KeyRing((newest, *ring.keys[:-1])), words
+    return KeyRing((ring.first,)), f"step 3 of 3: only key {ring.first.epoch} is left"
+
+
+def _new_ring() -> KeyRing:
+    return KeyRing((Key(FIRST_EPOCH, secrets.token_bytes(KEY_BYTES)),))
+
+
+def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
+    """The authority beside the cluster file in ``base``. Raises :class:`ConfigError`."""
+    folder = base / AUTHORITY_FOLDER
+    try:
+        for name in (AUTHORITY_KEY_FILE, KEYS_FILE):
+            found = (folder / name).stat()
+            why = why_exposed(found.st_mode, found.st_uid, os.getuid())
+            if why:
+                raise ConfigError(f"{folder / name}: {why}")
+        certificate = x509.load_pem_x509_certificate((folder / AUTHORITY_FILE).read_bytes())
+        key = load_pem_private_key((folder / AUTHORITY_KEY_FILE).read_bytes(), None)
+        keys = parse_keys((folder / KEYS_FILE).read_text(), str(folder / KEYS_FILE))
+    except OSError as error:
+        raise ConfigError(
+            f"{folder} cannot be read: {error.strerror}. Run this command where `trex init` made "
+            "the cluster, or copy its authority folder here"
+        ) from error
+    except (ValueError, TypeError) as error:
+        if isinstance(error, ConfigError):
+            raise
+        raise ConfigError(f"{folder}: a certificate or key in it cannot be read") from None
+    if not isinstance(key, Ed25519PrivateKey) or key.public_key() != certificate.public_key():
+        raise ConfigError(f"{folder}: {AUTHORITY_KEY_FILE} is not the key of {AUTHORITY_FILE}")
+    return Authority(folder, cluster.cluster_id_bytes, certificate, key, keys)
+
+
+def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]:
+    """Every certificate in the credentials folder of ``base``, by folder name. Raises
+    :class:`ConfigError`."""
+    return _holders((base / FOLDER).glob(f"*/{CERTIFICATE_FILE}"), cluster_id)
+
+
+def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
+    """The serials of all certificates that were ever issued to ``who`` by the authority in
+    ``base``, of the one in the folder of that name, and of ``who`` if that is a serial. Raises
+    :class:`ConfigError`."""
+    found = {holder.serial for holder in _issued(base, cluster_id) if holder.grant.name == who}
+    for path, holder in read_holders(base, cluster_id):
+        if who in (path.parent.name, holder.grant.name):
+            found.add(holder.serial)
+    serial = who.lower().lstrip("0")
+    if not found and _SERIAL.fullmatch(serial):
+        found.add(serial)
+    return found
+
+
+def serials_known(base: Path, cluster_id: bytes) -> set[str]:
+    """The serials of all certificates that the authority in ``base`` issued, or that are in a
+    folder there. Raises :class:`ConfigError`."""
+    here = [holder for _, holder in read_holders(base, cluster_id)]
+    return {holder.serial for holder in (*_issued(base, cluster_id), *here)}
+
+
+def _issued(base: Path, cluster_id: bytes) -> Sequence[Holder]:
+    found = _holders((base / AUTHORITY_FOLDER / ISSUED_FOLDER).glob("*.pem"), cluster_id)
+    return [holder for _, holder in found]
+
+
+def _holders(paths: Iterable[Path], cluster_id: bytes) -> Sequence[tuple[Path, Holder]]:
+    found = []
+    for path in sorted(paths):
+        try:
+            found.append((path, holder_of(path.read_bytes(), cluster_id)))
+        except (OSError, ConfigError) as error:
+            raise ConfigError(f"{path}: {error}. Move it away, or issue it again") from error
+    return found

@@ -1,0 +1,183 @@
+"""Backups: taking one from a voter or from the store of a listener, reading what is in it, and
+saying what several seeds are worth together."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import anyio
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.machine import TooOld
+from trex_paxos.core.metadata.state import StateError, state_chunks, state_from
+from trex_paxos.core.seed import Merged, Seed, SeedError, Tail, decode_seed, encode_seed, merge
+from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
+from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest
+from trex_paxos.listeners.replica import STORE_FILE
+from trex_paxos.listeners.source.catchup import CatchupError, Conversation
+from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.listeners.store.database import Store, StoreError
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.errors import Unavailable
+
+TRIES: Final = 3
+"""A voter may delete a snapshot while it is downloaded, because it has newer ones: then the newest
+is taken. After so many tries something else is wrong."""
+LOOK_AGAIN_S: Final = 0.05
+"""Between two looks whether a voter has caught up."""
+
+
+class Contents(msgspec.Struct, frozen=True):
+    """What is in a snapshot file. ``cluster`` and ``cluster_id`` are None for a file out of a
+    voter's ``snapshots`` folder, which does not name its cluster. ``keys``, ``members`` and
+    ``leases`` are None for a state machine of one's own. ``voter`` was salvaged, and had accepted
+    ``accepted`` slots more; None: this is no salvaged file."""
+
+    file: str
+    cluster: str | None
+    cluster_id: str | None
+    slot: int
+    bytes: int
+    keys: int | None
+    members: int | None
+    leases: int | None
+    voter: int | None
+    accepted: int | None
+
+
+async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s: float) -> bytes:
+    """Download from ``voter`` (0: the leader) a snapshot that holds every write acknowledged before
+    this call; the bytes of a backup. ``deadline_s`` is for the cluster to write the snapshot; the
+    download may take as long as it goes on. Raises ``TrexError``."""
+    least = await driver.settled_slot(deadline_s)
+    leader = await driver.find_leader(deadline_s)  # so that the driver knows the voters of today
+    chosen = voter or leader.voter
+    seat = (await driver.status(chosen, deadline_s)).seat  # one without a vote is in no era
+    places = Voters(driver.cluster, () if seat is None else (seat,))
+    for _ in range(TRIES):
+        slot = await _written(driver, chosen, least, deadline_s)
+        data = await _fetched(places, credentials, chosen, slot)
+        if data is not None:
+            break
+    else:
+        raise Unavailable(f"voter {chosen} deletes its snapshots faster than they are read")
+    try:
+        decode_snapshot(data)
+    except SnapshotError as error:
+        raise Unavailable(f"the snapshot of voter {chosen} arrived damaged: {error}") from error
+    tail = Tail(driver.cluster.cluster_id_bytes, driver.cluster.name)
+    return b"".join(encode_seed([data], tail))
+
+
+def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
+    """The backup that the store of listener ``name`` is, as of its stored slot. Raises
+    :class:`ConfigError`; a running listener has its store locked."""
+    path = directory / STORE_FILE
+    if not path.exists():
+        raise ConfigError(f"listener {name} has no store: there is no {path}")
+    try:
+        store = Store.open(path, cluster.cluster_id_bytes, name)
+    except StoreError as error:
+        raise ConfigError(str(error)) from error
+    held = store.load()
+    store.close()
+    if held is None:
+        raise ConfigError(f"{path} is empty")
+    machine = state_chunks(held.metadata)
+    pieces = encode_snapshot(held.slot, held.chain, held.genesis, held.sessions, machine, held.eras)
+    return b"".join(encode_seed(pieces, Tail(cluster.cluster_id_bytes, cluster.name)))
+
+
+async def _written(driver: Driver, voter: int, least: int, deadline_s: float) -> int:
+    """Have ``voter`` write a snapshot at slot ``least`` or above; its slot."""
+    slot = 0
+    with anyio.move_on_after(deadline_s):
+        while (slot := await driver.snapshot_now(voter, deadline_s)) < least:
+            await anyio.sleep(LOOK_AGAIN_S)
+    if slot < least:
+        raise Unavailable(
+            f"voter {voter} is behind: it has slot {slot}, and the cluster {least}. Try again, or "
+            "name another voter with --voter"
+        )
+    return slot
+
+
+async def _fetched(places: Voters, credentials: Credentials, voter: int, slot: int) -> bytes | None:
+    """The snapshot of ``voter`` at ``slot``; None if it is no longer there."""
+    archive = Conversation(places.cluster, credentials, Counter(), {}, frozenset, lambda: places)
+    data = bytearray()
+    try:
+        while True:
+            match await archive.ask(voter, SnapshotRequest(slot, len(data))):
+                case SnapshotChunk(data=b""):
+                    return bytes(data)
+                case SnapshotChunk(data=chunk):
+                    data += chunk
+                case AskOther():
+                    return None
+                case answer:
+                    raise Unavailable(f"voter {voter} answered with {type(answer).__name__}")
+    except CatchupError as error:
+        raise Unavailable(f"the snapshot cannot be downloaded from {error}") from error
+    finally:
+        await archive.hang_up()
+
+
+def contents(file: Path, data: bytes) -> Contents:
+    """What is in ``data``, which was read from ``file``. Raises :class:`SnapshotError`."""
+    seed = decode_seed(str(file), data)
+    tail = seed.tail
+    try:
+        state = state_from(seed.snapshot.machine)
+    except (StateError, TooOld):
+        state = None
+    return Contents(
+        file=seed.name,
+        cluster=tail.cluster or None,
+        cluster_id=tail.cluster_id.hex() or None,
+        slot=seed.snapshot.slot,
+        bytes=len(data),
+        keys=len(state.config) if state else None,
+        members=len(state.members) if state else None,
+        leases=len(state.leases) if state else None,
+        voter=tail.voter or None,
+        accepted=sum(len(run.values) for run in tail.accepted) if tail.voter else None,
+    )
+
+
+def read_seeds(files: Sequence[Path]) -> Merged:
+    """What these seeds know together. Raises :class:`ConfigError`, which names the file at
+    fault."""
+    seeds: list[Seed] = []
+    for file in files:
+        try:
+            seeds.append(decode_seed(str(file), file.read_bytes()))
+        except OSError as error:
+            raise ConfigError(f"cannot read the seed {file}: {error.strerror}") from error
+        except SnapshotError as error:
+            raise ConfigError(f"{file} is no intact seed: {error}") from error
+    try:
+        return merge(seeds)
+    except SeedError as error:
+        raise ConfigError(str(error)) from error
+
+
+def in_words(merged: Merged) -> str:
+    """What a person must know of the data that a new cluster will begin with."""
+    last = merged.newest.snapshot.slot + len(merged.values)
+    if merged.is_backup:
+        return f"The new cluster begins with the data as of slot {last:,}."
+    have, of = len(merged.salvaged), len(merged.voters)
+    text = f"You have the data of {have} of {of or '?'} voters, up to slot {last:,}. "
+    if merged.is_whole:
+        return text + (
+            "This is a majority, so no acknowledged write is lost, unless one of them ran again "
+            "after it was salvaged."
+        )
+    others = f"the other {of - have}" if of else "others"
+    return text + f"Writes that only {others} held ARE LOST, and nobody can tell how many."

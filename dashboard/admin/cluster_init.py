@@ -1,0 +1,262 @@
+"""Making a new cluster: its cluster file, with every setting, its unit and default.
+
+``trex_core.cluster`` decides what the settings mean; a test compares the two, so that none is
+missing here and each default shown is the one used. Nodes of an older version refuse settings that
+they do not know: those are written as comments.
+"""
+
+from __future__ import annotations
+
+import secrets
+import tempfile
+import textwrap
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.addresses import is_ipv6, is_loopback, kept, why_no_host
+from trex_paxos.core.cluster import (
+    AUTO,
+    ClusterConfig,
+    ConfigError,
+    JournalConfig,
+    ListenersConfig,
+    StreamConfig,
+    TimingConfig,
+    parse_cluster,
+)
+from trex_paxos.core.credentials import FOLDER
+from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, make_authority
+from trex_paxos.dashboard.admin.ports import PORTS_A_VOTER, PortBlock
+from trex_paxos.voters.config import voter_paths
+from trex_paxos.voters.recovery.restore import LIFE_FILE, Life, format_files
+from trex_paxos.voters.storage.snapshots import write_whole
+
+BASE_PORT: Final = 7400
+"""First port of a cluster that is not all on this machine."""
+STREAM_PORTS: Final = 2
+VOTER_COUNTS: Final = (1, 3, 5, 7)
+"""How many voters a new cluster may have. One more would not let one more fail."""
+
+KNOBS: Final = {
+    "stream": {
+        "interface": "network interface that each machine uses: 0.0.0.0 (the kernel chooses), its "
+        "address,\n# a network such as 10.0.0.0/24, a name such as eth1, or auto (the interface "
+        "that leads\n# to the voters)",
+        "ttl": "how far multicast goes; 0: stays on this machine, 1: on this network, more: routed",
+        "repair_bytes_per_s_max": "most bytes per second that one voter multicasts as repairs",
+        "burst_datagrams": "most datagrams multicast without a pause, unless over 1024 slots wait",
+        "mode": "how listeners get the stream: multicast, unicast (through TCP), or auto "
+        "(multicast\n# where it arrives, else unicast)",
+    },
+    "timing": {
+        "tick_ms": "length of a tick, in milliseconds; the times below are in ticks",
+        "heartbeat_ticks": "ticks between two heartbeats of the leader",
+        "election_ticks_min": "least time without a leader before an election, in ticks; at least "
+        "3 heartbeats",
+        "election_ticks_max": "most time without a leader before an election, in ticks; each voter "
+        "draws its own",
+        "lease_drift_ms": "a client stops using its lease so many milliseconds before it ends",
+    },
+    "journal": {
+        "segment_bytes": "size of a journal segment, preallocated, in bytes (65536 at least)",
+        "retain_bytes": "bytes of old segments to keep; what they hold is in snapshots too",
+        "snapshot_slots": "slots between two snapshots; under full load a voter with a large state "
+        "writes\n# only every fourth",
+        "snapshots_kept": "number of snapshots to keep",
+        "free_bytes_min": "a voter with fewer free bytes on its disk accepts no more writes",
+    },
+    "listeners": {
+        "http": "HOST:PORT or unix:PATH where each trex-listener serves data, metrics and health",
+        "health": "HOST:PORT where each trex-listener serves metrics and health, to everybody "
+        "and\n# without TLS",
+    },
+}
+VOTER_KNOBS: Final = {
+    "id": "number of the voter",
+    "host": "name or address at which other machines reach the voter",
+    "peer_port": "for other voters, UDP and TCP",
+    "client_port": "for clients, TCP",
+    "archive_port": "for nodes that download what they missed, TCP",
+    "directory": "data of the voter, relative to this file",
+    "journal_directory": 'a separate disk for the journal (default: "", inside directory)',
+    "listen_host": "the address to listen on if it is not host: behind NAT or in a container, "
+    '0.0.0.0 for all (default: "", as host)',
+    "http": 'HOST:PORT where the voter serves metrics, health and its status (default: "", '
+    "nowhere)",
+    "health": "HOST:PORT where the voter serves metrics and health, to everybody and without TLS "
+    '(default: "", nowhere)',
+}
+TABLES: Final[dict[str, type[msgspec.Struct]]] = {
+    "stream": StreamConfig,
+    "timing": TimingConfig,
+    "journal": JournalConfig,
+    "listeners": ListenersConfig,
+}
+
+
+def _knobs(table: str, changed: Mapping[str, object]) -> list[str]:
+    """The lines of a table: settings that are not the default, and the others as comments."""
+    defaults = {field.name: field.default for field in msgspec.structs.fields(TABLES[table])}
+    lines = []
+    for knob, meaning in KNOBS[table].items():
+        default = defaults[knob]
+        shown = f'"{default}"' if isinstance(default, str) else str(default)
+        lines.append(f"# {meaning} (default: {shown})")
+        if knob in changed:
+            value = changed[knob]
+            lines.append(f'{knob} = "{value}"' if isinstance(value, str) else f"{knob} = {value}")
+        else:
+            lines.append(f"# {knob} = {shown}")
+    return lines
+
+
+def cluster_file(
+    name: str,
+    hosts: Sequence[str],
+    ports: Sequence[int],
+    *,
+    mode: str | None = None,
+    timing: Mapping[str, object] = MappingProxyType({}),
+    journal: Mapping[str, object] = MappingProxyType({}),
+) -> str:
+    """The text of a cluster file with one voter on each of ``hosts``; ``ports`` are three for each
+    voter, then two for the stream. ``mode`` is that of the stream (None: not written, for nodes of
+    older versions refuse it); ``timing`` and ``journal`` hold what is not to be default."""
+    local = all(_is_loopback(host) for host in hosts)
+    group = f"239.255.{secrets.randbelow(256)}.{1 + secrets.randbelow(254)}"
+    stream: dict[str, object] = {} if local else {"interface": "0.0.0.0", "ttl": 1}
+    if mode is not None:
+        stream["mode"] = mode
+    if not local and all(map(is_ipv6, hosts)):
+        group = f"ff15::{0x8000 + secrets.randbelow(0x8000):x}:{1 + secrets.randbelow(0xFFFF):x}"
+        stream["interface"] = AUTO  # the kernel would choose any
+    lines = [
+        "# The cluster file. Copy it unchanged to the machine of every voter, listener and client.",
+        "# Settings in comments show their default. Unknown settings are refused.",
+        "",
+        "# the name of this cluster, for people",
+        f'name = "{name}"',
+        "# never change it: every message and every journal contains it (32 hexadecimal digits)",
+        f'cluster_id = "{secrets.token_hex(16)}"',
+        "",
+        "# Voters multicast every change here. Listeners ask for repairs on the next port. Where",
+        "# multicast does not arrive, listeners get the same through TCP.",
+        "[stream]",
+        f'group = "{group}"',
+        f"port = {ports[len(hosts) * PORTS_A_VOTER]}",
+        *_knobs("stream", stream),
+        "",
+        "[timing]",
+        *_knobs("timing", timing),
+        "",
+        "[journal]",
+        *_knobs("journal", journal),
+        "",
+        "# To use these settings, remove the # before [listeners] too. Version 0.1.0 refuses them.",
+        "# [listeners]",
+        *_knobs("listeners", {}),
+        "",
+        "# The voters.",
+        *(
+            line
+            for name, meaning in VOTER_KNOBS.items()
+            for line in textwrap.wrap(
+                f"{name}: {meaning}", 96, initial_indent="# ", subsequent_indent="#   "
+            )
+        ),
+    ]
+    for voter, host in enumerate(hosts, 1):
+        peer, client, archive = ports[(voter - 1) * PORTS_A_VOTER :][:PORTS_A_VOTER]
+        lines += [
+            "[[voters]]",
+            f"id = {voter}",
+            f'host = "{host}"',
+            f"peer_port = {peer}",
+            f"client_port = {client}",
+            f"archive_port = {archive}",
+            f'directory = "voter-{voter}"',
+            '# journal_directory = ""',
+            '# listen_host = ""',
+            '# http = ""',
+            '# health = ""',
+            "",
+        ]
+    return "\n".join(lines[:-1]) + "\n"
+
+
+def _is_loopback(host: str) -> bool:
+    return host == "localhost" or is_loopback(host)
+
+
+def init_cluster(
+    directory: Path,
+    voters: int,
+    hosts: Sequence[str],
+    base_port: int | None,
+    name: str,
+    life: Callable[[ClusterConfig], Iterable[bytes]] | None = None,
+    mode: str | None = None,
+) -> tuple[Path, ClusterConfig]:
+    """Write ``directory/cluster.toml``, and beside it the cluster's authority and the credentials
+    of all nodes. ``hosts`` are none (all voters on 127.0.0.1), one for all, or one for each.
+    ``life`` makes the seed that the cluster begins with, which is written to LIFE_FILE. ``mode`` is
+    as in :func:`cluster_file`. Raises :class:`ConfigError`; never overwrites."""
+    if voters not in VOTER_COUNTS:
+        raise ConfigError(f"--voters must be 1, 3, 5 or 7, not {voters}")
+    if len(hosts) not in (0, 1, voters):
+        raise ConfigError(
+            f"--host is given {len(hosts)} times. Give it once, or once for each of the {voters} "
+            "voters"
+        )
+    hosts = [kept(host) for host in hosts]
+    for host in hosts:
+        if why := why_no_host(host):
+            raise ConfigError(f"--host {host!r} {why}")
+    places = list(hosts) * (voters if len(hosts) == 1 else 1) or ["127.0.0.1"] * voters
+    needed = voters * PORTS_A_VOTER + STREAM_PORTS
+    if base_port is None and all(_is_loopback(host) for host in places):
+        block = PortBlock()
+        ports: Sequence[int] = block.ports[:needed]
+        block.close()
+    else:
+        first = BASE_PORT if base_port is None else base_port
+        if first + needed > 1 << 16:
+            raise ConfigError(
+                f"--base-port {first} is too high: the cluster needs {needed} ports, and the last "
+                "port is 65535"
+            )
+        ports = range(first, first + needed)
+    path = directory / "cluster.toml"
+    text = cluster_file(name, places, ports, mode=mode)
+    config = parse_cluster(text, str(path))
+    made = [directory / AUTHORITY_FOLDER, directory / FOLDER, path]
+    if life is not None:
+        made.insert(0, directory / LIFE_FILE)
+    for each in made:
+        if each.exists():
+            raise ConfigError(f"{each} exists and is not overwritten. Choose another folder")
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        # All or nothing: after a failure the same command may be given again.
+        with tempfile.TemporaryDirectory(prefix=".init-", dir=directory) as draft:
+            make_authority(Path(draft), config)
+            (Path(draft) / path.name).write_text(text, encoding="utf-8")
+            if life is not None:
+                write_whole(Path(draft) / LIFE_FILE, life(config))
+            for each in made:
+                (Path(draft) / each.name).rename(each)
+    except OSError as error:
+        raise ConfigError(f"Cannot write {directory}: {error.strerror}") from error
+    return path, config
+
+
+def format_voters(path: Path, config: ClusterConfig, life: Life | None = None) -> None:
+    """Make the journal of every voter, here, empty or with the data of ``life``. Raises
+    ``JournalError``, ``OSError``."""
+    for voter in config.voter_ids:
+        paths = voter_paths(config, voter, path.parent)
+        format_files(paths, config.cluster_id_bytes, voter, life)

@@ -1,0 +1,55 @@
+"""Free ports of this machine, reserved while they are used."""
+
+from __future__ import annotations
+
+import random
+import socket
+from itertools import product
+from typing import Final
+
+from trex_paxos.core.addresses import is_loopback
+from trex_paxos.runtime.net.sockets import interfaces, socket_for
+
+PORTS_FIRST: Final = 10_240
+"""Lowest port used: above the well-known ones."""
+PORTS_LAST: Final = 32_000
+"""Highest port used: below those the kernel hands out to outgoing connections."""
+BLOCK_PORTS: Final = 32
+"""Ports of one block: one that reserves it, three for each of seven voters, two for the stream."""
+PORTS_A_VOTER: Final = 3
+
+
+class PortBlock:
+    """Consecutive ports of the loopback interface that no other block on this machine uses while it
+    is open.
+
+    The first one is bound for as long as the block is open and so keeps others out; the rest are
+    checked to be free for TCP and UDP. Raises ``OSError`` when the machine has no free block.
+    """
+
+    def __init__(self) -> None:
+        addresses = [each for _, each in interfaces() if is_loopback(each)]
+        blocks = list(range(PORTS_FIRST, PORTS_LAST, BLOCK_PORTS))
+        random.shuffle(blocks)
+        for base in blocks:
+            guard = socket.socket()
+            try:
+                guard.bind(("127.0.0.1", base))
+                for address, port in product(addresses, range(base + 1, base + BLOCK_PORTS)):
+                    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+                        with socket_for(address, kind) as probe:
+                            probe.bind((address, port))
+            except OSError:
+                guard.close()
+                continue
+            self._guard = guard
+            self.ports: tuple[int, ...] = tuple(range(base + 1, base + BLOCK_PORTS))
+            return
+        raise OSError(
+            f"This machine has no {BLOCK_PORTS} free ports in a row between {PORTS_FIRST} and "
+            f"{PORTS_LAST}. Stop some of the programs that use them"
+        )
+
+    def close(self) -> None:
+        """Let others have the ports."""
+        self._guard.close()

@@ -1,0 +1,335 @@
+"""Verbs on certificates and keys: ``trex cert`` and ``trex keys``."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import anyio
+import typer
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import CERTIFICATE_WARN_S, FOLDER
+from trex_paxos.dashboard.cli.common import (
+    DEADLINE,
+    REFUSED,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    end,
+    show,
+    told,
+    with_client,
+)
+from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+from trex_paxos.voters.client import Client, TrexError, connect
+
+if TYPE_CHECKING:
+    from trex_paxos.core.access import Holder
+    from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.credentials import Keys
+
+cert_app = typer.Typer(help="Certificates: issue, renew, list, revoke.", no_args_is_help=True)
+keys_app = typer.Typer(help="Keys that encrypt datagrams: list, rotate.", no_args_is_help=True)
+
+REVOKED_S: Final = 1.0
+"""How long the cluster may take to say which certificates are revoked, for a list."""
+Days = Annotated[
+    int | None,
+    typer.Option(
+        "--days",
+        envvar="TREX_CERT_DAYS",
+        min=1,
+        help="How long it is valid (default: 365; the voters' end a week apart).",
+    ),
+]
+
+
+@cert_app.command("issue")
+@told
+def cert_issue(
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="Name of the holder (voters: voter-N).")
+    ],
+    role: Annotated[
+        str,
+        typer.Option(
+            "--role", envvar="TREX_ROLE", help="reader, writer, admin, listener or voter."
+        ),
+    ],
+    prefix: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--prefix",
+            envvar="TREX_CERT_PREFIX",
+            help="A writer may only change keys and member ids that begin with this (default: "
+            "all). May be repeated.",
+        ),
+    ] = None,
+    days: Days = None,
+    out: Annotated[
+        Path | None,
+        typer.Option(
+            "--out",
+            envvar="TREX_CERT_OUT",
+            help="Folder to write (default: credentials/NAME beside the cluster file).",
+        ),
+    ] = None,
+    new_key: Annotated[
+        bool,
+        typer.Option(
+            "--new-key",
+            envvar="TREX_CERT_NEW_KEY",
+            help="Make a new key to sign with, for a voter whose folder and disk were lost.",
+        ),
+    ] = False,
+    config: Config = None,
+    as_json: Json = False,
+) -> None:
+    """Issue a certificate, with the keys that its role needs. Run it where `trex init` made the
+    cluster. A new voter gets a key to sign with.
+
+    If NAME has a certificate already, the new one replaces it in its folder. The old one stays
+    valid until it expires or is revoked. A running process uses the new one within seconds.
+    """
+    from trex_paxos.core.access import ROLES, Grant
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    known = next((each for each in ROLES if each == role), None)
+    if known is None:
+        end(USAGE, f"unknown role {role!r}. --role is {', '.join(ROLES)}")
+    if "/" in name or name in (".", ".."):
+        end(USAGE, "NAME is also the name of a folder, so it must not contain a slash")
+    cluster, base = read_cluster(config)
+    folder = out or base / FOLDER / name
+    grant = Grant(name, known, tuple(prefix or ()))
+    authority = read_authority(base, cluster)
+    voters = authority.keys.public
+    holder = authority.issue(grant, folder, days, new_key=new_key)
+    if authority.keys.public != voters:
+        with suppress(ConfigError):  # `trex keys rotate` will say which folder is damaged
+            authority.spread_keys(base)
+    show([_certificate_row(folder, holder, frozenset())], as_json)
+
+
+@cert_app.command("renew")
+@told
+def cert_renew(
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[NAME]...", help="Folders in `credentials`.")
+    ] = None,
+    everybody: Annotated[
+        bool, typer.Option("--all", help="All that are in `credentials` and not revoked.")
+    ] = False,
+    days: Days = None,
+    config: Config = None,
+    as_json: Json = False,
+) -> None:
+    """Issue new certificates for the same holders and roles. Run it where `trex init` made the
+    cluster. The cluster need not run, and its certificates may have expired.
+
+    Then copy each folder to its machine. Running processes use the new files within seconds;
+    nothing is restarted. The authority's own certificate is renewed in time, too.
+    """
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    if bool(names) == everybody:
+        end(USAGE, "name the certificates to renew, or give --all")
+    cluster, base = read_cluster(config)
+    renewed = read_authority(base, cluster).renew(base, names or (), days)
+    rows = [_certificate_row(folder, holder, frozenset()) for folder, holder in renewed]
+    show(rows, as_json, f"no certificates in {base / FOLDER}")
+    if renewed:
+        typer.echo("Now copy each folder to the machine of its holder.", err=True)
+
+
+@cert_app.command("show")
+@told
+def cert_show(
+    name: Annotated[
+        str | None, typer.Argument(metavar="[NAME]", help="Only the certificate of this holder.")
+    ] = None,
+    config: Config = None,
+    as_json: Json = False,
+) -> None:
+    """List the certificates in the credentials folder: holder, role, and until when each is valid.
+    Expired and revoked ones are marked."""
+    from trex_paxos.dashboard.admin.authority import read_holders
+
+    cluster, base = read_cluster(config)
+    held = read_holders(base, cluster.cluster_id_bytes)
+    revoked = _revoked(cluster, base) if held else frozenset()
+    rows = [
+        _certificate_row(path.parent, holder, revoked)
+        for path, holder in held
+        if name in (None, path.parent.name, holder.grant.name)
+    ]
+    show(rows, as_json, f"no certificates in {base / FOLDER}")
+
+
+def _revoked(cluster: ClusterConfig, base: Path) -> frozenset[str]:
+    """The revoked serials: those of the cluster, or if it does not answer, of the authority."""
+    from trex_paxos.core.access import REVOKED_KEY, revoked_serials
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    async def ask() -> frozenset[str]:
+        async with connect(cluster, folder, deadline_s=REVOKED_S) as client:
+            held = await client.get(REVOKED_KEY)
+            return revoked_serials(held.value) if held is not None else frozenset()
+
+    folder = credentials_folder(base, None, ADMIN)
+    try:
+        return anyio.run(ask)
+    except (TrexError, ConfigError):
+        typer.echo(
+            "The voters did not answer. Certificates that were revoked elsewhere are not marked.",
+            err=True,
+        )
+    try:
+        return read_authority(base, cluster).revoked()
+    except ConfigError:
+        return frozenset()  # the authority is on another machine
+
+
+def _certificate_row(folder: Path, holder: Holder, revoked: frozenset[str]) -> dict[str, object]:
+    from trex_paxos.runtime.credentials import date
+
+    return {
+        "name": holder.grant.name,
+        "role": holder.grant.role,
+        "state": _state(holder, revoked),
+        "prefixes": ", ".join(holder.grant.prefixes) or None,
+        "good until": date(holder.not_after_s),
+        "serial": holder.serial,
+        "folder": str(folder),
+    }
+
+
+def _state(holder: Holder, revoked: frozenset[str]) -> str:
+    now_s = time.time()
+    if holder.serial in revoked:
+        return "revoked"
+    if now_s >= holder.not_after_s:
+        return "expired"
+    if now_s < holder.not_before_s:
+        return "not valid yet"
+    left_s = holder.not_after_s - now_s
+    return f"expires in {left_s / 86400:.0f} days" if left_s < CERTIFICATE_WARN_S else "valid"
+
+
+@cert_app.command("revoke")
+@told
+def cert_revoke(
+    who: Annotated[
+        str,
+        typer.Argument(metavar="NAME|SERIAL", help="Name of the holder, or one serial number."),
+    ],
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Revoke a certificate. All voters reject it within seconds. This cannot be undone.
+
+    NAME revokes every certificate that was ever issued to that name, the newest too. If one was
+    stolen, revoke first, then issue a new one.
+
+    A stolen certificate of a listener or an admin comes with the stream key: replace that, too
+    (`trex keys rotate`).
+    """
+    from trex_paxos.core.access import REVOKED_KEY, revoked_serials, revoked_text
+    from trex_paxos.dashboard.admin.authority import (
+        AUTHORITY_FOLDER,
+        ISSUED_FOLDER,
+        read_authority,
+        serials_known,
+        serials_of,
+    )
+
+    cluster, base = read_cluster(config)
+    serials = serials_of(base, who, cluster.cluster_id_bytes)
+    if not serials:
+        end(
+            REFUSED,
+            f"no certificate was issued here to {who!r}, none is in {base / FOLDER}, and it is no "
+            "serial number (32 to 40 hexadecimal digits). `trex cert show` lists names and serials",
+        )
+    authority_is_here = (base / AUTHORITY_FOLDER / ISSUED_FOLDER).is_dir()
+    if not authority_is_here:
+        typer.echo(
+            "The authority is not on this machine. Only the certificates in "
+            f"{base / FOLDER} are revoked, not older ones of the same name.",
+            err=True,
+        )
+    elif serials.isdisjoint(serials_known(base, cluster.cluster_id_bytes)):
+        typer.echo(
+            "No certificate with this serial was issued here. It is revoked all the same, but "
+            "check the digits: a wrong one revokes nothing.",
+            err=True,
+        )
+
+    async def work(client: Client) -> None:
+        held = await client.get(REVOKED_KEY, deadline_s=deadline)
+        before = revoked_serials(held.value) if held is not None else frozenset()
+        slot = held.slot if held is not None else 0
+        revoked = before | serials
+        done = await client.cas(REVOKED_KEY, slot, revoked_text(revoked), deadline_s=deadline)
+        if authority_is_here:
+            read_authority(base, cluster).save_revoked(revoked)
+        show([{"revoked": each, "slot": done.slot} for each in sorted(serials)], as_json)
+
+    with_client(config, deadline, work)
+
+
+@keys_app.command("show")
+@told
+def keys_show(config: Config = None, as_json: Json = False) -> None:
+    """List the keys of voters and of the stream, and which one encrypts. Shows no secrets."""
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    cluster, base = read_cluster(config)
+    show(_key_rows(read_authority(base, cluster).keys), as_json)
+
+
+def _key_rows(keys: Keys) -> list[dict[str, object]]:
+    return [
+        {"ring": name, "epoch": key.epoch, "use": "opens" if place else "seals and opens"}
+        for name, ring in (("voter", keys.voter), ("stream", keys.stream))
+        if ring is not None
+        for place, key in enumerate(ring.keys)
+    ]
+
+
+@keys_app.command("rotate")
+@told
+def keys_rotate(
+    ring: Annotated[
+        str, typer.Option("--ring", envvar="TREX_RING", help="voter, stream or both.")
+    ] = "both",
+    config: Config = None,
+    as_json: Json = False,
+) -> None:
+    """Take the next of three steps to new keys. Nothing is interrupted.
+
+    Step 1: every node can decrypt with the new key. Step 2: every node encrypts with it. Step 3:
+    the old key is removed. Each step writes the folders in `credentials`. Copy them to their
+    machines, and take the next step when all are there. Running processes read them within seconds.
+    Folders that were issued elsewhere with --out are not written: issue into them again after each
+    step.
+    """
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    if ring not in ("voter", "stream", "both"):
+        end(USAGE, "--ring is voter, stream or both")
+    cluster, base = read_cluster(config)
+    authority = read_authority(base, cluster)
+    step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter")
+    show(_key_rows(authority.keys), as_json)
+    typer.echo(step, err=True)
+    typer.echo(
+        f"The folders in {base / FOLDER} were written. Copy them to their machines before the next "
+        "step. Issue again into folders that were made with --out.",
+        err=True,
+    )

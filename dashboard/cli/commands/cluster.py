@@ -1,0 +1,335 @@
+"""Verbs on the whole cluster: init, status, doctor, leader."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import anyio
+import msgspec
+import typer
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import FOLDER
+from trex_paxos.dashboard.cli.common import (
+    BROKEN,
+    DEADLINE,
+    NO_QUORUM,
+    REFUSED,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    alone,
+    end,
+    show,
+    told,
+    with_client,
+)
+from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+from trex_paxos.voters.client import Client
+
+if TYPE_CHECKING:
+    from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.driver.errors import Unavailable
+
+app = typer.Typer()
+
+STATUS_S: Final = 1.0
+"""How long a voter may take to answer for its status."""
+
+
+leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
+
+
+@app.command()
+@told
+def init(
+    directory: Annotated[Path, typer.Argument(metavar="DIR")],
+    voters: Annotated[
+        int, typer.Option("--voters", envvar="TREX_VOTERS", help="1, 3, 5 or 7.")
+    ] = 5,
+    host: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--host", envvar="TREX_HOST", help="Host of all voters, or repeated for each."
+        ),
+    ] = None,
+    base_port: Annotated[
+        int | None,
+        typer.Option(
+            "--base-port", envvar="TREX_BASE_PORT", min=1, max=65535,
+            help="First of the ports used (default: free ones here, 7400 elsewhere).",
+        ),
+    ] = None,
+    name: Annotated[
+        str, typer.Option("--name", envvar="TREX_NAME", help="Name of the cluster, for people.")
+    ] = "trex",
+    stream: Annotated[
+        Literal["auto", "multicast", "unicast"] | None,
+        typer.Option(
+            "--stream", envvar="TREX_STREAM",
+            help="How listeners get the stream (default: auto, and not written: nodes of older "
+            "versions refuse this setting).",
+        ),
+    ] = None,
+    format_: Annotated[
+        bool,
+        typer.Option(
+            "--format", envvar="TREX_INIT_FORMAT", help="Format the journals of voters here."
+        ),
+    ] = False,
+    seed: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--seed", envvar="TREX_INIT_SEED", dir_okay=False,
+            help="Begin with the data in this backup, or in these files of `trex-voter salvage`.",
+        ),
+    ] = None,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss", envvar="TREX_INIT_ACCEPT_LOSS",
+            help="Do not ask, though the seeds may lack acknowledged writes.",
+        ),
+    ] = False,
+) -> None:  # fmt: skip
+    """Write DIR/cluster.toml for a new cluster, with every setting in it, and its certificates and
+    keys. With --seed, the cluster goes on with the data of an old one."""
+    from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
+    from trex_paxos.dashboard.admin.cluster_init import format_voters, init_cluster
+    from trex_paxos.voters.recovery.restore import LIFE_FILE, read_life
+    from trex_paxos.voters.storage.segments import JournalError
+
+    if not name.isprintable() or not name or any(each in name for each in '"\\'):
+        end(USAGE, "--name must have printable characters only, and no quotes or backslashes")
+    life = _life_of(seed, accept_loss) if seed else None
+    path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
+    print(path)
+    typer.echo(
+        f"Certificates and keys are in {path.parent / FOLDER}, a folder for each node. Copy each "
+        f"folder to its machine and keep it secret. Keep {path.parent / AUTHORITY_FOLDER} offline: "
+        "it can issue new credentials, and no running node needs it.",
+        err=True,
+    )
+    if format_:
+        try:
+            format_voters(
+                path, config, read_life(path.parent / LIFE_FILE, config) if seed else None
+            )
+        except (JournalError, OSError) as error:
+            end(BROKEN, str(error))
+    begin = f" --seed {path.parent / LIFE_FILE}" if seed else ""
+    steps = [] if format_ else [f"trex-voter format --config {path} --id N{begin}"]
+    steps += [f"trex-voter run --config {path} --id N", f"trex status --config {path}"]
+    typer.echo("Next, for each voter N:", err=True)
+    for step in steps:
+        typer.echo(f"  {step}", err=True)
+
+
+def _life_of(files: list[Path], accept_loss: bool) -> Callable[[ClusterConfig], Iterable[bytes]]:
+    """What makes the seed of the new cluster. Asks the person first, if writes may be lost."""
+    from trex_paxos.core.machine import TooOld
+    from trex_paxos.dashboard.admin import backup
+    from trex_paxos.voters.recovery.restore import encode_life, first_life
+
+    merged = backup.read_seeds(files)
+    typer.echo(backup.in_words(merged), err=True)
+    if not (merged.is_backup or merged.is_whole or accept_loss):
+        _confirm_loss()
+    try:
+        replica = first_life(merged)
+    except (TooOld, ValueError) as error:
+        end(REFUSED, f"{merged.newest.name} cannot be restored: {error}")
+    return functools.partial(encode_life, replica, merged.first_slot)
+
+
+def _confirm_loss() -> None:
+    if not sys.stdin.isatty():
+        end(REFUSED, "Nothing was written. To continue where nobody can answer, add --accept-loss")
+    typer.echo("Type LOST to continue: ", nl=False, err=True)
+    if sys.stdin.readline().strip() != "LOST":
+        end(REFUSED, "Nothing was written")
+
+
+@app.command()
+@told
+def status(
+    config: Config = None,
+    watch: Annotated[
+        bool, typer.Option("--watch", "-w", envvar="TREX_WATCH", help="Repeat until Ctrl-C.")
+    ] = False,
+    interval: Annotated[
+        float, typer.Option("--interval", envvar="TREX_INTERVAL", min=0.05, help="Seconds.")
+    ] = 0.5,
+    count: Annotated[
+        int,
+        typer.Option(
+            "--count", envvar="TREX_COUNT", min=0, help="Stop after this many updates (0: never)."
+        ),
+    ] = 0,
+    as_json: Json = False,
+) -> None:
+    """Show who leads, whether writes succeed, what is wrong with each voter, and which one may be
+    stopped.
+
+    Exit code 0: writes succeed; 4: they fail, or the leader does not answer.
+    """
+    from trex_paxos.dashboard.cli import tables
+    from trex_paxos.dashboard.health import status_report
+    from trex_paxos.dashboard.health.revoked import revoked_voters
+    from trex_paxos.voters.driver.driver import Driver
+
+    cluster, base = read_cluster(config)
+    folder = credentials_folder(base, None, ADMIN)
+    driver = Driver(cluster, folder)
+
+    async def ask() -> tuple[dict[int, Status | Unavailable], Health]:
+        found = await driver.statuses(STATUS_S)
+        revoked = await revoked_voters(driver.cluster, folder, found)
+        return found, status_report.judge(driver.cluster, found, revoked)
+
+    async def look() -> bool:
+        found, judged = await ask()
+        if as_json:
+            tables.show_json(status_report.status_json(found, judged))
+        elif not watch:
+            tables.show_status(driver.cluster, found, judged)
+        return judged.serves
+
+    if watch:
+        anyio.run(_watch_status, driver, ask, look, interval, count, as_json)
+    elif not anyio.run(look):
+        raise typer.Exit(NO_QUORUM)
+
+
+async def _watch_status(
+    driver: Driver,
+    ask: Callable[[], Awaitable[tuple[dict[int, Status | Unavailable], Health]]],
+    look: Callable[[], Awaitable[object]],
+    interval_s: float,
+    count: int,
+    as_json: bool,
+) -> None:
+    looks = 0
+    if as_json:
+        while count == 0 or looks < count:
+            looks += 1
+            await look()
+            sys.stdout.flush()
+            if looks != count:
+                await anyio.sleep(interval_s)
+        return
+    from rich.console import Console
+    from rich.live import Live
+
+    from trex_paxos.dashboard.cli import tables
+
+    console = Console(markup=False, highlight=False)
+    with Live(console=console, auto_refresh=False) as live:
+        while count == 0 or looks < count:
+            looks += 1
+            found, judged = await ask()
+            drawn = tables.status_table(driver.cluster, found, judged, console.width)
+            live.update(drawn, refresh=True)
+            if looks != count:
+                await anyio.sleep(interval_s)
+
+
+@app.command()
+@told
+def doctor(
+    config: Config = None,
+    directory: Annotated[
+        Path | None,
+        typer.Option("--dir", envvar="TREX_DIR", help="Check the disk of this directory too."),
+    ] = None,
+    seconds: Annotated[
+        float,
+        typer.Option(
+            "--seconds",
+            envvar="TREX_SECONDS",
+            min=1.2,
+            max=600,
+            help="How long to listen to the stream.",
+        ),
+    ] = 3.2,
+    as_json: Json = False,
+) -> None:
+    """Check the cluster, its stream and this machine, and say what is wrong and what to do.
+
+    Exit code 0: all is well (there may be notes); 1: something is wrong; 4: no voter leads.
+    """
+    from trex_paxos.dashboard.health import doctor as knowledge
+    from trex_paxos.dashboard.health.probes import gather
+
+    try:
+        cluster, base = read_cluster(config)
+    except ConfigError as error:
+        diagnosis = knowledge.no_cluster(str(error))
+    else:
+        source = config or os.environ.get("TREX_CONFIG") or "cluster.toml"
+        folder = credentials_folder(base, None, ADMIN)
+        try:
+            evidence = anyio.run(gather, cluster, folder, str(source), base, directory, seconds)
+            diagnosis = knowledge.examine(evidence)
+        except ConfigError as error:
+            diagnosis = knowledge.no_cluster(str(error), "credentials")
+    if as_json:
+        show([msgspec.structs.asdict(each) for each in diagnosis.checks], as_json)
+    else:
+        from trex_paxos.dashboard.cli import tables
+
+        tables.show_lines(functools.partial(knowledge.lines, diagnosis))
+    if diagnosis.exit_code:
+        raise typer.Exit(diagnosis.exit_code)
+
+
+@leader_app.callback(invoke_without_command=True)
+@told
+def leader(
+    context: typer.Context,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Show who leads, and since which ballot."""
+    if not alone(context):
+        return
+
+    async def work(client: Client) -> None:
+        found = await client.driver.find_leader()
+        row: dict[str, object] = {
+            "leader": found.voter,
+            "ballot": str(found.ballot),
+            "fixed": found.fixed,
+        }
+        show([row], as_json)
+
+    with_client(config, deadline, work)
+
+
+@leader_app.command()
+@told
+def handover(
+    to: Annotated[
+        int,
+        typer.Option("--to", envvar="TREX_TO", min=0, help="New leader (0: the most up to date)."),
+    ] = 0,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Hand leadership over to another voter. No write fails."""
+
+    async def work(client: Client) -> None:
+        show([{"leader": await client.hand_over(to)}], as_json)
+
+    with_client(config, deadline, work)

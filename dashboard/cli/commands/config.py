@@ -1,0 +1,415 @@
+"""Verbs on configuration keys: ``trex config``."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from trex_paxos.core.metadata.commands import ConfigEntry, entry_of, text_or_bytes
+from trex_paxos.dashboard.cli.common import (
+    DEADLINE,
+    REFUSED,
+    USAGE,
+    Config,
+    Deadline,
+    FromFile,
+    Json,
+    Key,
+    Local,
+    end,
+    given_value,
+    output,
+    show,
+    told,
+    with_client,
+)
+from trex_paxos.voters.client import Client
+
+SHOWN_CHARS_MAX: Final = 1000
+"""A longer value that was just written is not repeated in a table."""
+
+config_app = typer.Typer(help="Read and write configuration keys.", no_args_is_help=True)
+
+
+@config_app.command("put")
+@told
+def config_put(
+    key: Key,
+    value: Annotated[
+        str | None, typer.Argument(metavar="VALUE", help="`-`: read it from standard input.")
+    ] = None,
+    file: FromFile = None,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Write VALUE at KEY.
+
+    A VALUE that begins with a dash comes after `--`: trex config put KEY -- -5
+    """
+    given = _given(value, file)
+    if given is None:
+        end(
+            USAGE,
+            "VALUE is missing. Give it, or `-` for standard input, or --file FILE. If it begins "
+            f"with a dash, put `--` before it: trex config put {key} -- -5",
+        )
+
+    async def work(client: Client) -> None:
+        done = await client.put(key, given)
+        _show_written(key, given, done.slot, as_json)
+
+    with_client(config, deadline, work)
+
+
+def _given(value: str | None, file: Path | None) -> str | bytes | None:
+    """VALUE or the content of --file, byte for byte. Says so where somebody may expect a text."""
+    from trex_paxos.dashboard.keyfiles.formats import is_utf_16
+
+    given = given_value("VALUE", value, file)
+    if isinstance(given, bytes) and is_utf_16(given):
+        typer.echo(
+            "VALUE is text in UTF-16, which is kept byte for byte and is no text to those who read "
+            "it. To store a text, save the file in UTF-8",
+            err=True,
+        )
+    return given
+
+
+def _show_written(key: str, value: str | bytes | None, slot: int, as_json: bool) -> None:
+    if value is None:
+        show([{"key": key, "value": None, "slot": slot}], as_json)
+        return
+    if isinstance(value, str) and len(value) > SHOWN_CHARS_MAX and not as_json:
+        value = f"({len(value.encode())} bytes)"
+    _show([entry_of(key, value, slot)], as_json)
+
+
+def _show(entries: Iterable[ConfigEntry], as_json: bool, empty: str = "") -> None:
+    from trex_paxos.dashboard.fmt import entry_row
+
+    show([entry_row(entry, as_json) for entry in entries], as_json, empty)
+
+
+@config_app.command("get")
+@told
+def config_get(
+    key: Key,
+    raw: Annotated[
+        bool,
+        typer.Option(
+            "--raw",
+            envvar="TREX_RAW",
+            help="Print the value alone, byte for byte, without a newline.",
+        ),
+    ] = False,
+    local: Local = False,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Show the value of KEY and the slot that wrote it."""
+
+    async def work(client: Client) -> None:
+        entry = await client.get(key, linearizable=not local)
+        if entry is None:
+            end(REFUSED, f"There is no key {key!r}")
+        if raw:
+            with output():
+                sys.stdout.buffer.write(entry.raw)
+        else:
+            _show([entry], as_json)
+
+    with_client(config, deadline, work)
+
+
+@config_app.command("delete")
+@told
+def config_delete(
+    key: Annotated[str | None, typer.Argument(metavar="KEY")] = None,
+    prefix: Annotated[
+        str | None,
+        typer.Option(
+            "--prefix",
+            envvar="TREX_CONFIG_DELETE_PREFIX",
+            help="Remove all keys that begin with PREFIX.",
+            metavar="PREFIX",
+        ),
+    ] = None,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Remove KEY, or all keys that begin with --prefix PREFIX.
+
+    With --prefix, the removed keys are shown as `trex config apply` shows them, and a key that
+    somebody changes meanwhile stays. If it is interrupted, the same command goes on.
+    """
+    if (key is None) == (prefix is None):
+        end(USAGE, "Give a KEY, or --prefix PREFIX for all keys that begin so")
+    if key is None:
+        from trex_paxos.dashboard.cli.edits import carry_out
+
+        _not_empty(prefix)
+        carry_out({}, prefix, config, deadline, dry_run=False, as_json=as_json)
+        return
+
+    async def work(client: Client) -> None:
+        done = await client.delete(key)
+        show([{"key": key, "slot": done.slot}], as_json)
+
+    with_client(config, deadline, work)
+
+
+@config_app.command("cas")
+@told
+def config_cas(
+    key: Key,
+    value: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="VALUE",
+            help="`-`: read it from standard input. Without VALUE and --file, the key is removed.",
+        ),
+    ] = None,
+    slot: Annotated[
+        int,
+        typer.Option(
+            "--slot",
+            envvar="TREX_CONFIG_CAS_SLOT",
+            min=0,
+            help="The slot that wrote the key last, as `trex config get` shows it (0: there is no "
+            "such key yet).",
+        ),
+    ] = 0,
+    file: FromFile = None,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Write VALUE at KEY only if nobody has changed KEY since --slot.
+
+    A VALUE that begins with a dash comes after `--`: trex config cas KEY --slot 7 -- -5
+    """
+    given = _given(value, file)
+
+    async def work(client: Client) -> None:
+        done = await client.cas(key, slot, given)
+        _show_written(key, given, done.slot, as_json)
+
+    with_client(config, deadline, work)
+
+
+@config_app.command("list")
+@told
+def config_list(
+    prefix: Annotated[str, typer.Argument(metavar="PREFIX")] = "",
+    local: Local = False,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """List the keys that begin with PREFIX, with their values."""
+
+    async def work(client: Client) -> None:
+        entries = await client.list(prefix, linearizable=not local)
+        nothing = f"No key begins with {prefix!r}" if prefix else "There are no keys"
+        _show(entries, as_json, nothing)
+
+    with_client(config, deadline, work)
+
+
+# --- many keys at once --------------------------------------------------------------------------
+
+File = Annotated[Path, typer.Argument(metavar="FILE", help="`-`: read it from standard input.")]
+DryRun = Annotated[
+    bool,
+    typer.Option(
+        "--dry-run",
+        envvar="TREX_CONFIG_DRY_RUN",
+        help="Only show what would change. Exit code: 0 if nothing would, 1 if something would, 2 "
+        "or higher after an error, as `diff` has it.",
+    ),
+]
+
+
+@config_app.command("export")
+@told
+def config_export(
+    prefix: Annotated[
+        str,
+        typer.Option(
+            "--prefix",
+            envvar="TREX_CONFIG_EXPORT_PREFIX",
+            help="Only the keys that begin with PREFIX.",
+            metavar="PREFIX",
+        ),
+    ] = "",
+    format_: Annotated[
+        str,
+        typer.Option("--format", envvar="TREX_CONFIG_EXPORT_FORMAT", help="toml, json or yaml."),
+    ] = "toml",
+    local: Local = False,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+) -> None:
+    """Print all keys and values as a file that `trex config apply` reads.
+
+    What the cluster notes for itself (keys that begin with trex/, the progress of imports, and
+    plans of the ring) is left out, unless --prefix names it.
+    """
+    from trex_paxos.dashboard.keyfiles import bulk, formats
+
+    _check_format(format_, formats.FORMATS)
+
+    async def work(client: Client) -> None:
+        entries = await client.list(prefix, linearizable=not local)
+        exported = (each for each in entries if bulk.is_exported(each.key, prefix))
+        values = {each.key: text_or_bytes(each.raw) for each in exported}
+        with output():
+            for piece in formats.written(values, format_):
+                sys.stdout.buffer.write(piece.encode())
+
+    with_client(config, deadline, work)
+
+
+@config_app.command("apply")
+@told
+def config_apply(
+    file: File,
+    prune: Annotated[
+        bool,
+        typer.Option(
+            "--prune",
+            envvar="TREX_CONFIG_APPLY_PRUNE",
+            help="Also remove the keys that FILE does not name. Settings of the ring stay.",
+        ),
+    ] = False,
+    prefix: Annotated[
+        str | None,
+        typer.Option(
+            "--prefix",
+            envvar="TREX_CONFIG_APPLY_PREFIX",
+            help="Change only keys that begin with PREFIX. A FILE that names others is refused.",
+            metavar="PREFIX",
+        ),
+    ] = None,
+    dry_run: DryRun = False,
+    format_: Annotated[
+        str | None,
+        typer.Option(
+            "--format",
+            envvar="TREX_CONFIG_APPLY_FORMAT",
+            help="toml, json or yaml (default: as the name of FILE ends; else JSON if it begins "
+            "with a brace, and TOML if not).",
+        ),
+    ] = None,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Show how the keys and values in FILE differ from those in the cluster, then write them.
+
+    A table in FILE stands for the keys that begin with its name and a slash. Values are text:
+    numbers, true and false are kept as FILE spells them.
+
+    A key that somebody has changed since the difference was made is not overwritten. Up to 2,048
+    keys of 1 MiB together are written at once, all or none, if the cluster has feature level 2
+    (`trex upgrade`). Others are written one after the other. If that is interrupted, the same
+    command completes it.
+    """
+    from trex_paxos.dashboard.cli.edits import carry_out, content, refusals
+    from trex_paxos.dashboard.keyfiles import formats
+
+    if format_ is not None:
+        _check_format(format_, formats.FORMATS)
+    _not_empty(prefix)
+    with refusals(dry_run=dry_run):
+        name, text = content(file)
+        wanted = formats.read(text, format_ or formats.format_of(name, text), name)
+        outside = [key for key in wanted if not key.startswith(prefix or "")]
+        if outside:
+            raise formats.FileFaultError(
+                f"{name} names keys that do not begin with {prefix!r}: "
+                f"{formats.listed(outside)}. Remove them, or give another --prefix"
+            )
+        if prune and not wanted:
+            raise formats.FileFaultError(
+                f"{name} names no key, so --prune would remove all. If you mean that, use `trex "
+                "config delete --prefix PREFIX`"
+            )
+
+        goes = (prefix or "") if prune else None
+        carry_out(wanted, goes, config, deadline, dry_run=dry_run, as_json=as_json)
+
+
+@config_app.command("import")
+@told
+def config_import(
+    file: File,
+    format_: Annotated[
+        str,
+        typer.Option(
+            "--format",
+            envvar="TREX_CONFIG_IMPORT_FORMAT",
+            help="consul: what `consul kv export` writes. etcd: what `etcdctl get --prefix PREFIX "
+            "-w json` writes.",
+        ),
+    ],
+    skip_binary: Annotated[
+        bool,
+        typer.Option(
+            "--skip-binary",
+            envvar="TREX_CONFIG_IMPORT_SKIP_BINARY",
+            help="Leave out what is not text in UTF-8, and name the keys.",
+        ),
+    ] = False,
+    dry_run: DryRun = False,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Write the keys and values that Consul or etcd exported.
+
+    It shows and writes the difference as `trex config apply` does, and removes nothing. A value
+    that is not text in UTF-8 needs feature level 3 (`trex upgrade`), and a key must be text. Else
+    nothing is written, unless --skip-binary leaves it out.
+    """
+    from trex_paxos.dashboard.cli.edits import carry_out, content, refusals
+    from trex_paxos.dashboard.keyfiles import consul_etcd, formats
+
+    _check_format(format_, consul_etcd.FORMATS)
+    with refusals(dry_run=dry_run):
+        name, text = content(file)
+        exported = consul_etcd.read(text, format_, name)
+        if exported.unnamed and not skip_binary:
+            raise formats.FileFaultError(
+                f"{name}: keys are text in UTF-8, and these are not: "
+                f"{formats.listed(exported.unnamed)}. Nothing was written. Leave them out with "
+                "--skip-binary"
+            )
+        for remark in exported.remarks:
+            typer.echo(remark, err=True)
+        values = exported.values
+        if skip_binary:
+            values = {key: value for key, value in values.items() if isinstance(value, str)}
+            left_out = [*exported.unnamed, *(exported.values.keys() - values.keys())]
+            if left_out:
+                named = formats.listed(sorted(left_out), len(left_out))
+                typer.echo(f"Left out, because they are not text: {named}", err=True)
+        carry_out(values, None, config, deadline, dry_run=dry_run, as_json=as_json)
+
+
+def _check_format(given: str, known: tuple[str, ...]) -> None:
+    if given not in known:
+        end(USAGE, f"--format must be {', '.join(known[:-1])} or {known[-1]}, not {given!r}")
+
+
+def _not_empty(prefix: str | None) -> None:
+    """Refuse an empty prefix. It may be a variable of the shell that was never set."""
+    if prefix == "":
+        end(USAGE, "--prefix is empty, and every key begins so. Say how the keys begin")

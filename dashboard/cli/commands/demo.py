@@ -1,0 +1,245 @@
+"""Verbs that show TRex at work: import, demo."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Protocol
+
+import anyio
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    INTERRUPTED,
+    NO_QUORUM,
+    REFUSED,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    ListenerDirectory,
+    ListenerName,
+    end,
+    listener_socket,
+    listener_sockets,
+    show,
+    told,
+)
+from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+
+if TYPE_CHECKING:
+    from trex_paxos.dashboard.importers.common import Imported, Told
+
+app = typer.Typer()
+
+IMPORT_DEADLINE_S: Final = 30.0
+"""Default of how long a row of an import may go unacknowledged: longer than any election."""
+
+
+class Replay(Protocol):
+    """An import that only lacks its options."""
+
+    async def __call__(self, *, in_flight_max: int, deadline_s: float, told: Told) -> Imported:
+        """Import what is not imported yet."""
+
+
+@app.command("import")
+@told
+def import_(
+    file: Annotated[
+        Path,
+        typer.Argument(
+            metavar="FILE", help="Plain, or compressed with gzip or xz; `-`: standard input."
+        ),
+    ],
+    format_: Annotated[
+        str,
+        typer.Option(
+            "--format",
+            envvar="TREX_FORMAT",
+            help="Format of the file: google-machine-events or conftool.",
+        ),
+    ],
+    in_flight: Annotated[
+        int,
+        typer.Option(
+            "--in-flight",
+            envvar="TREX_IN_FLIGHT",
+            min=1,
+            max=1024,
+            help="Rows or commits that may wait for their answer at once.",
+        ),
+    ] = 256,
+    listener: ListenerName = None,
+    directory: ListenerDirectory = None,
+    config: Config = None,
+    deadline: Deadline = IMPORT_DEADLINE_S,
+    as_json: Json = False,
+) -> None:
+    """Replay the changes of a recorded cluster: machine events, or commits of conftool.
+
+    The whole file is checked before anything is sent. If the import is interrupted, the same
+    command goes on without repeating or losing a row, even if the file was corrected or has grown.
+    """
+    from trex_paxos.dashboard.importers import common, conftool, machine_events
+
+    if format_ not in common.FORMATS:
+        end(USAGE, f"--format must be {' or '.join(common.FORMATS)}")
+    cluster, base = read_cluster(config)
+    credentials = credentials_folder(base, None, ADMIN)
+    unit = "commit" if format_ == "conftool" else "row"
+    name = "standard input" if str(file) == "-" else str(file)
+    replay: Replay
+    try:
+        with common.readable(file) as path:
+            if format_ == "conftool":
+                history = conftool.examine(path, name)
+                replay = partial(conftool.import_history, cluster, credentials, history)
+            else:
+                source = machine_events.examine(path, name)
+                replay = partial(machine_events.import_file, cluster, credentials, source)
+            imported = _import(replay, in_flight, deadline, unit)
+    except common.ImportRefusedError as error:
+        end(REFUSED, str(error))
+    except common.ImportStoppedError as error:
+        end(NO_QUORUM, str(error))
+    except KeyboardInterrupt:
+        end(
+            INTERRUPTED,
+            f"interrupted. The same command goes on, without repeating or losing a {unit}",
+        )
+    sent = imported.rows - imported.first_row + 1
+    again = f", {sent} of them now" if imported.first_row > 1 else ""
+    rows = f"1 {unit} is" if imported.rows == 1 else f"{imported.rows} {unit}s are"
+    typer.echo(f"{rows} imported{again}", err=True)
+    if directory is not None or listener is not None:
+        sockets = [listener_socket(config, listener, directory)]
+    else:
+        sockets = listener_sockets(base)
+    _import_summary(sockets, imported.last_slot, as_json)
+
+
+def _import(replay: Replay, in_flight: int, deadline_s: float, unit: str) -> Imported:
+    """Run an import and show its progress."""
+    from rich.console import Console
+    from rich.progress import (
+        BarColumn,
+        MofNCompleteColumn,
+        Progress,
+        TextColumn,
+        TimeElapsedColumn,
+        TimeRemainingColumn,
+    )
+
+    progress = Progress(
+        TextColumn("{task.description}"),
+        BarColumn(),
+        MofNCompleteColumn(),
+        TextColumn("{task.fields[rate]}"),
+        TimeElapsedColumn(),
+        TextColumn("left"),
+        TimeRemainingColumn(),
+        console=Console(stderr=True),
+    )
+    with progress:
+        task = progress.add_task("importing", total=None, rate="")
+        clock = _Rate(unit)
+
+        def told_rows(done: int, rows: int) -> None:
+            if clock.due(done) or done == rows:
+                progress.update(task, completed=done, total=rows, rate=clock.text(done))
+
+        async def run() -> Imported:
+            return await replay(in_flight_max=in_flight, deadline_s=deadline_s, told=told_rows)
+
+        return anyio.run(run)
+
+
+class _Rate:
+    """Rows a second since the first look, looked at no more than ten times a second."""
+
+    def __init__(self, unit: str) -> None:
+        self._unit = unit
+        self._began: tuple[float, int] | None = None
+        self._next_s = 0.0
+
+    def due(self, done: int) -> bool:
+        now_s = anyio.current_time()
+        if self._began is None:
+            self._began = (now_s, done)
+        if now_s < self._next_s:
+            return False
+        self._next_s = now_s + 0.1
+        return True
+
+    def text(self, done: int) -> str:
+        if self._began is None:
+            return ""
+        began_s, first = self._began
+        took_s = anyio.current_time() - began_s
+        return f"{(done - first) / took_s:.0f} {self._unit}s/s" if took_s > 0.2 else ""
+
+
+SUMMARY: Final = (
+    "SELECT (SELECT count(*) FROM members) AS members, "
+    "(SELECT count(*) FROM history WHERE kind = 'member') AS member_changes, "
+    "(SELECT max(slot) FROM commits) AS slot"
+)
+
+
+def _import_summary(sockets: list[Path], slot: int, as_json: bool) -> None:
+    """Print what the first listener that answers has in its tables."""
+    from trex_paxos.listeners.sql.queries import SqlError
+    from trex_paxos.listeners.sql.unix_socket import query_socket
+
+    for path in sockets:
+        try:
+            result = query_socket(path, SUMMARY, deadline_ms=30_000, at_least_slot=slot)
+        except SqlError as error:
+            typer.echo(
+                f"Listener {path.parent.name} did not answer: {str(error).splitlines()[0]}",
+                err=True,
+            )
+            continue
+        typer.echo(f"SQL at listener {path.parent.name}, as of slot {result.slot}:", err=True)
+        show([dict(zip(result.columns, row, strict=True)) for row in result.rows], as_json)
+        return
+    typer.echo(
+        "No listener runs beside the cluster file, so there is no summary (`trex-listener run`)",
+        err=True,
+    )
+
+
+@app.command()
+@told
+def demo(
+    voters: Annotated[
+        int, typer.Option("--voters", envvar="TREX_VOTERS", help="1, 3, 5 or 7.")
+    ] = 5,
+    members: Annotated[
+        int, typer.Option("--members", envvar="TREX_MEMBERS", min=1, help="Members to start.")
+    ] = 3,
+    import_file: Annotated[
+        Path | None,
+        typer.Option("--import", envvar="TREX_IMPORT", help="Also import this recorded cluster."),
+    ] = None,
+    keep: Annotated[
+        bool,
+        typer.Option(
+            "--keep", envvar="TREX_KEEP", help="Keep the cluster running until Ctrl-C or SIGTERM."
+        ),
+    ] = False,
+    directory: Annotated[
+        Path | None, typer.Option("--dir", envvar="TREX_DIR", help="Keep all files in this folder.")
+    ] = None,
+    dash: Annotated[
+        bool, typer.Option("--dash", envvar="TREX_DASH", help="Show it in the dashboard.")
+    ] = False,
+) -> None:
+    """Show TRex at work in under a minute: a cluster on this machine, whose leader is killed."""
+    from trex_paxos.dashboard.demo.scenario import demo as tell
+    from trex_paxos.dashboard.demo.scenario import demo_on_screen
+
+    if dash:
+        raise typer.Exit(demo_on_screen(voters, members, import_file, directory))
+    raise typer.Exit(tell(voters, members, import_file, keep, directory))

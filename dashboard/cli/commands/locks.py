@@ -1,0 +1,230 @@
+"""Verbs on locks and elections: ``trex lock``, ``trex elect``, ``trex locks``."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import signal
+import socket
+import subprocess
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Annotated, Final
+
+import anyio
+import msgspec
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    DEADLINE,
+    NO_QUORUM,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    end,
+    show,
+    told,
+    with_client,
+)
+from trex_paxos.voters.client import Client, Fenced, NotGranted
+from trex_paxos.voters.client.locks import HeldClaim
+
+app = typer.Typer()
+
+LOST: Final = 118
+"""Exit code: the lock was lost while the command ran."""
+NOT_EXECUTABLE: Final = 126
+NOT_FOUND: Final = 127
+SIGNALLED: Final = 128
+"""A command that a signal ended has this exit code, and the number of the signal on top."""
+PR_SET_PDEATHSIG: Final = 1
+VARIABLE: Final = "TREX_FENCING_TOKEN"
+
+Name = Annotated[str, typer.Argument(metavar="NAME")]
+Command = Annotated[list[str], typer.Argument(metavar="-- COMMAND [ARGUMENT]...")]
+Wait = Annotated[
+    float | None,
+    typer.Option(
+        "--deadline",
+        envvar="TREX_LOCK_DEADLINE",
+        min=0,
+        help="Wait so many seconds at most for others (default: as long as it takes). COMMAND may "
+        "take longer.",
+    ),
+]
+Ttl = Annotated[
+    float,
+    typer.Option(
+        "--ttl",
+        envvar="TREX_LOCK_TTL",
+        min=0.1,
+        help="If this machine dies, others wait so many seconds.",
+    ),
+]
+
+
+@app.command()
+@told
+def lock(
+    name: Name, command: Command, deadline: Wait = None, ttl: Ttl = 10.0, config: Config = None
+) -> None:
+    """Run a command while you hold the lock NAME. Who waits is served in the order of the requests.
+
+    COMMAND finds its fencing token in TREX_FENCING_TOKEN. SIGINT and SIGTERM are passed on to it,
+    and without a terminal to all that it has started. The lock is released when it has ended.
+
+    Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was sent SIGTERM. 4: COMMAND was
+    not started, because the lock was not free in time or too few voters answer.
+    """
+    ttl_ms = round(ttl * 1000)
+    _run(config, command, lambda client: client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline))
+
+
+@app.command()
+@told
+def elect(
+    name: Name,
+    command: Command,
+    value: Annotated[
+        str | None,
+        typer.Option(
+            "--value",
+            envvar="TREX_ELECT_VALUE",
+            help="What `trex locks` shows to others (default: the name of this machine).",
+        ),
+    ] = None,
+    deadline: Wait = None,
+    ttl: Ttl = 10.0,
+    config: Config = None,
+) -> None:
+    """Run a command while you are the one elected for NAME. The next one that waits follows when it
+    has ended, or when this machine died.
+
+    TREX_FENCING_TOKEN, signals and exit codes are as for `trex lock`.
+    """
+    ttl_ms = round(ttl * 1000)
+    shown = socket.gethostname() if value is None else value
+    _run(
+        config,
+        command,
+        lambda client: client.election(name, shown, ttl_ms=ttl_ms, deadline_s=deadline),
+    )
+
+
+@app.command()
+@told
+def locks(
+    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = "",
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """List who holds locks and elections, and who waits for them, in the order of their turns."""
+
+    async def work(client: Client) -> None:
+        found = [*await client.locks(prefix), *await client.elections(prefix)]
+        rows = [msgspec.structs.asdict(claim) for claim in found]
+        for row in rows:
+            row["claim"], row["waiting"] = row.pop("id"), not row["token"]
+            row["token"] = row["token"] or None  # as in SQL
+        columns = ("kind", "name", "claim", "value", "lease", "shared", "permits", "token")
+        ordered = [{each: row[each] for each in (*columns, "waiting")} for row in rows]
+        show(ordered, as_json, "Nobody holds a lock or an election")
+
+    with_client(config, deadline, work)
+
+
+def _run(
+    config: Path | None,
+    command: list[str],
+    hold: Callable[[Client], AbstractAsyncContextManager[HeldClaim]],
+) -> None:
+    """Run ``command`` while something is held, and exit with its exit code."""
+    code = 0
+
+    async def work(client: Client) -> None:
+        nonlocal code
+        code = await _while_held(hold(client), command)
+
+    try:
+        with_client(config, DEADLINE, work)
+    except NotGranted as error:
+        end(NO_QUORUM, f"{error}. The command was not started")
+    except Fenced:
+        raise typer.Exit(LOST) from None
+    except ValueError as error:  # of --ttl: only the cluster file says how short it may be
+        end(USAGE, f"{error}. The command was not started")
+    raise typer.Exit(code)
+
+
+async def _while_held(hold: AbstractAsyncContextManager[HeldClaim], command: list[str]) -> int:
+    """Wait for ``hold``, run ``command`` and return its exit code as a shell would. A signal ends
+    the wait, or is passed on. Raises Fenced after the command if the hold was lost meanwhile."""
+    process: subprocess.Popen[bytes] | None = None
+    alone = not _has_terminal()
+    stopped = 0
+    waiting = anyio.CancelScope()
+
+    def take(number: int) -> None:
+        nonlocal stopped
+        if process is None:
+            stopped = number
+            waiting.cancel()
+        elif alone or number != signal.SIGINT:
+            _send(process, number, alone=alone)
+
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, take, number)
+    with waiting:
+        async with hold as held:
+            process = _started(command, held.token, alone=alone)
+            try:
+                await anyio.to_thread.run_sync(process.wait, abandon_on_cancel=True)
+            except asyncio.CancelledError:
+                typer.echo(f"trex: {held.name!r} was lost. The command gets SIGTERM", err=True)
+                _send(process, signal.SIGTERM, alone=alone)
+                await anyio.to_thread.run_sync(process.wait)
+                raise
+    if process is None:
+        typer.echo("trex: stopped while it waited. The command was not started", err=True)
+        return SIGNALLED + stopped
+    code = process.returncode
+    return SIGNALLED - code if code < 0 else code
+
+
+def _send(process: subprocess.Popen[bytes], number: int, *, alone: bool) -> None:
+    """Send a signal to the command; in a process group of its own, to all that it started, too."""
+    if not alone:
+        process.send_signal(number)
+    elif process.poll() is None:
+        os.killpg(process.pid, number)
+
+
+def _started(command: list[str], token: int, *, alone: bool) -> subprocess.Popen[bytes]:
+    """Start the command, ``alone`` in a process group. The kernel sends it SIGTERM if this process
+    is killed: then nobody renews the lease any more."""
+    libc = ctypes.CDLL(None)
+    try:
+        return subprocess.Popen(
+            command,
+            env={**os.environ, VARIABLE: str(token)},
+            process_group=0 if alone else None,
+            preexec_fn=lambda: libc.prctl(PR_SET_PDEATHSIG, signal.SIGTERM),  # noqa: PLW1509
+        )
+    except OSError as error:
+        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        end(code, f"{command[0]} cannot be started: {error.strerror}")
+
+
+def _has_terminal() -> bool:
+    """Whether this process is in the foreground of a terminal. Then its command must be there, too,
+    to read from it; Ctrl-C reaches both, and passing it on would make it two."""
+    try:
+        with Path("/dev/tty").open("rb") as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:
+        return False

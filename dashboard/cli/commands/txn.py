@@ -1,0 +1,101 @@
+"""``trex txn``: a transaction out of a file, and its results."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+import typer
+
+from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, MemberPage, TxnDone
+from trex_paxos.dashboard.cli.common import (
+    DEADLINE,
+    REFUSED,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    end,
+    show,
+    told,
+    with_client,
+)
+from trex_paxos.voters.client import Client, Rejected
+
+if TYPE_CHECKING:
+    from trex_paxos.dashboard.keyfiles.txnfile import TxnFile
+
+app = typer.Typer()
+
+
+@app.command()
+@told
+def txn(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="`-`: read standard input.")],
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:
+    """Compare, then change several keys and members at once: all or nothing.
+
+    FILE is JSON, or the same in TOML: {"compare": [{"config": "a", "slot": 12}], "then": [{"put":
+    {"key": "a", "value": "1"}}], "else": [{"get": {"key": "a"}}]}. See docs/scripts.md.
+
+    Exit code 0: the comparison held; 1: it did not, and `else` was done; 2: FILE or the transaction
+    was refused, and nothing was changed.
+    """
+    from trex_paxos.dashboard.cli.edits import content
+    from trex_paxos.dashboard.keyfiles.formats import FileFaultError
+    from trex_paxos.dashboard.keyfiles.txnfile import FileError, read_txn
+
+    try:
+        asked = read_txn(content(file)[1])
+    except (FileError, FileFaultError) as error:
+        end(USAGE, f"{error}. Nothing was sent")
+    held = False
+
+    async def work(client: Client) -> None:
+        nonlocal held
+        try:
+            done = await client.txn(
+                compare=asked.compare,
+                then=[operation for _, operation in asked.then],
+                otherwise=[operation for _, operation in asked.otherwise],
+            )
+        except Rejected as error:
+            end(USAGE, f"{error}. Nothing was changed")
+        held = done.held
+        show(list(_rows(asked, done, as_json=as_json)), as_json)
+
+    with_client(config, deadline, work)
+    if not held:
+        raise typer.Exit(REFUSED)
+
+
+def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str, object]]:
+    """A row for the comparison, and one for each operation that was done."""
+    from trex_paxos.dashboard.fmt import entry_row, plain
+
+    branch, operations = ("then", asked.then) if done.held else ("else", asked.otherwise)
+    held: object = done.held if as_json else "held" if done.held else "did not hold"
+    yield {"part": "compare", "operation": None, "slot": done.slot, "result": held}
+    for at, ((name, _), result) in enumerate(zip(operations, done.results, strict=True)):
+        shown = plain(result)
+        if not as_json and isinstance(result, ConfigPage | MemberPage):
+            shown = _lines(result)
+        elif not as_json and isinstance(result, ConfigEntry):
+            shown = entry_row(result, as_json)
+        yield {"part": f"{branch}[{at}]", "operation": name, "slot": done.slot, "result": shown}
+
+
+def _lines(page: ConfigPage | MemberPage) -> str:
+    """A page in a table: a line for each row."""
+    from trex_paxos.dashboard.fmt import entry_row
+
+    if isinstance(page, ConfigPage):
+        fields = [entry_row(entry, as_json=False) for entry in page.entries]
+    else:
+        fields = [msgspec.structs.asdict(member) for member in page.members]
+    return "\n".join(" ".join(f"{name}={value}" for name, value in each.items()) for each in fields)

@@ -1,0 +1,356 @@
+"""Verbs on who votes: ``trex voters``."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from trex_paxos.core.addresses import with_port
+from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    UNKNOWN,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    alone,
+    end,
+    output,
+    show,
+    told,
+    with_client,
+)
+from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, Rejected, Unavailable
+from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, address_of, change_voters
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.wire.messages import Eras, Status
+    from trex_paxos.dashboard.health.rules import Health
+
+voters_app = typer.Typer(help="Show the voters, or add, replace and remove some.")
+
+STATUS_S: Final = 1.0
+"""How long a voter may take to answer for its status."""
+LEADER_S: Final = 2.0
+"""If no leader is found in so many seconds, it is said. A voter that drops packets takes one."""
+SHOWN: Final = "`trex voters` shows who votes. You may give the same command again"
+Id = Annotated[int, typer.Argument(metavar="ID", min=1, max=65535, help="Id of the voter.")]
+
+
+@voters_app.callback(invoke_without_command=True)
+@told
+def voters(
+    context: typer.Context,
+    config: Config = None,
+    toml: Annotated[
+        bool,
+        typer.Option(
+            "--toml",
+            envvar="TREX_VOTERS_TOML",
+            help="Print them as tables for a cluster file.",
+        ),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Show who votes, how far each voter is, and how many may fail. The subcommands change who
+    votes, while the cluster runs.
+
+    Exit code 4: no voter answers.
+    """
+    if not alone(context):
+        return
+    import anyio
+
+    from trex_paxos.dashboard import fmt
+    from trex_paxos.dashboard.health import status_report
+    from trex_paxos.voters.driver.driver import Driver
+
+    cluster, base = read_cluster(config)
+    driver = Driver(cluster, credentials_folder(base, None, ADMIN))
+    found = anyio.run(driver.statuses, STATUS_S)
+    judged = status_report.judge(driver.cluster, found)
+    if judged.state == "unknown":
+        end(NO_QUORUM, f"unavailable: {next(iter(found.values()))}")
+    if toml:
+        with output():
+            print(tables_of(driver.cluster), end="")
+        return
+    show(_rows(driver.cluster, found, judged, as_json=as_json), as_json)
+    if not as_json:
+        with output():
+            print()
+            for line in _words(found, judged):
+                print(fmt.visible(line))
+
+
+@voters_app.command()
+@told
+def add(
+    addresses: Annotated[
+        list[str],
+        typer.Argument(metavar="HOST:PORT...", help="Where it runs, with its client_port."),
+    ],
+    config: Config = None,
+    deadline: Deadline = CHANGE_S,
+    as_json: Json = False,
+) -> None:
+    """Let new voters vote. They must run already: see docs/changing-voters.md.
+
+    It waits until each has copied the log. Interrupted before that, nothing has changed. The same
+    command may be given again at any time.
+    """
+    _change(config, deadline, addresses, [], as_json=as_json)
+
+
+@voters_app.command()
+@told
+def replace(
+    voter: Id,
+    by: Annotated[
+        str | None,
+        typer.Option(
+            "--by",
+            envvar="TREX_VOTERS_REPLACE_BY",
+            metavar="HOST:PORT",
+            help="Where the new voter runs, with its client_port (default: where ID ran).",
+        ),
+    ] = None,
+    config: Config = None,
+    deadline: Deadline = CHANGE_S,
+    as_json: Json = False,
+) -> None:
+    """Give the vote of a lost voter to a new disk or machine.
+
+    Format the new disk (`trex-voter format --id ID`) and start the voter first. With --by, the new
+    one may have another id.
+    """
+    _change(config, deadline, [by], [voter], as_json=as_json)
+
+
+@voters_app.command()
+@told
+def remove(
+    ids: Annotated[
+        list[int], typer.Argument(metavar="ID...", min=1, max=65535, help="Ids of voters.")
+    ],
+    config: Config = None,
+    deadline: Deadline = CHANGE_S,
+    as_json: Json = False,
+) -> None:
+    """Take the vote from voters. Stop them once this is done, not before."""
+    _change(config, deadline, [], ids, as_json=as_json)
+
+
+def _change(
+    config: Path | None,
+    deadline_s: float,
+    places: list[str] | list[str | None],
+    gone: list[int],
+    *,
+    as_json: bool,
+) -> None:
+    """Have voters at ``places`` come and ``gone`` go. None is where the one that goes was."""
+    from trex_paxos.dashboard.health import status_report
+
+    for place in places:
+        if place is not None:
+            try:
+                address_of(place)
+            except ValueError as error:
+                end(USAGE, str(error))
+    progress = _Progress()
+    done = False
+
+    async def work(client: Client) -> None:
+        nonlocal done
+        try:
+            leader = await client.driver.find_leader(min(LEADER_S, deadline_s))
+        except (NoQuorum, Unavailable):
+            if deadline_s <= LEADER_S:
+                raise
+            progress.waits("no leader was found yet. `trex status` says why")
+            leader = await client.driver.find_leader(deadline_s - LEADER_S)
+        before = leader.eras
+        if None in places and gone[0] not in client.driver.cluster.voter_ids:
+            known = ", ".join(map(str, client.driver.cluster.voter_ids))
+            raise Rejected("refused", f"There is no voter {gone[0]}. The voters are {known}")
+        add = []
+        for place in places:
+            entry = None if place is not None else client.driver.cluster.voter(gone[0])
+            add.append(
+                with_port(entry.host, entry.client_port) if entry is not None else str(place)
+            )
+        eras = await change_voters(client.driver, add, gone, progress, deadline_s, progress.waits)
+        done = True
+        progress.end()
+        found = await client.driver.statuses(STATUS_S)
+        judged = status_report.judge(client.driver.cluster, found)
+        if as_json:
+            show(_rows(client.driver.cluster, found, judged, as_json=True), as_json)
+            return
+        what = "Done"
+        if before is not None and before.now.slot == eras.now.slot:
+            what = "Nothing to change"
+            if not places:
+                what += f", as there is no voter {' or '.join(map(str, gone))}"
+        # A leader that has just been elected has not heard everybody: only who is silent counts.
+        silent = sum(each.is_silent for each in judged.voters)
+        with output():
+            print(f"{what}: {_sum(eras, silent)}")
+
+    def became(may_change: bool) -> str:
+        progress.end()
+        if done:
+            return f"The change was made. {SHOWN}"
+        return f"The voters may still change. {SHOWN}" if may_change else "Nothing has changed"
+
+    try:
+        with_client(config, deadline_s, work, became)
+    except Rejected as error:
+        progress.end()
+        end(REFUSED, error.detail or str(error))
+    except OutcomeUnknown as error:
+        progress.end()
+        end(UNKNOWN, f"outcome unknown: {error.summary}. {SHOWN}")
+    finally:
+        progress.end()
+
+
+class _Progress:
+    """Shows on stderr how far the new voters are: on a terminal in one line that changes, of the
+    one that lacks most; elsewhere a line for each, when it begins."""
+
+    def __init__(self) -> None:
+        self._live = sys.stderr.isatty()
+        self._width = 0
+        """Of the line that stands there and has not ended."""
+        self._said: dict[int, Copied] = {}
+
+    def __call__(self, copied: Copied) -> None:
+        first = copied.voter not in self._said
+        self._said[copied.voter] = copied
+        if self._live:
+            copied = min(self._said.values(), key=lambda each: each.slot)
+        what = "has a new disk" if copied.is_known else "is new"
+        text = f"Voter {copied.voter} {what}. Copied {copied.slot:,} of {copied.of:,} slots."
+        if self._live:
+            typer.echo(f"\r{text:<{self._width}}", nl=False, err=True)
+            self._width = len(text)
+        elif first:
+            typer.echo(text, err=True)
+
+    def waits(self, why: str) -> None:
+        """Somebody who is needed does not answer yet: ``why`` begins with who."""
+        self.end()
+        typer.echo(f"Waiting: {why}", err=True)
+
+    def end(self) -> None:
+        """Nothing more comes."""
+        if self._width:
+            typer.echo("", err=True)
+        self._width = 0
+
+
+# --- what is shown --------------------------------------------------------------------------
+
+
+def _rows(
+    cluster: ClusterConfig,
+    found: dict[int, Status | Unavailable],
+    judged: Health,
+    *,
+    as_json: bool,
+) -> list[dict[str, object]]:
+    """One row for each voter."""
+    from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.fmt import age
+
+    known = [each for each in found.values() if isinstance(each, Status)]
+    newest = max((each.fixed for each in known), default=0)
+    rows: list[dict[str, object]] = []
+    for each in judged.voters:
+        voter, status = each.voter, found[each.voter]
+        entry = cluster.voter(voter)
+        heard = [peer.heard_ms for told in known for peer in told.peers if peer.voter == voter]
+        heard_ms = min((ms for ms in heard if ms >= 0), default=None)
+        answers = isinstance(status, Status)
+        learns = any(cause.code == "voter_learns" for cause in each.causes)
+        fixed = status.fixed if isinstance(status, Status) else None
+        row: dict[str, object] = {
+            "voter": voter,
+            "role": "learner" if learns else status.role if isinstance(status, Status) else None,
+            "address": with_port(entry.host, entry.client_port),
+            "fixed": fixed,
+            "behind": None if fixed is None else newest - fixed,
+        }
+        if as_json:
+            row |= {"heard_ms": 0 if answers else heard_ms}
+        else:
+            silent = "-" if heard_ms is None else f"{age(heard_ms)} ago"
+            row |= {"heard": "now" if answers else silent}
+        rows.append(row)
+    return rows
+
+
+def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
+    """What is wrong with voters, and how many may fail."""
+    from trex_paxos.dashboard.health import status_report
+
+    lines = [
+        f"Voter {each.voter} {cause.words}. {cause.advice}"
+        for each in judged.voters
+        for cause in each.causes
+    ]
+    eras = status_report.eras_of(found)
+    lines += status_report.coming(eras)
+    if eras is None:
+        return [*lines, "The voters cannot be changed: they run an older version, or never ran."]
+    if not judged.has_majority:
+        lines.append(judged.advice)
+    failed = sum(not each.counts for each in judged.voters)
+    return [*lines, _sum(eras, failed, "" if judged.writes is not False else judged.why)]
+
+
+def _sum(eras: Eras, failed: int, why: str = "") -> str:
+    """How many voters there are, and how many may fail; or ``why`` writes fail already."""
+    number = len(eras.now.voters)
+    spare = (number - 1) // 2 - failed
+    text = f"{number} voter{'s' if number > 1 else ''}, "
+    if failed:
+        text += f"and {failed} {'has' if failed == 1 else 'have'} failed: "
+    if why:
+        text += f"writes fail already, because {why}"
+    elif failed:
+        text += f"{spare} more may fail" if spare > 0 else "no other may fail"
+    else:
+        text += f"any {spare} may fail" if spare else "none may fail"
+        if number % 2 == 0:
+            text += f", as with {number - 1}"
+    return f"{text}   (era {eras.now.number}, since slot {eras.now.first:,})"
+
+
+def tables_of(cluster: ClusterConfig) -> str:
+    """The ``[[voters]]`` tables of ``cluster``."""
+    lines = []
+    for entry in cluster.voters:
+        lines += [
+            "[[voters]]",
+            f"id = {entry.id}",
+            f'host = "{entry.host}"',
+            f"peer_port = {entry.peer_port}",
+            f"client_port = {entry.client_port}",
+            f"archive_port = {entry.archive_port}",
+            f'directory = "{entry.directory}"',
+        ]
+        for name in ("journal_directory", "listen_host"):
+            if value := getattr(entry, name):
+                lines.append(f'{name} = "{value}"')
+        lines.append("")
+    return "\n".join(lines)

@@ -1,0 +1,251 @@
+"""Verbs that use a listener: ``trex watch`` and ``trex sql``."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import anyio
+import msgspec
+import typer
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.dashboard.cli.common import (
+    DEADLINE,
+    NO_QUORUM,
+    REFUSED,
+    USAGE,
+    Config,
+    Deadline,
+    Json,
+    ListenerDirectory,
+    ListenerName,
+    end,
+    given_text,
+    listener_socket,
+    told,
+)
+from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.commands import Change
+
+app = typer.Typer()
+
+
+@app.command()
+@told
+def watch(
+    since: Annotated[
+        int | None,
+        typer.Option(
+            "--since", envvar="TREX_SINCE", min=0,
+            help="Begin after this slot; 0: with all that exists (default: from now on).",
+        ),
+    ] = None,
+    kind: Annotated[
+        str | None,
+        typer.Option("--kind", envvar="TREX_KIND", help="Only config, member, lease or claim."),
+    ] = None,
+    prefix: Annotated[
+        str, typer.Option("--prefix", envvar="TREX_WATCH_PREFIX", help="Only keys that begin so.")
+    ] = "",
+    count: Annotated[
+        int,
+        typer.Option(
+            "--count", envvar="TREX_COUNT", min=0, help="Stop after so many changes (0: never)."
+        ),
+    ] = 0,
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:  # fmt: skip
+    """Print each change when it is committed, until Ctrl-C (--json: one object a line).
+
+    The changes come from the multicast stream. Voters are only asked for what was missed.
+    """
+    if kind not in (None, "config", "member", "lease", "claim"):
+        end(USAGE, "--kind must be config, member, lease or claim")
+    from trex_paxos.listeners.changes import CompactedError
+    from trex_paxos.listeners.listener import DeadlineError
+    from trex_paxos.listeners.source.network import SourceError
+
+    cluster, base = read_cluster(config)
+    credentials = credentials_folder(base, None, ADMIN)
+    try:
+        anyio.run(_watch, cluster, credentials, since, kind, prefix, count, deadline, as_json)
+    except CompactedError as error:
+        end(
+            REFUSED,
+            f"The changes before slot {error.first_slot} are no longer kept. Use --since 0 to "
+            "begin with the whole state",
+        )
+    except SourceError as error:
+        end(REFUSED, str(error))
+    except DeadlineError:
+        end(
+            NO_QUORUM,
+            f"Nothing was received from the cluster for {deadline:g} s. Check that the voters run "
+            "(`trex status`), and that multicast reaches this machine (`[stream] interface` in the "
+            "cluster file)",
+        )
+
+
+async def _watch(
+    cluster: ClusterConfig,
+    credentials: Path,
+    since: int | None,
+    kind: str | None,
+    prefix: str,
+    count: int,
+    deadline_s: float,
+    as_json: bool,
+) -> None:
+    from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
+    from trex_paxos.listeners.listener import open_listener
+    from trex_paxos.listeners.replica import ListenerOptions
+
+    options = ListenerOptions(helps=False)
+    name = f"trex-watch-{os.getpid()}"
+    async with open_listener(cluster, credentials, name=name, options=options) as listener:
+        await listener.wait_ready(deadline_s)
+        typer.echo(f"following {cluster.name} from slot {listener.applied}", err=True)
+        shown = 0
+        async for delivery in listener.changes(since, kind=kind, prefix=prefix):
+            match delivery:
+                case SlotChanges(slot=slot, changes=changes):
+                    pass
+                case Reset(to_slot=slot, changes=changes):
+                    pass
+                case Lagged(from_slot=first, to_slot=last):
+                    typer.echo(
+                        f"Output is too slow: the changes of slots {first} to {last} were skipped",
+                        err=True,
+                    )
+                    continue
+                case _:
+                    continue
+            for change in changes:
+                print(_change_json(slot, change) if as_json else _change_words(slot, change))
+                shown += 1
+                if shown == count:
+                    return
+            sys.stdout.flush()
+
+
+def _change_json(slot: int, change: Change) -> str:
+    from trex_paxos.dashboard.fmt import plain
+
+    old, new = plain(change.old), plain(change.new)
+    fields = {"slot": slot, "kind": change.kind, "key": change.key, "old": old, "new": new}
+    return msgspec.json.encode(fields).decode()
+
+
+def _change_words(slot: int, change: Change) -> str:
+    from trex_paxos.dashboard import fmt
+
+    key = fmt.visible(change.key).replace("\n", "\\n")
+    return f"{slot} {change.kind} {key}: {_row(change.old)} -> {_row(change.new)}"
+
+
+def _row(row: object) -> str:
+    from trex_paxos.core.metadata.commands import BytesEntry, Claim, ConfigEntry, Lease, Member
+    from trex_paxos.dashboard.fmt import not_text
+
+    match row:
+        case BytesEntry(raw=raw):
+            return not_text(raw)
+        case ConfigEntry(value=value):
+            return repr(value)
+        case Member():
+            parts = [row.state, f"weight {row.weight}"]
+            parts += [f"{key}={value}" for key, value in row.attributes.items()]
+            return " ".join(parts)
+        case Lease(ttl_ms=ttl_ms):
+            return f"{ttl_ms} ms"
+        case Claim():
+            return f"{row.kind} {row.name!r} {f'token {row.token}' if row.token else 'waits'}"
+        case _:
+            return "-"
+
+
+@app.command()
+@told
+def sql(
+    query: Annotated[
+        str, typer.Argument(metavar="SELECT", help="One SELECT; `-`: read it from standard input.")
+    ],
+    listener: ListenerName = None,
+    directory: ListenerDirectory = None,
+    at_least: Annotated[
+        int | None,
+        typer.Option(
+            "--at-least", envvar="TREX_AT_LEAST", min=0,
+            help="Wait until the listener has stored this slot, to see your own write.",
+        ),
+    ] = None,
+    read: Annotated[
+        Literal["local", "linearizable"],
+        typer.Option(
+            "--read", envvar="TREX_READ",
+            help="linearizable: with every write that was acknowledged before. It asks a majority "
+            "of the voters.",
+        ),
+    ] = "local",
+    config: Config = None,
+    deadline: Deadline = DEADLINE,
+    as_json: Json = False,
+) -> None:  # fmt: skip
+    """Send one SELECT to a listener on this machine.
+
+    Tables: members, ring, config, leases, leased, locks, elections, voters, commits, history,
+    ballots, listener. The state at an earlier slot: members_at(slot), config_at(slot), diff(a, b).
+    """
+    from trex_paxos.dashboard.cli import tables
+    from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
+    from trex_paxos.listeners.sql.unix_socket import query_socket
+
+    path = listener_socket(config, listener, directory)
+    try:
+        result = query_socket(
+            path,
+            given_text("SELECT", query) or "",
+            deadline_ms=max(1, round(deadline * 1000)),
+            at_least_slot=at_least,
+            read=read,
+        )
+    except SqlDeadlineError as error:
+        end(NO_QUORUM, str(error))
+    except SqlError as error:
+        end(REFUSED, str(error).splitlines()[0])
+    columns = _unique(result.columns)
+    rows: list[dict[str, object]] = [
+        {
+            column: _nested(value, kind) if as_json else value
+            for column, value, kind in zip(columns, row, result.types, strict=True)
+        }
+        for row in result.rows
+    ]
+    tables.show(rows, as_json, f"no rows ({', '.join(columns)})", verbatim=True)
+    typer.echo(f"as of slot {result.slot}, {result.lag} behind", err=True)
+
+
+def _unique(columns: tuple[str, ...]) -> list[str]:
+    """The names of columns; where SQL gave two the same name, the second gets a number."""
+    seen: dict[str, int] = {}
+    names = []
+    for column in columns:
+        seen[column] = seen.get(column, 0) + 1
+        names.append(column if seen[column] == 1 else f"{column}_{seen[column]}")
+    return names
+
+
+def _nested(value: object, kind: str) -> object:
+    if kind == "JSON" and isinstance(value, str):
+        try:
+            return msgspec.json.decode(value)
+        except (ValueError, RecursionError):
+            return value  # JSON to DuckDB, such as one nested a thousand times
+    return value.hex() if isinstance(value, bytes) else value

@@ -1,0 +1,1 @@
+"""``trex demo``: a local cluster under load, with processes killed."""

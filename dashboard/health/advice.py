@@ -1,0 +1,721 @@
+"""What a view means and what to do: the verdict, the findings and the explanations.
+
+The dashboard, ``trex doctor`` and its exit code rest on the same findings, and these on the one
+judgement of :mod:`~dashboard.health.rules`, so they always agree.  Pure: everything is derived from
+a :class:`~dashboard.health.view.View`, whose ``now_ms`` is the time.  Nothing is called healthy
+unless it is known to be so now.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from statistics import median
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest
+from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health import rules
+from trex_paxos.dashboard.health.rules import (
+    BOOTS_OFTEN,
+    CLOCK_APART_MS,
+    FREE_BYTES_LOW,
+    GREETED_S,
+    LEADERS_OFTEN,
+    LINK_MS,
+    OFTEN_MS,
+    QUORUM_LATE_MS,
+    START_S,
+    SYNC_SLOW_US,
+    Cause,
+    Health,
+    Known,
+    listed,
+)
+from trex_paxos.dashboard.health.view import (
+    PAST_WHY,
+    ListenerView,
+    View,
+    VoterView,
+    awaited_ms,
+    behind_slots,
+    silent_after_ms,
+)
+
+Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
+LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
+"""Ascending. "note": worth knowing; "warn": less is left to lose; "bad": it does not work."""
+SIGNS: Final[dict[Level, str]] = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
+"""Beside each level's colour: no colour is needed for meaning."""
+
+HERE_SILENT_MS: Final = 1_500
+"""If nobody was heard from for so long, this machine is disconnected or all voters are down: every
+voter sends a heartbeat each second."""
+SPEAKS_MS: Final = 1_000
+"""Every voter sends heartbeats to the stream more often than that."""
+STUCK_MS: Final = 1_000
+"""Slots proposed for so long and not fixed: far more than any commit takes."""
+FSYNC_ODD_US: Final = 20_000
+"""A p99 from here on is slow if it is also FSYNC_ODD_TIMES slower than the median of the others."""
+FSYNC_ODD_TIMES: Final = 10
+ASKS_MANY: Final = 20
+"""A listener that sends so many repair requests a minute has a lossy network."""
+NAMED_MAX: Final = 5
+"""If more listeners than this are in one state, only their number and the worst are named."""
+SAME_MAX: Final = 32
+"""Of listeners of one name so many are looked at."""
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """One thing that is so. ``code`` is a stable name ("voter_silent", "quorum_late", …),
+    ``subject`` whom it is about ("cluster", "voter 3", "listener cache-17", "here"), ``words`` what
+    is so, ``advice`` what to do ("" if nothing), ``short`` what the verdict says of it."""
+
+    level: Level
+    code: str
+    subject: str
+    words: str
+    advice: str = ""
+    short: str = ""
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The first line of the screen: "healthy: voter 3 leads since ballot 0.17.3, can lose 2 more".
+    ``state`` is "healthy", "degraded", "no leader", "no quorum" or "unknown" (nothing recent was
+    heard here); ``leader`` is 0 when none is known now."""
+
+    level: Level
+    state: str
+    words: str
+    leader: int
+    can_lose: int
+
+
+# --- what is known of each voter ---------------------------------------------------------------
+
+
+def heard_now(view: View, voter: VoterView) -> bool:
+    """Was it heard within its bound?"""
+    return voter.heard_ms is not None and view.now_ms - voter.heard_ms <= silent_after_ms(voter)
+
+
+def _claimants(view: View) -> list[VoterView]:
+    return [each for each in view.voters if each.tip and each.tip.leading and heard_now(view, each)]
+
+
+def _ballot(voter: VoterView) -> Ballot:
+    return NO_BALLOT if voter.tip is None else voter.tip.ballot
+
+
+def _newest_ms(view: View) -> int | None:
+    return max((each.heard_ms for each in view.voters if each.heard_ms is not None), default=None)
+
+
+def _is_waking(view: View) -> bool:
+    """Whether this machine was paused, and not all voters had time to be heard from since."""
+    return view.now_ms - view.resumed_ms <= HERE_SILENT_MS and any(
+        each.heard_ms is not None and each.heard_ms < view.resumed_ms and not each.silent
+        for each in view.voters
+    )
+
+
+def known_from(view: View) -> tuple[Known, ...]:
+    """What the heartbeats say of each voter now, to be judged."""
+    leader = max(_claimants(view), key=_ballot, default=None)
+    newest_ms = _newest_ms(view)
+    cut_off = newest_ms is None or view.now_ms - newest_ms > HERE_SILENT_MS or _is_waking(view)
+    return tuple(
+        _silent(view, each)
+        if cut_off
+        or each.digest is None
+        or not heard_now(view, each)
+        or (leader is None and _lost(view, each))
+        else _known(view, leader, each, each.digest)
+        for each in view.voters
+    )
+
+
+def _silent(view: View, voter: VoterView) -> Known:
+    why = "has not been heard from yet"
+    if voter.heard_ms is not None:
+        why = f"has not been heard from for {fmt.age(view.now_ms - voter.heard_ms)}"
+    return Known(voter=voter.voter, silent=why, others=tuple(_seen_causes(view, voter)))
+
+
+def _known(view: View, leader: VoterView | None, voter: VoterView, digest: VoterDigest) -> Known:
+    leads = voter.tip is not None and voter.tip.leading
+    hears = _hears(view, digest)
+    role, quorum_age_ms = digest.role, digest.quorum_age_ms
+    if leader is None and not _is_fresh_word(view, voter):
+        quorum_age_ms = -1
+    elif leader and not leads and (voter.heard_ms or 0) < led_since_ms(view, leader) + LINK_MS:
+        hears.pop(leader.voter, None)  # said before this leader could be heard
+        role = ""
+    just_started = digest.has_room and digest.free_bytes == 0 and digest.uptime_s <= START_S
+    return Known(
+        voter=voter.voter,
+        role="leader" if leads else "follower" if role == "leader" else role,
+        ballot=_ballot(voter),
+        promised=digest.promised,
+        quorum_age_ms=quorum_age_ms,
+        hears=hears,
+        greets=digest.greets and digest.uptime_s > GREETED_S,
+        has_room=None if just_started else digest.has_room,
+        free_bytes=digest.free_bytes,
+        behind=voter.lag if voter.lags else 0,
+        certificate_left_s=rules.certificate_left_s(digest),
+        learns=digest.role == rules.LEARNER,
+        knows_eras=bool(digest.voters),
+        others=tuple(_seen_causes(view, voter)),
+    )
+
+
+def _hears(view: View, digest: VoterDigest) -> dict[int, int]:
+    """How long ago its sender heard each voter, in milliseconds (-1: never); empty if it did not
+    say."""
+    if not digest.heard_ms:
+        return {}
+    voters = digest.voters or tuple(each.voter for each in view.voters)
+    if len(digest.heard_ms) != len(voters):  # it knows other voters than the file here
+        return dict.fromkeys(voters, -1)
+    return dict(zip(voters, digest.heard_ms, strict=True))
+
+
+def _seen_causes(view: View, voter: VoterView) -> Iterator[Cause]:
+    """What a voter does not know of itself."""
+    if voter.rolled_ms is not None:
+        yield Cause(
+            "rolled_back",
+            "old disk",
+            "runs with an old boot number: its disk was restored from an older copy",
+            "It must not vote. Stop it, and put its newest journal back.",
+        )
+    recent = _boots(view, voter)
+    if recent >= BOOTS_OFTEN:
+        yield Cause(
+            "boot_loop",
+            "restarts again and again",
+            f"restarted {recent} times within a minute",
+            f"Its log says why it ends: `journalctl -u trex-voter@{voter.voter}`.",
+        )
+
+
+def _boots(view: View, voter: VoterView) -> int:
+    return sum(view.now_ms - each < OFTEN_MS for each in voter.boots_ms)
+
+
+def led_since_ms(view: View, leader: VoterView) -> int:
+    """When its leadership began, as far as known. A leadership is a ballot: if the leader was not
+    heard for a while, several spans tell of one."""
+    ballot = _ballot(leader)
+    begun = (each.from_ms for each in view.spans if each.role == "leader" and each.ballot == ballot)
+    return min(begun, default=view.since_ms)
+
+
+def _is_fresh_word(view: View, voter: VoterView) -> bool:
+    """Whether what ``voter`` says of a leader that is not heard here was said after that leader
+    ought to have been heard: else it may be from before its death."""
+    leader = view.voter(_ballot(voter).voter)
+    if leader is None or leader is voter or voter.heard_ms is None:
+        return False
+    quiet_ms = voter.heard_ms - (view.since_ms if leader.heard_ms is None else leader.heard_ms)
+    lately = view.now_ms - voter.heard_ms <= HERE_SILENT_MS
+    return lately and quiet_ms > silent_after_ms(leader)
+
+
+def _lost(view: View, voter: VoterView) -> bool:
+    """There is no leader; the last one does not hear ``voter``, which answered it ten times a
+    second, and the heartbeat of ``voter`` is late here. Both together are known before it is silent
+    for long enough to be called so by its silence here alone."""
+    last = max(
+        (each for each in view.spans if each.role == "leader" and each.to_ms is not None),
+        key=lambda each: each.to_ms or 0,
+        default=None,
+    )
+    witness = None if last is None else view.voter(last.voter)
+    if witness is None or witness is voter or not heard_now(view, witness):
+        return False
+    digest = witness.digest
+    if digest is None or len(digest.heard_ms) != len(digest.voters or view.voters):
+        return False
+    missed = not 0 <= _hears(view, digest).get(voter.voter, 0) <= LINK_MS
+    late_ms = view.now_ms - (view.since_ms if voter.heard_ms is None else voter.heard_ms)
+    return missed and late_ms > SPEAKS_MS
+
+
+def _leaderless_ms(view: View) -> int:
+    """For how long there has been no leader."""
+    ended = [each.heard_ms for each in view.voters if each.tip and each.tip.leading]
+    ended += [each.to_ms for each in view.spans if each.role == "leader"]
+    known = [each for each in ended if each is not None and each <= view.now_ms]
+    return view.now_ms - max(max(known, default=view.since_ms), view.since_ms)
+
+
+# --- the verdict ------------------------------------------------------------------------------
+
+
+def verdict(view: View) -> Verdict:
+    """The one line."""
+    judged, found = _cached(_ById(view))
+    return sum_up(judged, found)
+
+
+def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
+    """The one line: the judgement, and in short all that was found."""
+    wrong = [each for each in found if each.level in ("warn", "bad")]
+    # A feed in trouble may hide what is wrong: nothing it shows is called healthy.
+    ours = [
+        each
+        for each in wrong
+        if each.subject.split()[0] in ("cluster", "voter") and each.code != "certificate_ends"
+    ]
+    ours += [each for each in wrong if each.code == "feed"]
+    mixed = [each for each in found if each.code == "versions"]
+    state, level = judged.state, "ok"
+    if state == "unknown":
+        here = [each for each in found if each.code in ("cut_off", "paused")]
+        text = here[0].words if here else "no voter has been heard from yet"
+        return Verdict(here[0].level if here else "note", state, f"unknown: {text}", 0, 0)
+    if state in ("no leader", "no quorum"):
+        first = [each for each in ours if each.code in _NOTHING_GOES]
+        text = "; ".join(each.short or f"{state}: {each.words}" for each in first)
+        more = _in_short(each for each in ours if each not in first)
+        text = f"{text or f'{state}: {judged.why}'}. Nothing is lost{more}"
+        return Verdict("bad", state, text, judged.leader, 0)
+    if ours or state == "degraded":
+        state = "degraded"
+        level = "warn" if judged.can_lose or len(judged.voters) == 1 else "bad"
+    elif mixed:
+        state, level = "degraded", "note"
+    elif wrong:
+        level = "note"
+    spare = f"can lose {judged.can_lose} more" if judged.can_lose else "can lose no more"
+    leads = f"voter {judged.leader} leads since ballot {judged.ballot}, {spare}"
+    return Verdict(
+        level,  # type: ignore[arg-type]
+        state,
+        f"{state}: {leads}{_in_short([*wrong, *mixed])}",
+        judged.leader,
+        judged.can_lose,
+    )
+
+
+_NOTHING_GOES: Final = ("no_leader", "no_quorum", "quorum_late")
+
+
+def _in_short(found: Iterable[Finding]) -> str:
+    """ ". Voters 4 and 5: disk full. Voter 2: behind": everything, the same of several once."""
+    said: dict[tuple[str, str], list[str]] = {}
+    for each in found:
+        kind, _, name = each.subject.partition(" ")
+        said.setdefault((kind, each.short or each.words), []).append(name)
+    parts = []
+    for (kind, short), names in said.items():
+        if kind == "voter":
+            who = listed(sorted({int(name) for name in names}))
+        elif kind == "listener":
+            who = f"listener{'s' if len(names) > 1 else ''} {', '.join(names)}"
+        else:
+            who = "" if kind == "cluster" else "this machine" if kind == "here" else kind
+        text = f"{who}: {short}" if who else short
+        parts.append(f". {text[:1].upper()}{text[1:]}")
+    return "".join(parts)
+
+
+# --- findings ---------------------------------------------------------------------------------
+
+
+class _ById:
+    """A view as a key of a cache: equal only to itself, since views are immutable."""
+
+    __slots__ = ("view",)
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _ById) and other.view is self.view
+
+    def __hash__(self) -> int:
+        return id(self.view)
+
+
+@functools.lru_cache(maxsize=2)
+def _cached(view: _ById) -> tuple[Health, tuple[Finding, ...]]:
+    judged = rules.judge(known_from(view.view))
+    return judged, findings_of(view.view, judged)
+
+
+def health_of(view: View) -> Health:
+    """The judgement of what the heartbeats say."""
+    return _cached(_ById(view))[0]
+
+
+def findings(view: View) -> tuple[Finding, ...]:
+    """Everything worth saying, the worst first."""
+    return _cached(_ById(view))[1]
+
+
+def findings_of(view: View, judged: Health) -> tuple[Finding, ...]:
+    """The same of a cluster that was judged with more than the view knows."""
+    found = [*_about_here(view), *_about_cluster(view, judged), *_about_voters(view, judged)]
+    found += _about_listeners(view)
+    found.sort(key=lambda each: -LEVELS.index(each.level))
+    return tuple(found)
+
+
+def _about_here(view: View) -> Iterator[Finding]:
+    newest_ms = _newest_ms(view)
+    if view.trouble:
+        yield Finding("bad", "feed", "here", view.trouble, "What is shown may be old.")
+    silent_ms = view.now_ms - (view.since_ms if newest_ms is None else newest_ms)
+    if _is_waking(view):
+        yield Finding(
+            "note",
+            "paused",
+            "here",
+            f"this machine was paused for {fmt.age(view.paused_ms)} and is waiting for the "
+            "heartbeats of the voters",
+            "This takes about a second. The voters did not notice it.",
+        )
+    elif silent_ms > HERE_SILENT_MS:
+        yield Finding(
+            "bad",
+            "cut_off",
+            "here",
+            f"no voter has been heard from for {fmt.age(silent_ms)}. Either all are down or this "
+            "machine is disconnected. The data shown is that old",
+            "Ask the voters themselves: `trex status`. If they answer, multicast does not reach "
+            "this machine, and `trex doctor` says what to check. If they do not, start them.",
+            "disconnected from the voters",
+        )
+    own = view.followed
+    if own is not None and newest_ms is not None and silent_ms <= HERE_SILENT_MS:
+        lag = own.tip - own.applied
+        if lag > behind_slots(view):
+            yield Finding(
+                "warn",
+                "here_behind",
+                "here",
+                f"the listener of this dashboard is {fmt.plural(lag, 'slot')} behind",
+                "Members, ring and SQL here are that old. What is shown of the voters is current.",
+                "the listener of this dashboard is behind",
+            )
+        elif not own.ready:
+            yield Finding(
+                "note",
+                "here_starting",
+                "here",
+                "the listener of this dashboard has not caught up yet",
+            )
+
+
+def _about_cluster(view: View, judged: Health) -> Iterator[Finding]:
+    old = sorted(each.voter for each in _claimants(view) if each.voter != judged.leader)
+    leader = view.voter(judged.leader)
+    if old and leader is not None:
+        claims = "claims" if len(old) == 1 else "claim"
+        yield Finding(
+            "warn",
+            "two_leaders",
+            "cluster",
+            f"{listed(old)} still {claims} to lead, under a lower ballot than voter "
+            f"{judged.leader}",
+            "Nothing can be committed under the lower ballot. If this lasts for more than a "
+            "second, that voter is cut off from the others: check its network.",
+        )
+    if judged.state == "no leader":
+        yield Finding(
+            "bad",
+            "no_leader",
+            "cluster",
+            f"no voter has led for {fmt.age(_leaderless_ms(view))}{_doing(view)}",
+            "An election takes about a second. If it lasts, too few voters hear each other: check "
+            "the network between them.",
+            f"no leader for {fmt.age(_leaderless_ms(view))}{_doing(view)}",
+        )
+    elif judged.state == "no quorum" and judged.leader == 0:
+        yield Finding(
+            "bad",
+            "no_quorum",
+            "cluster",
+            judged.why,
+            f"{rules.NO_MAJORITY} Those that are started continue where they stopped.",
+        )
+    elif judged.writes is False:
+        yield Finding(
+            "bad",
+            "quorum_late",
+            "cluster",
+            judged.why,
+            "Start the voters that are missing, free their disks, or repair the network between "
+            "them: each voter below says what is wrong with it."
+            + ("" if judged.has_majority else f" {rules.MAJORITY_LOST}"),
+        )
+    elif leader is not None and judged.voter(judged.leader).is_silent:
+        yield Finding(
+            "warn",
+            "leader_unheard",
+            "cluster",
+            judged.why,
+            "Its multicast does not reach this machine, but that of the others does. Check its "
+            "[stream] interface and ttl, and the switches between.",
+        )
+    for cut in judged.cuts:
+        yield Finding("warn", "link_cut", "cluster", cut, rules.REPAIR_CUT)
+    if leader is not None and leader.stuck_ms is not None and heard_now(view, leader):
+        stuck_ms = view.now_ms - leader.stuck_ms
+        if stuck_ms > STUCK_MS:
+            yield Finding(
+                "bad",
+                "stuck",
+                "cluster",
+                f"no slot has been committed for {fmt.age(stuck_ms)}, although some are proposed",
+                "A majority does not accept them. Check the disks and the network of the voters.",
+                "nothing is committed",
+            )
+    begun: dict[Ballot, int] = {}
+    for span in view.spans:
+        if span.role == "leader" and span.why != PAST_WHY:
+            begun.setdefault(span.ballot, span.from_ms)
+    changes = sum(view.now_ms - from_ms < OFTEN_MS for from_ms in begun.values())
+    if changes >= LEADERS_OFTEN:
+        yield Finding(
+            "warn",
+            "elections",
+            "cluster",
+            f"the leader changed {changes} times within a minute",
+            "The timeline says why. The usual cause is a pause longer than an election timeout: a "
+            "slow disk or an overloaded machine. [timing] election_ticks_min sets that timeout.",
+        )
+    versions = Counter(each.digest.version for each in view.voters if each.digest is not None)
+    if len(versions) > 1:
+        several = ", ".join(f"{version} ({number})" for version, number in versions.most_common())
+        yield Finding(
+            "note",
+            "versions",
+            "cluster",
+            f"voters run different versions: {several}",
+            "This is fine during an upgrade. Finish it.",
+        )
+
+
+def _doing(view: View) -> str:
+    """Who tries to change that there is no leader."""
+    doing = []
+    for each in view.voters:
+        digest = each.digest
+        if digest is not None and heard_now(view, each):
+            if digest.role == "candidate":
+                doing.append(
+                    f"voter {each.voter} stands for election under ballot {digest.promised}"
+                )
+            elif digest.role == "polling":
+                doing.append(f"voter {each.voter} asks the others for a leader")
+    return f": {', '.join(doing)}" if doing else ""
+
+
+_LEVELS_OF: Final[dict[str, Level]] = {
+    "disk_full": "bad",
+    "rolled_back": "bad",
+    "certificate_ended": "bad",
+    "voter_starting": "note",
+}
+"""Of the causes that are no mere warning."""
+
+
+def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
+    left = _what_is_left(judged)
+    for voter in view.voters:
+        name = f"voter {voter.voter}"
+        for cause in judged.voter(voter.voter).causes:
+            if cause.code == "voter_silent" and (_is_waking(view) or _is_new(view, voter)):
+                continue
+            level = _LEVELS_OF.get(cause.code, "warn")
+            advice = f"{cause.advice} {left}" if level != "note" else cause.advice
+            yield Finding(level, cause.code, name, cause.words, advice, cause.short)
+        if voter.digest is not None and heard_now(view, voter):
+            yield from _about_voter(view, judged, voter, voter.digest)
+
+
+def _is_new(view: View, voter: VoterView) -> bool:
+    """Whether it had no time to be heard yet."""
+    unheard_ms = view.now_ms - awaited_ms(view, voter)
+    return voter.heard_ms is None and unheard_ms <= silent_after_ms(voter)
+
+
+def _what_is_left(judged: Health) -> str:
+    if judged.leader == 0 or judged.writes is False:
+        return "Nothing is lost, but no write succeeds until more voters are well."
+    if judged.can_lose:
+        return f"Nothing is lost, and the cluster can lose {judged.can_lose} more."
+    return "Nothing is lost, but the cluster can lose no more voters: repair this first."
+
+
+def _about_voter(
+    view: View, judged: Health, voter: VoterView, digest: VoterDigest
+) -> Iterator[Finding]:
+    name = f"voter {voter.voter}"
+    if digest.has_room and 0 < digest.free_bytes < FREE_BYTES_LOW:
+        yield Finding(
+            "note", "disk_low", name, f"has only {fmt.size(digest.free_bytes)} free on its disk"
+        )
+    left_s = rules.certificate_left_s(digest)
+    if left_s is not None and 0 < left_s < CERTIFICATE_WARN_S:
+        left = fmt.age(left_s * 1_000)
+        yield Finding(
+            "warn",
+            "certificate_ends",
+            name,
+            f"has a certificate that ends in {left}",
+            rules.RENEW,
+            f"certificate ends in {left}",
+        )
+    which, took_us = _sync_us(digest)
+    others = [
+        us
+        for each in view.voters
+        if each is not voter and each.digest is not None and (us := _sync_us(each.digest)[1])
+    ]
+    odd = bool(others) and took_us >= FSYNC_ODD_TIMES * median(others) and took_us >= FSYNC_ODD_US
+    if took_us >= SYNC_SLOW_US or odd:
+        usual = f"; the others need {fmt.micros(int(median(others)))}" if others else ""
+        yield Finding(
+            "warn",
+            "slow_disk",
+            name,
+            f"needs {fmt.micros(took_us)} ({which}) to sync its disk{usual}",
+            "Commits wait for it whenever it is needed for a majority. Check whether another "
+            "program writes to that disk. A disk of its own for the journal helps "
+            "(`journal_directory`).",
+            "slow disk",
+        )
+    late_ms = view.now_ms - (voter.heard_ms or 0)
+    if judged.leader == voter.voter and late_ms > QUORUM_LATE_MS:
+        yield Finding(
+            "warn",
+            "leader_late",
+            name,
+            f"leads, but has not been heard from for {fmt.age(late_ms)}",
+            "It sends ten heartbeats a second. Either it just died, or this machine loses them.",
+            f"not heard from for {fmt.age(late_ms)}",
+        )
+    if digest.time_ms and voter.heard_ms is not None:
+        apart_ms = digest.time_ms - voter.heard_ms
+        if abs(apart_ms) > CLOCK_APART_MS:
+            way = "ahead of" if apart_ms > 0 else "behind"
+            yield Finding(
+                "note",
+                "clock",
+                name,
+                f"has a clock that is {fmt.age(abs(apart_ms))} {way} the one here",
+                "No decision depends on it, but log and commit times do. Run a time service.",
+            )
+
+
+def _sync_us(digest: VoterDigest) -> tuple[str, int]:
+    """How long a voter's syncs take: the 99th percentile, which it reports if there were enough of
+    them lately, else the median. Of a disk that has just become slow the median says it first."""
+    if digest.fsync_p99_us > digest.fsync_p50_us:
+        return "p99", digest.fsync_p99_us
+    return "median", digest.fsync_p50_us
+
+
+def _about_listeners(view: View) -> Iterator[Finding]:
+    heard = {name for (name, _), each in view.listeners.items() if not each.silent}
+    silent = [  # one that was started again is silent only as what it was before
+        each for (name, _), each in view.listeners.items() if each.silent and name not in heard
+    ]
+    behind = [each for each in view.listeners.values() if each.lags and not each.silent]
+    yield from _listeners(
+        sorted(silent, key=lambda each: each.heard_ms),
+        "listener_silent",
+        "silent",
+        lambda each: f"has not been heard from for {fmt.age(view.now_ms - each.heard_ms)}",
+        "Check that its process runs and that its machine is reachable. No commit waits for it.",
+    )
+    yield from _listeners(
+        sorted(behind, key=lambda each: each.report.applied - each.report.tip),
+        "listener_behind",
+        "behind",
+        lambda each: (
+            f"is {fmt.plural(max(0, each.report.tip - each.report.applied), 'slot')} behind, for "
+            f"{fmt.age(each.report.behind_ms)}"
+        ),
+        "It catches up by itself, and no commit waits for it. If it stays behind, its machine is "
+        "overloaded or loses packets: check its CPU and net.core.rmem_max.",
+    )
+    lossy = [
+        each
+        for each in view.listeners.values()
+        if each.asks_per_min >= ASKS_MANY and not each.silent and not each.lags
+    ]
+    for each in sorted(lossy, key=lambda each: -each.asks_per_min)[:NAMED_MAX]:
+        yield Finding(
+            "note",
+            "listener_lossy",
+            f"listener {each.report.name}",
+            f"loses packets: {fmt.count(each.asks_per_min)} repair requests a minute",
+            "It keeps up by these repairs. Run `trex doctor` on its machine: either the network "
+            "loses packets, or the machine drops them because net.core.rmem_max is too small.",
+            "loses packets",
+        )
+    names: dict[str, list[ListenerView]] = {}
+    for (name, _), each in view.listeners.items():
+        if not each.silent:
+            names.setdefault(name, []).append(each)
+    for name in sorted(name for name, same in names.items() if len(same) > 1):
+        number = _at_once(names[name])
+        if number > 1:
+            yield Finding(
+                "warn",
+                "listener_twice",
+                f"listener {name}",
+                f"is the name of {number} listeners that run at the same time",
+                "Give each its own name. Otherwise nobody can tell their rows apart.",
+                "used by several listeners",
+            )
+
+
+def _at_once(same: Sequence[ListenerView]) -> int:
+    """How many of these, of one name, ran at the same time: each was heard after another began. One
+    that was killed and started again did not."""
+    live = same[:SAME_MAX]
+    begun = {
+        each.report.instance: each.heard_ms - max(0, each.report.uptime_s) * 1_000 for each in live
+    }
+    return sum(
+        any(
+            one is not other
+            and one.heard_ms > begun[other.report.instance]
+            and other.heard_ms > begun[one.report.instance]
+            for other in live
+        )
+        for one in live
+    )
+
+
+def _listeners(
+    which: Sequence[ListenerView],
+    code: str,
+    state: str,
+    say: Callable[[ListenerView], str],
+    advice: str,
+) -> Iterator[Finding]:
+    if len(which) > NAMED_MAX:
+        worst = which[0]
+        yield Finding(
+            "warn",
+            code,
+            "listeners",
+            f"{fmt.count(len(which))} are {state}; the worst, {worst.report.name}, {say(worst)}",
+            advice,
+            f"{fmt.count(len(which))} {state}",
+        )
+        return
+    for each in which:
+        yield Finding("warn", code, f"listener {each.report.name}", say(each), advice, state)

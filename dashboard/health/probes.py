@@ -1,0 +1,502 @@
+"""The input and output of ``trex doctor``.
+
+It asks every voter over TCP, listens to the stream as a listener without a store, each way that the
+cluster file allows, and looks at this machine, all at the same time and each within its bound.
+``doctor`` judges the result.  Nothing is left behind: the file whose syncs are timed has no name,
+and the datagram sent to the group goes to a port that nobody else listens to.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import resource
+import shutil
+import socket
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final, Literal, TypeAlias, TypeVar
+
+import anyio
+import anyio.from_thread
+import anyio.lowlevel
+import msgspec
+
+from trex_paxos.core.addresses import is_address
+from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
+from trex_paxos.core.snapshot import NOT_FORMED
+from trex_paxos.core.wire.messages import (
+    Eras,
+    ListenerReport,
+    RepairRequest,
+    Status,
+    StreamMessage,
+    StreamRun,
+    StreamTip,
+)
+from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
+from trex_paxos.dashboard.health.revoked import revoked_voters
+from trex_paxos.dashboard.health.status_report import why_silent
+from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
+from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
+from trex_paxos.listeners.source.receiver import RECEIVE_BUFFER_BYTES, Source, drop_from_environment
+from trex_paxos.listeners.source.trust import Trust
+from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.sockets import (
+    address_of,
+    join,
+    loopback_trouble,
+    send_on,
+    socket_for,
+    stream_address,
+)
+from trex_paxos.runtime.process import product_version
+from trex_paxos.voters.config import voter_paths
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.errors import TrexError
+
+NAME: Final = "doctor"
+STATUS_S: Final = 1.5
+"""How long a voter may take to send its status."""
+PROBE_S: Final = 2.0
+"""How long looking at this machine may take: a disk that hangs is not waited for longer."""
+SYNCS: Final = 32
+SYNC_BYTES: Final = 512
+SYNCING_S: Final = 0.3
+"""No sync is begun after that long: a slow disk is not burdened further."""
+
+Way: TypeAlias = Literal["multicast", "unicast"]
+_TIME_ERROR: Final = 5
+_T = TypeVar("_T")
+
+
+async def gather(
+    cluster: ClusterConfig,
+    credentials: Path,
+    source: str,
+    base: Path,
+    directory: Path | None,
+    listen_s: float,
+) -> Evidence:
+    """All that ``doctor`` judges, after ``listen_s`` seconds or a little more. Never raises for
+    what is wrong with the cluster or this machine: that is what it reports."""
+    held = Credentials(credentials, cluster.cluster_id_bytes)
+    mode = cluster.stream.mode
+    ways: tuple[Way, ...] = ("multicast", "unicast") if mode == "auto" else (mode,)
+    ears = [_Ear(cluster, held, way) for way in ways]
+    replies: dict[int, Reply] = {}
+    answered: dict[int, int] = {}
+    places: list[Place] = []
+    here: list[Here] = []
+    unreachable: dict[int, str] = {}
+    asked: set[VoterEntry] = set()
+    today, known_to = cluster, 0
+
+    def ask_all() -> None:
+        for entry in today.voters:
+            if entry not in asked:
+                asked.add(entry)
+                group.start_soon(ask, entry.id)
+
+    def heed(status: Status) -> None:
+        """Go on with the voters of today, which one of them names."""
+        nonlocal today, known_to
+        if status.eras is None or status.fixed < known_to:
+            return
+        known_to = status.fixed
+        with suppress(ValueError):  # no address is known of them
+            today = cluster.with_seats(status.eras.now.seats)
+            for each in ears:
+                each.follow(status.eras)
+            ask_all()
+
+    async def ask(voter: int) -> None:
+        host = today.voter(voter).host
+        address = await _resolved(host)
+        if address is None:
+            why = f"the name {host} has no address here"
+            replies[voter] = Reply(voter, None, 0, why)
+            return
+        there = _moved(today, voter, address)
+        driver = Driver(there, credentials)
+        began_s = time.monotonic()
+        status, why = None, ""
+        try:
+            status = await driver.status(voter, STATUS_S)
+        except TrexError as error:
+            why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
+        took_s = time.monotonic() - began_s
+        if status is not None and status.time_ms:  # answered about half way
+            answered[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
+        archive = ""
+        if status is not None:
+            heed(status)
+            if await _ask_archive(there, held, status):
+                await anyio.sleep_until(ends_s)  # its process may just be starting: once more
+                archive = await _ask_archive(there, held, status)
+        elif voter in replies:
+            return  # it was found elsewhere meanwhile
+        replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive)
+
+    async def look() -> None:
+        drops = _udp_drops()
+        here.append(await _apart(lambda: _here(cluster), Here(product_version())))
+        await anyio.sleep_until(ends_s)
+        before, after = drops, _udp_drops()
+        if before is not None and after is not None:
+            here.append(msgspec.structs.replace(here.pop(), drops=after - before))
+
+    async def measure() -> None:
+        directories = _directories(cluster, base, directory)
+        await _apart(lambda: _measure(directories, places), None)
+        hung = f"the disk did not answer in {PROBE_S:g} s"
+        for subject, where in directories[len(places) :]:
+            places.append(Place(subject, str(where), trouble=hung))
+
+    async def check_names() -> None:
+        def look_up() -> dict[int, str]:
+            return {voter: loopback_trouble(cluster, voter) for voter in cluster.voter_ids}
+
+        nothing: dict[int, str] = {}
+        found = await _apart(look_up, nothing)
+        unreachable.update({voter: why for voter, why in found.items() if why})
+
+    ends_s = anyio.current_time() + listen_s
+    async with anyio.create_task_group() as group:
+        for each in ears:
+            group.start_soon(each.listen, listen_s)
+        ask_all()
+        group.start_soon(look)
+        group.start_soon(check_names)
+        group.start_soon(measure)
+    answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
+    ear = max(ears, key=lambda each: len(each.heard))  # multicast, if it brought as much
+    return Evidence(
+        cluster=today,
+        source=source,
+        view=ear.view(),
+        listened_ms=int(listen_s * 1000),
+        replies=tuple(replies[voter] for voter in today.voter_ids),
+        offsets_ms={**ear.offsets_ms, **answered},
+        places=tuple(places),
+        here=msgspec.structs.replace(here[0], trouble=ear.trouble, unreachable=unreachable),
+        now_s=int(time.time()),
+        certificate_until_s=held.holder.not_after_s,
+        revoked=await revoked_voters(today, credentials, answers),
+        unicast=ear.way if ear.is_unicast and ear.heard else "",
+        multicast=ears[0].heard,
+        unfollowed="; ".join(
+            each.way.partition(": ")[2] for each in ears if each.is_unicast and not each.heard
+        ),
+    )
+
+
+async def _resolved(host: str) -> str | None:
+    """The address of ``host``; None if its name is not known within PROBE_S. Whoever opens a
+    connection by name waits for as long as the name service takes."""
+
+    def look_up() -> str | None:
+        try:
+            return address_of(host)
+        except OSError:
+            return None
+
+    return await _apart(look_up, None)
+
+
+def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
+    """``cluster`` with ``voter`` at ``address``."""
+    voters = tuple(
+        msgspec.structs.replace(each, host=address) if each.id == voter else each
+        for each in cluster.voters
+    )
+    return msgspec.structs.replace(cluster, voters=voters)
+
+
+async def _ask_archive(cluster: ClusterConfig, credentials: Credentials, status: Status) -> str:
+    """Ask the archive of the voter that sent ``status`` for what it cannot have yet; why it did not
+    answer, "" if it did."""
+    counters: Counter[str] = Counter()
+    trust = Trust(cluster, credentials, counters)
+    if status.eras is not None:
+        trust.use(Voters(cluster).after(status.eras, NOT_FORMED))
+    client = CatchupClient(cluster, credentials, NAME, counters, None, trust)
+    try:
+        with anyio.fail_after(STATUS_S):
+            await client.entries(status.voter, status.fixed + 1)
+    except CatchupError as error:
+        return error.reason
+    except TimeoutError:
+        return f"no answer in {STATUS_S:g} s"
+    finally:
+        with anyio.CancelScope(shield=True):
+            await client.aclose()
+    return ""
+
+
+async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
+    """``work`` in a thread that is waited for no longer than PROBE_S: what hangs in the kernel
+    cannot be interrupted, and must not keep the process alive."""
+    done = anyio.Event()
+    token = anyio.lowlevel.current_token()
+    found: list[_T] = []
+
+    def run() -> None:
+        try:
+            found.append(work())
+        except Exception:  # noqa: BLE001, S110 - what cannot be found out is `otherwise`
+            pass
+        try:
+            anyio.from_thread.run_sync(done.set, token=token)
+        except RuntimeError:
+            pass  # the loop has ended meanwhile
+
+    threading.Thread(target=run, name="probe", daemon=True).start()
+    with anyio.move_on_after(PROBE_S):
+        await done.wait()
+    return found[0] if found else otherwise
+
+
+# --- listening ----------------------------------------------------------------------------------
+
+
+class _Ear:
+    """Receives the stream by ``way`` and makes a view of it. It follows no slots, downloads nothing
+    and sends no reports."""
+
+    def __init__(self, cluster: ClusterConfig, credentials: Credentials, way: Way) -> None:
+        stream = msgspec.structs.replace(cluster.stream, mode=way)
+        self._cluster = msgspec.structs.replace(cluster, stream=stream)
+        self.way = ""
+        """How it came, or why not; for people."""
+        self._credentials = credentials
+        self._since_ms = int(time.time() * 1000)
+        self._since_s = time.monotonic()
+        self._view = reduce(View(), self._opened(cluster.voter_ids))
+        self.offsets_ms: dict[int, int] = {}
+        self.trouble = ""
+        self._source: Source | None = None
+
+    def _opened(self, voters: tuple[int, ...]) -> Opened:
+        timing = self._cluster.timing
+        election_ms = timing.tick_ms * timing.election_ticks_max
+        return Opened(self._since_ms, self._cluster.name, voters, election_ms, "live")
+
+    def _now_ms(self) -> int:
+        return self._since_ms + int((time.monotonic() - self._since_s) * 1000)
+
+    def follow(self, eras: Eras) -> None:
+        """The voters of today are others than the file says."""
+        self._view = reduce(self._view, self._opened(eras.now.voters))
+        if self._source is not None:
+            self._source.trust.use(Voters(self._cluster).after(eras, NOT_FORMED))
+
+    async def listen(self, listen_s: float) -> None:
+        """Receive for so long."""
+        try:
+            keep = drop_from_environment(NAME)
+            source = Source(self._cluster, self._credentials, Counter(), keep=keep)
+        except (OSError, ConfigError) as error:
+            self.trouble = getattr(error, "strerror", None) or str(error)
+            return
+        self._source = source
+        # It asks voters that have another cluster file how to know their messages.
+        client = CatchupClient(
+            self._cluster, self._credentials, NAME, source.counters, None, source.trust
+        )
+        with closing(source):
+            until_s = anyio.current_time() + listen_s
+            try:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(source.follow, frozenset)
+                    while anyio.current_time() < until_s:
+                        await source.wait(until_s)
+                        while (heard := source.take()) is not None:
+                            self._take(*heard)
+                    self.way = source.way
+                    tasks.cancel_scope.cancel()
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await client.aclose()
+
+    def _take(self, voter: int, message: StreamMessage) -> None:
+        now_ms = self._now_ms()
+        match message:
+            case StreamTip():
+                self._view = reduce(self._view, Tipped(now_ms, voter, message))
+                self._compare(voter, message.digest.time_ms, now_ms)
+            case ListenerReport():
+                self._view = reduce(self._view, Reported(now_ms, message))
+            case StreamRun() | RepairRequest():
+                pass  # a heartbeat follows, and says how far it goes
+
+    def _compare(self, voter: int, time_ms: int, now_ms: int) -> None:
+        """A heartbeat was sent before it came: the largest difference of the clocks that is seen
+        is the nearest to the true one."""
+        if time_ms:
+            ahead_ms = time_ms - now_ms
+            self.offsets_ms[voter] = max(ahead_ms, self.offsets_ms.get(voter, ahead_ms))
+
+    @property
+    def is_unicast(self) -> bool:
+        """Whether it listens to no multicast."""
+        return self._cluster.stream.mode == "unicast"
+
+    @property
+    def heard(self) -> frozenset[int]:
+        """The voters whose heartbeats came."""
+        return frozenset(each.voter for each in self._view.voters if each.heard_ms is not None)
+
+    def view(self) -> View:
+        """What was heard, as of now."""
+        return reduce(self._view, Clock(self._now_ms()))
+
+
+# --- this machine ---------------------------------------------------------------------------------
+
+
+def _here(cluster: ClusterConfig) -> Here:
+    granted = _buffer_bytes()
+    return Here(
+        version=product_version(),
+        looped=_looped(cluster),
+        buffer_bytes=granted,
+        buffer_wanted=RECEIVE_BUFFER_BYTES,
+        synchronised=_synchronised(),
+        files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+        optimized=sys.flags.optimize > 0,
+    )
+
+
+def _buffer_bytes() -> int:
+    """What the kernel allows the socket of a listener, which does not run as root, also if the
+    doctor does."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+        return probe.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
+
+
+def _looped(cluster: ClusterConfig) -> bool | None:
+    """Whether a datagram sent to the group comes back. It goes to a port of our own, so nobody else
+    is bothered; None if the sockets are refused."""
+    stream = cluster.stream
+    try:
+        address = stream_address(cluster)
+        with socket_for(stream.group) as probe:
+            probe.bind((stream.group, 0))
+            join(probe, stream.group, address)
+            send_on(probe, stream, address)
+            probe.settimeout(0.5)
+            mark = os.urandom(16)
+            for _ in range(3):
+                probe.sendto(mark, (stream.group, probe.getsockname()[1]))
+                try:
+                    if probe.recv(64) == mark:
+                        return True
+                except TimeoutError:
+                    continue
+            return False
+    except OSError:
+        return None
+
+
+def _synchronised() -> bool | None:
+    """Whether the kernel says that something keeps its clock right; None where it cannot say."""
+    try:
+        state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(512))
+    except (OSError, AttributeError):
+        return None
+    return None if state < 0 else state != _TIME_ERROR
+
+
+def _udp_drops() -> int | None:
+    """Datagrams this machine dropped since its start because a receive buffer was full."""
+    try:
+        lines = Path("/proc/net/snmp").read_text().splitlines()
+        names, values = (line.split() for line in lines if line.startswith("Udp:"))
+        return int(values[names.index("RcvbufErrors")])
+    except (OSError, ValueError, IndexError):
+        return None
+
+
+def _directories(
+    cluster: ClusterConfig, base: Path, directory: Path | None
+) -> list[tuple[str, Path]]:
+    """The directories to look at: the one named, and those of voters that live here."""
+    found = [] if directory is None else [("here", directory)]
+    for entry in cluster.voters:
+        if _is_local(entry.bind_host):
+            paths = voter_paths(cluster, entry.id, base)
+            if paths.directory.is_dir():
+                where = paths.journal if entry.journal_directory else paths.directory
+                found.append((f"voter {entry.id}", where))
+    return found
+
+
+def _is_local(host: str) -> bool:
+    """Whether an address literal is one of this machine. A name is not looked up: that may hang."""
+    if not is_address(host):
+        return host in ("localhost", socket.gethostname())
+    try:
+        with socket_for(host) as probe:
+            probe.bind((host, 0))
+        return True
+    except OSError:
+        return False
+
+
+def _measure(directories: list[tuple[str, Path]], places: list[Place]) -> None:
+    """Look at each directory in turn, at each disk once."""
+    known: dict[int, Place] = {}
+    for subject, where in directories:
+        try:
+            disk = where.stat().st_dev
+        except OSError as error:
+            places.append(Place(subject, str(where), trouble=error.strerror or str(error)))
+            continue
+        if disk not in known or known[disk].trouble:
+            known[disk] = _place(subject, where)
+        places.append(msgspec.structs.replace(known[disk], subject=subject, directory=str(where)))
+
+
+def _place(subject: str, directory: Path) -> Place:
+    """Room and speed of the disk of ``directory``."""
+    try:
+        free_bytes = shutil.disk_usage(directory).free
+    except OSError as error:
+        return Place(subject, str(directory), trouble=error.strerror or str(error))
+    try:
+        took_us = sorted(_sync_times_us(directory))
+    except OSError as error:
+        why = error.strerror or str(error)
+        if error.errno in (errno.EROFS, errno.EIO):
+            return Place(subject, str(directory), trouble=f"it cannot be written: {why}")
+        why = f"its speed was not measured: {why}"
+        return Place(subject, str(directory), free_bytes, trouble=why)
+    p50, p99 = took_us[len(took_us) // 2], took_us[-1 - len(took_us) // 100]
+    return Place(subject, str(directory), free_bytes, p50, p99)
+
+
+def _sync_times_us(directory: Path) -> list[int]:
+    """How long syncs of SYNC_BYTES take in a preallocated file without a name, in microseconds."""
+    took_us: list[int] = []
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        file.write(bytes(SYNCS * SYNC_BYTES))
+        os.fsync(file.fileno())
+        began_s = time.monotonic()
+        for number in range(SYNCS):
+            os.pwrite(file.fileno(), os.urandom(SYNC_BYTES), number * SYNC_BYTES)
+            since_ns = time.perf_counter_ns()
+            os.fdatasync(file.fileno())
+            took_us.append((time.perf_counter_ns() - since_ns) // 1000)
+            if time.monotonic() - began_s > SYNCING_S:
+                break
+    return took_us

@@ -1,0 +1,631 @@
+"""The state of a cluster: who leads, whether writes succeed, and which voter may be stopped.
+
+``trex status``, ``trex doctor`` and the dashboard all ask :func:`judge`, so they always agree. It
+takes what is known of each voter (:class:`Known`), from its status over TCP (:func:`from_status`)
+or from its heartbeats, and reads no clock.
+
+What is not known counts as bad: a voter may be stopped only if, as the voters themselves report,
+every leader that could follow still has a majority that accepts writes.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Status, VoterDigest
+from trex_paxos.dashboard import fmt
+
+LINK_MS: Final = 500
+"""A leader and a voter that have not heard from each other for longer are cut off: each heartbeat
+(80 ms) is answered."""
+GREETING_MS: Final = 3_000
+"""The same for two other voters: they greet each other each second."""
+GREETED_S: Final = 3
+"""A voter that has run for longer has greeted every other, and was greeted."""
+QUORUM_LATE_MS: Final = 400
+"""A leader whose newest answer from a majority is older commits nothing: five heartbeats went
+without."""
+OFTEN_MS: Final = 60_000
+"""Restarts and changes of leader are counted over this time."""
+BOOTS_OFTEN: Final = 3
+"""A voter that restarted so many times within OFTEN_MS will soon do so again."""
+LEADERS_OFTEN: Final = 4
+"""So many new leaders within OFTEN_MS are too many: one is an event, two a failed start."""
+SYNC_SLOW_US: Final = 50_000
+"""A disk whose p99 of a sync is this slow delays commits whenever a majority needs it."""
+FREE_BYTES_LOW: Final = 256 << 20
+"""A disk with less free space is reported, and any with less than FREE_TIMES the limit below which
+its voter stops accepting."""
+FREE_TIMES: Final = 4
+CLOCK_APART_MS: Final = 1_000
+"""Wall clocks further apart are reported. They decide nothing, but logs are hard to read."""
+START_S: Final = 1
+"""A voter that has not run for longer may not have measured its free disk space yet."""
+
+LEARNER: Final = "learner"
+"""The role of a voter whose disk has no vote."""
+
+HealthState: TypeAlias = Literal["healthy", "degraded", "no leader", "no quorum", "unknown"]
+
+
+class Cause(msgspec.Struct, frozen=True):
+    """Why a voter does not count towards a majority. ``code`` is a stable name, ``short`` fits a
+    column, ``words`` continue "voter 3 …", ``advice`` says what to do."""
+
+    code: str
+    short: str
+    words: str
+    advice: str
+
+
+class Known(msgspec.Struct, frozen=True, kw_only=True):
+    """What is known of one voter now. ``silent`` says why nothing is ("" if it speaks). Of a leader
+    ``ballot`` is its own, of any other voter that of the leader it follows.
+
+    ``quorum_age_ms`` is as in ``Status``; ``hears`` says how many milliseconds ago it heard from
+    each other voter (-1: never; missing: not known), ``greets`` that the voter has sent greetings
+    for long enough to be heard. ``has_room`` is None if its free disk space is not known.
+    ``behind`` is how many slots it lacks if those are too many, else 0. ``certificate_left_s`` is
+    None if not known. ``revoked``: its certificate is known to be. ``learns``: it runs, but its
+    disk has no vote. ``knows_eras``: its version can have voters replaced. ``others`` are causes
+    that only the source knows.
+    """
+
+    voter: int
+    silent: str = ""
+    role: str = ""
+    ballot: Ballot = NO_BALLOT
+    promised: Ballot = NO_BALLOT
+    quorum_age_ms: int = -1
+    hears: Mapping[int, int] = {}
+    greets: bool = False
+    has_room: bool | None = None
+    free_bytes: int = 0
+    behind: int = 0
+    certificate_left_s: int | None = None
+    revoked: bool = False
+    learns: bool = False
+    knows_eras: bool = False
+    others: tuple[Cause, ...] = ()
+
+
+class VoterHealth(msgspec.Struct, frozen=True):
+    """One voter, judged. It counts towards a majority if there is no cause why not. ``may_stop``:
+    writes go on if this one is stopped now, in order."""
+
+    voter: int
+    causes: tuple[Cause, ...]
+    may_stop: bool
+
+    @property
+    def counts(self) -> bool:
+        """Whether it helps to make a majority."""
+        return not self.causes
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether nothing is known of it now."""
+        return any(each.code == "voter_silent" for each in self.causes)
+
+
+class Health(msgspec.Struct, frozen=True):
+    """A cluster, judged. ``leader`` is 0 if none is known. ``writes``: whether a new client can
+    write; None: too little is known. ``can_lose``: whichever so many voters fail, writes go on."""
+
+    state: HealthState
+    leader: int
+    ballot: Ballot
+    writes: bool | None
+    why: str
+    """Why writes fail, or why that is not known; "" if they succeed."""
+    can_lose: int
+    voters: tuple[VoterHealth, ...]
+    cuts: tuple[str, ...] = ()
+    """Followers that cannot reach each other, a sentence for each two."""
+    has_majority: bool = True
+    """Whether a majority runs and has free disk space. Without one no voter can be replaced."""
+    knows_eras: bool = False
+    """Whether the version that runs can have voters replaced."""
+
+    @property
+    def majority(self) -> int:
+        """The smallest number of voters that is more than half of them."""
+        return len(self.voters) // 2 + 1
+
+    @property
+    def may_stop(self) -> frozenset[int]:
+        """The voters of which any one may be stopped now."""
+        return frozenset(each.voter for each in self.voters if each.may_stop)
+
+    @property
+    def serves(self) -> bool:
+        """Whether a client that reaches the same voters can write, as far as is known."""
+        reached = self.leader != 0 and not self.voter(self.leader).is_silent
+        return reached and self.writes is not False
+
+    @property
+    def advice(self) -> str:
+        """Which voter may be stopped, as a sentence; without a majority, how to get one."""
+        if not self.has_majority:
+            return NO_MAJORITY
+        if not self.may_stop:
+            return "Stop none of the voters: writes could fail."
+        running = {each.voter for each in self.voters if not each.is_silent}
+        if running <= self.may_stop:
+            return "Any one voter may be stopped. The leader then hands over first."
+        if running - {self.leader} <= self.may_stop and self.can_lose:  # too little is known
+            return (
+                "Any one voter but the leader may be stopped. Before you stop voter "
+                f"{self.leader}, hand leadership over (`trex leader handover`) and check again."
+            )
+        if not running & self.may_stop:
+            return "Stop none of the voters that run: writes would fail."
+        some = listed(sorted(running & self.may_stop), "or")
+        return f"Only {some} may be stopped. Without any other one writes could fail."
+
+    def voter(self, voter: int) -> VoterHealth:
+        """The voter of that id."""
+        return next(each for each in self.voters if each.voter == voter)
+
+    def if_lost(self, voter: int) -> str:
+        """What to do if the disk of a silent voter may be lost, to follow other advice."""
+        return _if_lost(voter, has_majority=self.has_majority, knows_eras=self.knows_eras)
+
+
+# --- the judgement ----------------------------------------------------------------------------
+
+
+def judge(known: Sequence[Known]) -> Health:
+    """Judge the cluster whose voters are ``known``, all of them."""
+    return _Judge(known).health()
+
+
+class _Judge:
+    """The voters, and which of them hear each other."""
+
+    def __init__(self, known: Sequence[Known]) -> None:
+        self.known = {each.voter: each for each in known}
+        self.majority = len(self.known) // 2 + 1
+        self.speaking = [each for each in known if not each.silent and not each.learns]
+        self.knows_eras = any(each.knows_eras for each in known)
+        self.leader, self.ballot = self._leader()
+        self.has_majority = self._has_majority()
+        self.causes = {each.voter: tuple(self._causes(each)) for each in known}
+        fit = {each.voter for each in self.speaking if not tuple(_own_causes(each))}
+        ids = self.known.keys()
+        self.linked = {
+            sure: {
+                one: frozenset(other for other in ids if self._linked(one, other, sure=sure))
+                for one in ids
+            }
+            for sure in (True, False)
+        }
+        """By whether both must be sure to hear each other: each voter and whom it reaches."""
+        self.fit = frozenset(fit)
+        """Those that accept writes from any leader that reaches them."""
+        self.alive = frozenset(each for each in ids if self._alive(self.known[each]))
+
+    def _leader(self) -> tuple[int, Ballot]:
+        """Who leads: of those that say so the one with the highest ballot; else the one that others
+        follow, whose majority answered it lately."""
+        led = [(each.ballot, each.voter) for each in self.speaking if each.role == "leader"]
+        led = led or [
+            (each.ballot, each.ballot.voter)
+            for each in self.speaking
+            if each.role == "follower"
+            and each.ballot.voter in self.known
+            and 0 <= each.quorum_age_ms <= LINK_MS
+        ]
+        ballot, leader = max(led, default=(NO_BALLOT, 0))
+        return leader, ballot
+
+    def _has_majority(self) -> bool:
+        """Whether a majority runs and has free disk space: as its voters say themselves, or as the
+        leader does, which hears also from those that are not heard here."""
+        able = [
+            each for each in self.known.values() if each.has_room is not False and not each.learns
+        ]
+        if sum(not each.silent or _has_ended(each) for each in able) >= self.majority:
+            return True
+        followers = [each for each in self.speaking if each.ballot == self.ballot]
+        witnesses = [each for each in followers if each.voter == self.leader] or followers
+        led = any(0 <= each.quorum_age_ms <= QUORUM_LATE_MS for each in witnesses)
+        return self.leader != 0 and led and len(able) >= self.majority
+
+    def _hears(self, one: int, other: int) -> bool | None:
+        """Whether ``one`` hears from ``other``; None: not known."""
+        heard_ms = self.known[one].hears.get(other)
+        if self.known[one].silent or heard_ms is None:
+            return None
+        if self.leader in (one, other):
+            return 0 <= heard_ms <= LINK_MS
+        if 0 <= heard_ms <= GREETING_MS:
+            return True
+        return False if self.known[one].greets and self.known[other].greets else None
+
+    def _linked(self, one: int, other: int, *, sure: bool) -> bool:
+        """Whether messages pass both ways between two voters, or if not ``sure``, may do so."""
+        if one == other:
+            return True
+        both = (self._hears(one, other), self._hears(other, one))
+        return both == (True, True) if sure else False not in both
+
+    def _alive(self, voter: Known) -> bool:
+        """Whether it runs and votes, as far as anybody knows."""
+        if voter.learns:
+            return False
+        return not voter.silent or any(
+            0 <= each.hears.get(voter.voter, -1) <= GREETING_MS for each in self.speaking
+        )
+
+    def _causes(self, voter: Known) -> Iterable[Cause]:
+        """Why ``voter`` is no help to the leader there is."""
+        if voter.silent:
+            if _has_ended(voter):
+                yield _certificate_ended(voter)
+            else:
+                advice = _look_at(voter) + _if_lost(
+                    voter.voter, has_majority=self.has_majority, knows_eras=self.knows_eras
+                )
+                yield Cause("voter_silent", "silent", voter.silent, advice)
+            yield from voter.others
+            return
+        if voter.learns:
+            yield Cause(
+                "voter_learns",
+                "does not vote",
+                "has a new disk: it copies the log and does not vote yet",
+                f"Next: {_replace(voter.voter)}."
+                if self.has_majority
+                else "Leave it running. It can get a vote once a majority of the voters runs.",
+            )
+            return
+        if voter.revoked:
+            yield Cause(
+                "certificate_revoked",
+                "certificate revoked",
+                "has a certificate that was revoked, so the other voters refuse it",
+                "Issue a new one with `trex cert renew` and copy its folder to that machine.",
+            )
+        elif self.leader == 0:
+            reached = sum(self._hears(voter.voter, each) is not False for each in self.known)
+            if reached < self.majority:
+                few = self.majority - 1
+                yield Cause(
+                    "voter_isolated",
+                    "cut off from a majority",
+                    f"hears from {f'fewer than {few}' if few > 1 else 'none of the'} other voters",
+                    _NETWORK,
+                )
+        elif voter.voter != self.leader:
+            yield from self._cut_off(voter)
+            if voter.promised > self.ballot:
+                yield Cause(
+                    "promised_higher",
+                    "promised a higher ballot",
+                    f"has promised ballot {voter.promised} and so accepts nothing from voter "
+                    f"{self.leader}, which leads under the lower ballot {self.ballot}",
+                    "This takes about a second: the leader stands for election again, or another "
+                    "voter leads. If it lasts, check the network between the two.",
+                )
+        yield from _own_causes(voter)
+
+    def _cut_off(self, voter: Known) -> Iterable[Cause]:
+        """Whether it and the leader hear each other."""
+        leader = self.leader
+        unheard = self._hears(leader, voter.voter) is False
+        deaf = self._hears(voter.voter, leader) is False
+        searching = voter.role in ("polling", "candidate")
+        if unheard and deaf:
+            since = _since(voter.hears[leader], ",")
+            yield Cause(
+                "voter_missed",
+                "cut off from the leader",
+                f"has had no contact with the leader, voter {leader}{since}",
+                _NETWORK,
+            )
+        elif unheard:
+            since = _since(self.known[leader].hears[voter.voter])
+            yield Cause(
+                "voter_missed",
+                "not heard by the leader",
+                f"has not been heard from by the leader{since}",
+                _NETWORK,
+            )
+        elif deaf:
+            since = _since(voter.hears[leader])
+            yield Cause(
+                "voter_alone" if searching else "one_way",
+                "does not hear the leader",
+                f"has not heard from the leader, voter {leader}{since}, although the leader hears "
+                "it",
+                "Its network lets packets out but not in. Check the firewall, the routes and its "
+                "peer_port (UDP).",
+            )
+        elif searching:
+            yield Cause(
+                "voter_alone",
+                "looks for a leader",
+                f"looks for a leader, although voter {leader} leads",
+                _NETWORK,
+            )
+
+    def _cuts(self) -> Iterator[str]:
+        """Which followers cannot reach each other, though each is in touch with the leader."""
+        near = [
+            each.voter
+            for each in self.speaking
+            if each.voter != self.leader
+            and not any(cause.code in _CUT_OFF for cause in self.causes[each.voter])
+        ]
+        for one, other in itertools.combinations(near, 2):
+            deaf = [self._hears(one, other) is False, self._hears(other, one) is False]
+            if all(deaf):
+                yield f"voters {one} and {other} cannot reach each other"
+            elif any(deaf):
+                sender, receiver = (other, one) if deaf[0] else (one, other)
+                yield f"voter {sender} cannot reach voter {receiver}"
+
+    # --- what is left without some ----------------------------------------------------------
+
+    def _survives(self, gone: AbstractSet[int], *, sure: bool) -> bool:
+        """Whether writes go on without the voters ``gone``: the leader still has a majority. If it
+        is gone itself, or about to hand over, each voter that could be elected must have one."""
+        linked = self.linked[sure]
+        if self.leader in self.fit - gone:
+            helping = {each for each in self.fit if self.known[each].promised <= self.ballot}
+            return len((linked[self.leader] & helping) - gone) >= self.majority
+        electable = [
+            each
+            for each in self.alive - gone
+            if len((self.linked[False][each] & self.alive) - gone) >= self.majority
+        ]
+        return bool(electable) and all(
+            len((linked[each] & self.fit) - gone) >= self.majority
+            and (self._takes_clients(self.known[each]) or not sure)
+            for each in electable
+        )
+
+    def _takes_clients(self, voter: Known) -> bool:
+        """Whether new clients can connect to it, which all that write must do if it leads."""
+        return not voter.silent and not _has_ended(voter)
+
+    def _can_lose(self) -> int:
+        for count in range(1, len(self.known) + 1):
+            for gone in itertools.combinations(self.known, count):
+                if not self._survives(frozenset(gone), sure=False):
+                    return count - 1
+        return 0
+
+    # --- the whole --------------------------------------------------------------------------
+
+    def health(self) -> Health:
+        writes, why = self._writes()
+        cuts = tuple(self._cuts())
+        faults = cuts or any(self.causes.values())
+        state: HealthState = "degraded" if faults or writes is None else "healthy"
+        if not self.speaking:
+            state = "unknown"
+        elif self.leader == 0:
+            state = "no quorum" if len(self.speaking) < self.majority else "no leader"
+        elif writes is False and not _has_ended(self.known[self.leader]):
+            state = "no quorum"
+        goes = self.leader != 0 and writes is not False
+        voters = tuple(
+            VoterHealth(each, self.causes[each], goes and self._survives({each}, sure=True))
+            for each in self.known
+        )
+        return Health(
+            state,
+            self.leader,
+            self.ballot,
+            writes,
+            why,
+            self._can_lose() if goes else 0,
+            voters,
+            cuts,
+            self.has_majority,
+            self.knows_eras,
+        )
+
+    def _writes(self) -> tuple[bool | None, str]:
+        """Whether a new client can write, and if not, why."""
+        need = f"{self.majority} of {len(self.known)} are needed"
+        if all(_has_ended(each) for each in self.known.values()):
+            return False, "the certificates of all voters have ended, so no new client can connect"
+        if not self.speaking:
+            return None, "no voter answers"
+        if self.leader == 0:
+            if len(self.speaking) < self.majority:
+                answer = "voter answers" if len(self.speaking) == 1 else "voters answer"
+                return False, f"only {len(self.speaking)} {answer}, and {need}"
+            return False, "no voter leads"
+        leader = self.known[self.leader]
+        if leader.silent and not _has_ended(leader):
+            others = [each.voter for each in self.speaking if each.ballot == self.ballot]
+            follow = "follows" if len(others) == 1 else "follow"
+            return None, (f"{listed(others)} {follow} voter {self.leader}, which {leader.silent}")
+        if _has_ended(leader):
+            return False, (
+                f"the certificate of voter {self.leader}, which leads, has ended, so no new client "
+                "can connect to it"
+            )
+        if self.majority > 1 and not 0 <= leader.quorum_age_ms <= QUORUM_LATE_MS:
+            since = _since(leader.quorum_age_ms)
+            return False, f"voter {self.leader} leads, but no majority has answered it{since}"
+        takes = {
+            each: self.known[each].has_room
+            for each in self.linked[False][self.leader] & self.alive
+            if self.known[each].promised <= self.ballot
+        }
+        able = sum(room is not False for room in takes.values())
+        if able < self.majority:
+            return False, f"only {_voters(able)} can accept writes, and {need}"
+        sure = sum(
+            room is True and each in self.linked[True][self.leader] for each, room in takes.items()
+        )
+        if sure >= self.majority:
+            return True, ""
+        known = "is known" if sure == 1 else "are known"
+        return None, f"only {_voters(sure)} {known} to accept writes, and {need}"
+
+
+_NETWORK: Final = "Check its network, its firewall and its peer_port (UDP)."
+REPAIR_CUT: Final = (
+    "Check the network and the firewalls between them (peer_port, UDP). If another voter fails, "
+    "they may not find a leader."
+)
+_CUT_OFF: Final = (
+    "voter_missed",
+    "voter_alone",
+    "one_way",
+    "voter_isolated",
+    "certificate_revoked",
+)
+"""The causes that say that a voter is cut off from the leader or from a majority."""
+
+
+MAJORITY_LOST: Final = "If the disks of a majority are lost for good, follow docs/recovery.md."
+NO_MAJORITY: Final = (
+    "A majority of the voters must run and have free disk space: start all that can be started. "
+    + MAJORITY_LOST
+)
+
+
+def _replace(voter: int) -> str:
+    """The command that gives the vote of ``voter`` to a new disk."""
+    return f"`trex voters replace {voter}`"
+
+
+def _if_lost(voter: int, *, has_majority: bool, knows_eras: bool) -> str:
+    if not has_majority:
+        return " Format no disk now: what is on it may be needed."
+    return f" If its disk or machine is lost, replace it: {_replace(voter)}." if knows_eras else ""
+
+
+def _own_causes(voter: Known) -> Iterable[Cause]:
+    """Why ``voter`` is no help to any leader."""
+    if voter.has_room is False:
+        yield Cause(
+            "disk_full",
+            "disk full",
+            f"accepts no writes: its disk is full ({fmt.size(voter.free_bytes)} free)",
+            "Free some space on that disk. The voter then continues by itself.",
+        )
+    elif voter.has_room is None:
+        yield Cause(
+            "voter_starting",
+            "starting",
+            "has just started and has not reported its free disk space yet",
+            "Wait a few seconds.",
+        )
+    if voter.behind:
+        yield Cause(
+            "voter_behind",
+            "behind",
+            f"is {fmt.plural(voter.behind, 'slot')} behind and is catching up",
+            "Wait until it has caught up. If `fixed` does not rise, check its disk and its "
+            "network.",
+        )
+    if _has_ended(voter):
+        yield _certificate_ended(voter)
+    yield from voter.others
+
+
+def _certificate_ended(voter: Known) -> Cause:
+    left_s = voter.certificate_left_s
+    ago = f" {fmt.age(-1_000 * left_s)} ago" if left_s else ""
+    return Cause(
+        "certificate_ended",
+        "certificate ended",
+        f"has a certificate that ended{ago}, so no new client can connect to it",
+        RENEW,
+    )
+
+
+def _look_at(voter: Known) -> str:
+    """What to do about a voter that does not answer."""
+    if "certificate" in voter.silent:
+        return (
+            "Check the clocks of both machines, and the certificates: `trex cert show` says when "
+            "they end."
+        )
+    return (
+        f"Check that its process runs (`systemctl status trex-voter@{voter.voter}`), and check its "
+        "disk and network."
+    )
+
+
+RENEW: Final = (
+    "Renew it with `trex cert renew` and copy its folder to that machine. A running process reads "
+    "it by itself."
+)
+
+
+def _has_ended(voter: Known) -> bool:
+    """Whether its certificate has; one that is not known has not."""
+    return voter.certificate_left_s is not None and voter.certificate_left_s <= 0
+
+
+def _since(age_ms: int, comma: str = "") -> str:
+    return f"{comma} yet" if age_ms < 0 else f"{comma} for {fmt.age(age_ms)}"
+
+
+def _voters(number: int) -> str:
+    return fmt.plural(number, "voter")
+
+
+def listed(voters: Sequence[int], last: str = "and") -> str:
+    """ "voter 3", "voters 1, 2 and 4"."""
+    *others, end = map(str, voters)
+    return f"voters {', '.join(others)} {last} {end}" if others else f"voter {end}"
+
+
+# --- from the status of a voter ---------------------------------------------------------------
+
+
+def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
+    """What a voter's answer over TCP says. ``newest`` is the highest slot that any voter knows to
+    be fixed; below ``free_bytes_min`` a voter accepts no writes."""
+    lacks = newest - status.fixed
+    just_started = status.free_bytes == 0 and status.uptime_s <= START_S
+    return Known(
+        voter=status.voter,
+        role=status.role,
+        ballot=status.ballot,
+        promised=status.promised,
+        quorum_age_ms=status.quorum_age_ms,
+        hears={each.voter: each.heard_ms for each in status.peers},
+        greets=status.greets and status.uptime_s > GREETED_S,
+        has_room=None if just_started else status.free_bytes >= free_bytes_min,
+        free_bytes=status.free_bytes,
+        behind=lacks if lacks > BEHIND_SLOTS else 0,
+        certificate_left_s=certificate_left_s(status),
+        learns=status.eras is not None
+        and not status.eras.now.has(status.voter, status.incarnation),
+        knows_eras=status.eras is not None,
+    )
+
+
+def from_error(voter: int, why: str) -> Known:
+    """What it says that a voter did not answer: ``why`` continues "voter 3 …"."""
+    ended = "its certificate has expired" in why
+    return Known(voter=voter, silent=why, certificate_left_s=0 if ended else None)
+
+
+def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Known]:
+    """The same, of which the certificates of the voters ``revoked`` were."""
+    return [msgspec.structs.replace(each, revoked=each.voter in revoked) for each in known]
+
+
+def certificate_left_s(told: Status | VoterDigest) -> int | None:
+    """How long the certificate of a voter is still valid, by its own clock; None if not known."""
+    if not told.certificate_until_s or not told.time_ms:
+        return None
+    return told.certificate_until_s - told.time_ms // 1_000

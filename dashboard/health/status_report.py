@@ -1,0 +1,162 @@
+"""The content of ``trex status``: rows, sentences and JSON, made of the statuses of all voters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+
+import msgspec
+
+from trex_paxos.core.addresses import with_port
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+from trex_paxos.core.wire.messages import Eras, Status
+from trex_paxos.dashboard.fmt import age, plain, size
+from trex_paxos.dashboard.health import feature_levels, rules
+from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.voters.driver.errors import Unavailable
+
+
+def judge(
+    config: ClusterConfig,
+    found: Mapping[int, Status | Unavailable],
+    revoked: AbstractSet[int] = frozenset(),
+) -> Health:
+    """What the statuses of all voters mean. The certificates of the voters ``revoked`` were."""
+    newest = max((each.fixed for each in found.values() if isinstance(each, Status)), default=0)
+    known = [
+        rules.from_status(each, newest, config.journal.free_bytes_min)
+        if isinstance(each, Status)
+        else rules.from_error(voter, why_silent(voter, each))
+        for voter, each in found.items()
+    ]
+    return rules.judge(rules.with_revoked(known, revoked))
+
+
+def why_silent(voter: int, error: Exception) -> str:
+    """Why a voter did not answer, to follow "voter 3 ": the first sentence of the error."""
+    reason = str(error).removeprefix(f"voter {voter}").lstrip(": ")
+    return reason.partition("\n")[0].partition(". ")[0]
+
+
+def status_rows(
+    config: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
+) -> list[dict[str, object]]:
+    """One row for each voter, as shown in the table: what is wrong with it stands first."""
+    heard = _heard(found, judged.leader)
+    rows: list[dict[str, object]] = []
+    for each in judged.voters:
+        voter, status = each.voter, found[each.voter]
+        entry = config.voter(voter)
+        row: dict[str, object] = {
+            "voter": voter,
+            "problem": ", ".join(cause.short for cause in each.causes) or None,
+            "address": with_port(entry.host, entry.client_port),
+        }
+        learns = any(cause.code == "voter_learns" for cause in each.causes)
+        if isinstance(status, Status):
+            row |= {
+                "role": rules.LEARNER if learns else status.role,
+                "promised": str(status.promised),
+                "accepted": status.last_accepted,
+                "fixed": status.fixed,
+                "applied": status.applied,
+                "journal": size(status.journal_bytes),
+                "fsync p50/p99": f"{status.fsync_p50_us or '-'}/{status.fsync_p99_us or '-'} µs",
+            }
+        else:
+            row |= {"role": "silent"} | dict.fromkeys(
+                ("promised", "accepted", "fixed", "applied", "journal", "fsync p50/p99")
+            )
+        heard_now = "now" if voter == judged.leader else heard.get(voter)
+        row |= {"last heard": heard_now, "may stop": "yes" if each.may_stop else "no"}
+        rows.append(row)
+    if all(each.counts for each in judged.voters):
+        for row in rows:
+            del row["problem"]
+    return rows
+
+
+def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> list[str]:
+    """Who leads and whether writes succeed, what is wrong and what to do, which voter may be
+    stopped: a paragraph each."""
+    leads = ""
+    if judged.leader:
+        leads = f"Voter {judged.leader} leads since ballot {judged.ballot}. "
+    if judged.writes:
+        writes = "Writes succeed."
+    elif judged.writes is None and judged.leader:
+        writes = f"It is not certain that writes succeed: {judged.why}."
+    else:
+        writes = f"Writes fail: {judged.why}. Nothing that was committed is lost."
+    lines = [leads + writes]
+    for each in judged.voters:
+        lines += [f"Voter {each.voter} {cause.words}. {cause.advice}" for cause in each.causes]
+    lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
+    lines += coming(eras_of(found))
+    lines += _expiring(found)
+    lines += filter(None, [feature_levels.ready(found)])
+    return [*lines, judged.advice]
+
+
+def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
+    """Who votes, as the most up to date voter says; None: none knows, or all are older versions."""
+    known = [each for each in found.values() if isinstance(each, Status) and each.eras is not None]
+    return max(known, key=lambda each: each.fixed).eras if known else None
+
+
+def coming(eras: Eras | None) -> Iterator[str]:
+    """Which change of the voters is under way."""
+    if eras is not None and eras.coming is not None:
+        voters = rules.listed(eras.coming.voters)
+        yield f"The voters are being changed: from slot {eras.coming.first:,} on {voters} vote."
+
+
+def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    """Whose certificates end soon, by the clock of each voter itself."""
+    for voter, each in found.items():
+        left_s = rules.certificate_left_s(each) if isinstance(each, Status) else None
+        if left_s is not None and 0 < left_s < CERTIFICATE_WARN_S:
+            left = age(left_s * 1_000)
+            yield f"The certificate of voter {voter} ends in {left}. {rules.RENEW}"
+
+
+def status_json(found: Mapping[int, Status | Unavailable], judged: Health) -> list[object]:
+    """One object for each voter with all it reports; ``error`` for one that does not answer.
+    ``problems`` are the codes of what keeps it from counting towards a majority."""
+    objects: list[object] = []
+    for voter, each in found.items():
+        seen = judged.voter(voter)
+        common: dict[str, object] = {
+            "leads": voter == judged.leader,
+            "may_stop": seen.may_stop,
+            "writes": judged.writes,
+            "problems": [cause.code for cause in seen.causes],
+        }
+        if isinstance(each, Status):
+            fields = msgspec.structs.asdict(each)
+            del fields["id"]
+            fields |= {
+                "chain": each.chain.hex(),
+                "incarnation": f"{each.incarnation:016x}",
+                "ballot": str(each.ballot),
+                "promised": str(each.promised),
+                "peers": [msgspec.structs.asdict(peer) for peer in each.peers],
+                "eras": plain(each.eras),
+                "seat": plain(each.seat),
+            }
+            objects.append(fields | common)
+        else:
+            objects.append({"voter": voter, "role": "silent", "error": str(each)} | common)
+    return objects
+
+
+def _heard(found: Mapping[int, Status | Unavailable], leader: int) -> dict[int, str]:
+    """When each voter was heard last by the leader, or without one, by any other."""
+    ages: dict[int, int] = {}
+    for voter, each in found.items():
+        if isinstance(each, Status) and leader in (0, voter):
+            for peer in each.peers:
+                if peer.heard_ms >= 0:
+                    ages[peer.voter] = min(ages.get(peer.voter, peer.heard_ms), peer.heard_ms)
+    return {voter: age(age_ms) for voter, age_ms in ages.items()}

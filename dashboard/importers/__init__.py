@@ -1,0 +1,1 @@
+"""``trex import``: recorded clusters, replayed as commands."""

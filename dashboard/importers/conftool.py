@@ -1,0 +1,368 @@
+"""The import of a recorded conftool history: each commit becomes one transaction.
+
+A node of a cluster becomes the member ``DC/CLUSTER/HOST``, with its data centre as zone, its host
+as address, and its services as an attribute. A config object becomes a configuration key with its
+own name. Lists and objects are JSON in its shortest form, with sorted names.
+
+A transaction does three things in one slot: it compares every row with the ``prev`` of its event,
+writes the rows, and moves the import's key on from the commit before to this one. So a commit is
+done once, whoever sends it and however often, and none is done after one that was refused. This
+also lets many commits be under way at once.
+
+The key is ``import/`` and 16 hex digits of the sha256 of the first commit's name, and its value is
+``conftool`` and the name of the last commit that was imported. A file that has grown has the same.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections import deque
+from pathlib import Path
+from typing import Annotated, Any, Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.metadata.commands import (
+    TXN_OPERATIONS_MAX,
+    BytesEntry,
+    ConfigCompare,
+    ConfigEntry,
+    Member,
+    MemberCompare,
+    Operation,
+    Txn,
+    TxnDone,
+    encode_command,
+)
+from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
+from trex_paxos.dashboard.fmt import not_text
+from trex_paxos.dashboard.importers.common import (
+    KEYS,
+    Imported,
+    ImportRefusedError,
+    ImportStoppedError,
+    Told,
+    lines_of,
+)
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client import Client, connect
+from trex_paxos.voters.client.api import done
+from trex_paxos.voters.driver.driver import Ticket
+from trex_paxos.voters.driver.errors import Rejected, TrexError
+
+LINE_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
+"""A longer line is refused: its two values fit no command."""
+_MARK: Final = "conftool "
+"""How the value of an import's key begins."""
+_FAILED_OPERATION: Final = re.compile(r"then\[(\d+)\]: ")
+
+_Name: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^/]+\Z")]
+
+
+class _Line(msgspec.Struct, frozen=True, tag_field="op"):
+    commit: Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
+
+
+class _Node(_Line, frozen=True):
+    dc: _Name
+    cluster: _Name
+    host: _Name
+
+    @property
+    def member(self) -> str:
+        return f"{self.dc}/{self.cluster}/{self.host}"
+
+
+class _NodeJoin(_Node, frozen=True, tag="node_join"):
+    value: list[str]
+
+
+class _NodeUpdate(_Node, frozen=True, tag="node_update"):
+    value: list[str]
+    prev: list[str]
+
+
+class _NodeLeave(_Node, frozen=True, tag="node_leave"):
+    prev: list[str]
+
+
+class _ConfigPut(_Line, frozen=True, tag="config_put"):
+    key: str
+    value: Any
+    prev: Any = msgspec.UNSET
+
+
+class _ConfigDelete(_Line, frozen=True, tag="config_delete"):
+    key: str
+    prev: Any
+
+
+_decoder: Final = msgspec.json.Decoder(
+    _NodeJoin | _NodeUpdate | _NodeLeave | _ConfigPut | _ConfigDelete
+)
+
+
+class Event(msgspec.Struct, frozen=True):
+    """One line: a row changes from ``before`` to ``after`` (None: it does not exist). ``write`` is
+    done only if ``guard`` holds."""
+
+    line: int
+    row: str
+    """What messages call it."""
+    before: str | None
+    after: str | None
+    guard: ConfigCompare | MemberCompare
+    write: Operation
+
+
+class Commit(msgspec.Struct, frozen=True):
+    """All events of one commit, and the transaction that does them, encoded."""
+
+    name: str
+    events: tuple[Event, ...]
+    command: bytes
+
+
+class History(msgspec.Struct, frozen=True):
+    """A file whose lines are all good. ``name`` is what messages call it."""
+
+    name: str
+    key: str
+    commits: tuple[Commit, ...]
+
+    def imported(self, entry: ConfigEntry | None) -> int:
+        """How many commits are imported, if ``entry`` is at the key. Raises ImportRefusedError."""
+        if entry is None:
+            return 0
+        for number, commit in enumerate(self.commits, 1):
+            if entry.value == _MARK + commit.name:
+                return number
+        raise ImportRefusedError(
+            f"The key {self.key} says that {str(entry.value)[:80]!r} was imported last, but "
+            f"{self.name} has no such commit. Import a file that has it"
+        )
+
+
+def _text(value: object) -> str:
+    return msgspec.json.encode(value, order="deterministic").decode()
+
+
+def _event(number: int, line: bytes) -> tuple[str, Event]:
+    """The commit and the event of one line. Raises ``ValueError``."""
+    if len(line) > LINE_BYTES_MAX:
+        raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
+    try:
+        found = _decoder.decode(line)
+        value = getattr(found, "value", msgspec.UNSET)
+        prev = getattr(found, "prev", msgspec.UNSET)
+        after = None if value is msgspec.UNSET else _text(value)
+        before = None if prev is msgspec.UNSET else _text(prev)
+    except (msgspec.MsgspecError, UnicodeError, OverflowError, RecursionError) as error:
+        raise ValueError(f"this is no event of conftool: {error}") from error
+    guard: ConfigCompare | MemberCompare
+    write: Operation
+    if isinstance(found, _Node):
+        row = f"member {found.member}"
+        guard = when.member(found.member, exists=False)
+        if before is not None:
+            guard = when.member(found.member, attributes={"services": before})
+        attributes = {"cluster": found.cluster, "services": after or ""}
+        if after is None:
+            write = do.leave(found.member)
+        elif before is None:
+            write = do.join(found.member, address=found.host, zone=found.dc, attributes=attributes)
+        else:
+            write = do.update(found.member, attributes=attributes)
+    else:
+        if found.key.startswith(KEYS):
+            raise ValueError(f"keys that begin with {KEYS} are for the progress of imports")
+        row = f"key {found.key}"
+        guard = when.config(found.key, exists=before is not None, value=before)
+        write = do.delete(found.key) if after is None else do.put(found.key, after)
+    return found.commit, Event(number, row, before, after, guard, write)
+
+
+def examine(path: Path, name: str = "") -> History:
+    """Read and check a whole file. Messages call it ``name``. Raises ImportRefusedError."""
+    name = name or str(path)
+    commits: dict[str, list[Event]] = {}
+    latest: dict[str, Event] = {}
+    """The last event of each row."""
+    last = ""
+    for number, line in enumerate(lines_of(path, name, LINE_BYTES_MAX), 1):
+        if not line.strip():
+            continue
+        try:
+            commit, event = _event(number, line)
+            if commit != last and commit in commits:
+                raise ValueError(f"the events of commit {commit} do not stand together")
+            earlier = latest.get(event.row)
+            if earlier is not None and earlier.after != event.before:
+                raise ValueError(f"its `prev` is not what line {earlier.line} made of {event.row}")
+            if earlier is not None and commit == last and earlier in commits[commit]:
+                raise ValueError(f"commit {commit} has changed {event.row} in line {earlier.line}")
+        except ValueError as error:
+            raise ImportRefusedError(
+                f"{name}, line {number}: {error}. Correct the file and give the same command "
+                "again. Nothing was sent"
+            ) from error
+        commits.setdefault(commit, []).append(event)
+        latest[event.row] = event
+        last = commit
+    if not commits:
+        raise ImportRefusedError(f"{name} has no events")
+    key = f"{KEYS}{hashlib.sha256(next(iter(commits)).encode()).hexdigest()[:16]}"
+    return History(name, key, tuple(_chained(name, key, commits)))
+
+
+def _chained(name: str, key: str, commits: dict[str, list[Event]]) -> list[Commit]:
+    """The transactions, each of which is done only right after the one before it. Raises
+    ImportRefusedError."""
+    chained: list[Commit] = []
+    for commit, events in commits.items():
+        before = _MARK + chained[-1].name if chained else None
+        progress = when.config(key, exists=before is not None, value=before)
+        compare = (progress, *(event.guard for event in events))
+        then = (*(event.write for event in events), do.put(key, _MARK + commit))
+        command = encode_command(Txn(compare, then))
+        if len(events) >= TXN_OPERATIONS_MAX or len(command) > COMMAND_BYTES_MAX:
+            raise ImportRefusedError(
+                f"{name}, line {events[0].line}: commit {commit} is too large for one transaction: "
+                f"{len(events)} events in {len(command)} bytes. The limits are "
+                f"{TXN_OPERATIONS_MAX - 1} and {COMMAND_BYTES_MAX}. Nothing was sent"
+            )
+        chained.append(Commit(commit, tuple(events), command))
+    return chained
+
+
+async def _send(client: Client, history: History, first: int, told: Told) -> int | None:
+    """Send the commits from number ``first`` on. Returns the number of the first one whose
+    comparisons did not hold, None if all are done. Raises ImportRefusedError."""
+    flying: deque[tuple[int, Ticket]] = deque()
+    stopped: int | None = None
+
+    async def settle() -> None:
+        nonlocal stopped
+        number, ticket = flying.popleft()
+        try:
+            result = done(await client.driver.finish(ticket))
+        except Rejected as error:
+            raise _refused(history, number, error) from error
+        assert isinstance(result, TxnDone), "a transaction was sent"
+        if result.held:
+            told(number + 1, len(history.commits))
+        elif stopped is None:
+            stopped = number
+
+    for number in range(first, len(history.commits)):
+        flying.append((number, await client.driver.begin(history.commits[number].command)))
+        while flying and flying[0][1].done.is_set():
+            await settle()
+        if stopped is not None:
+            break
+    while flying:
+        await settle()
+    return stopped
+
+
+def _refused(history: History, number: int, error: Rejected) -> ImportRefusedError:
+    """What it means that the cluster rejected a whole commit."""
+    commit = history.commits[number]
+    event, of, why = commit.events[0], "", str(error)
+    if (failed := _FAILED_OPERATION.match(error.detail)) and int(failed[1]) < len(commit.events):
+        event = commit.events[int(failed[1])]
+        of, why = f" because of {event.row:.120}", why.replace(failed[0], "")
+    return ImportRefusedError(
+        f"{history.name}, line {event.line}: the cluster refused commit {commit.name}{of}: "
+        f"{why}. {_stopped_at(number)}"
+    )
+
+
+def _stopped_at(number: int) -> str:
+    before = {0: "No commit is imported", 1: "The commit before it is imported"}
+    return (
+        f"{before.get(number, f'The {number} commits before it are imported')}. When the reason is "
+        "gone, give the same command again: it goes on with this commit"
+    )
+
+
+async def _explain(client: Client, history: History, number: int) -> None:
+    """Raise ImportRefusedError for the row that is not what a commit expects. Returns if there is
+    none any more, or if another import of the same history did this commit."""
+    if history.imported(await client.get(history.key)) != number:
+        return
+    commit = history.commits[number]
+    for event in commit.events:
+        guard = event.guard
+        if (await client.txn(compare=[guard])).held:
+            continue
+        expected = "not exist" if event.before is None else f"be {event.before:.200}"
+        row: ConfigEntry | Member | None
+        if isinstance(guard, ConfigCompare):
+            row = await client.get(guard.key)
+        else:
+            row = await client.member(guard.id)
+        match row:
+            case BytesEntry(raw=raw, slot=slot):
+                found = f"slot {slot} made it {not_text(raw)}"
+            case ConfigEntry(value=value, slot=slot):
+                found = f"slot {slot} made it {value:.200}"
+            case Member(attributes=attributes, updated_slot=slot):
+                found = f"slot {slot} made it {attributes.get('services', 'without services'):.200}"
+            case None:
+                found = "it does not exist"
+        raise ImportRefusedError(
+            f"{history.name}, line {event.line}: commit {commit.name} expects {event.row} to "
+            f"{expected}, but {found}. Somebody else has changed it, so change it back. "
+            f"{_stopped_at(number)}"
+        )
+
+
+async def import_history(
+    cluster: ClusterConfig,
+    credentials: Path,
+    history: History,
+    *,
+    in_flight_max: int,
+    deadline_s: float,
+    told: Told,
+) -> Imported:
+    """Import the commits of ``history`` that are not imported yet, ``in_flight_max`` at a time.
+
+    ``deadline_s`` is how long a commit may go unacknowledged. Raises ImportRefusedError for a
+    commit that the cluster refuses, and ImportStoppedError.
+    """
+    total = len(history.commits)
+    first = imported = None
+
+    def acknowledged(commits: int, _total: int) -> None:
+        nonlocal imported
+        imported = commits
+        told(commits, total)
+
+    try:
+        async with connect(
+            cluster, credentials, deadline_s=deadline_s, in_flight_max=in_flight_max
+        ) as client:
+            while True:
+                entry = await client.get(history.key)
+                begin = history.imported(entry)
+                acknowledged(begin, total)
+                first = first or begin + 1
+                if entry is not None and begin == total:
+                    return Imported(total, first, entry.slot, history.key)
+                stopped = await _send(client, history, begin, acknowledged)
+                if stopped is not None:
+                    await _explain(client, history, stopped)
+    except TrexError as error:
+        where = (
+            "before its first commit"
+            if imported is None
+            else f"after {imported} of {total} commits"
+        )
+        raise ImportStoppedError(
+            f"The import stopped {where}: {error}. The same command goes on where it stopped, "
+            "without repeating or losing a commit"
+        ) from error

@@ -1,0 +1,473 @@
+"""The import of recorded machine events: each row becomes one command, exactly once.
+
+All lines are read and checked first, then sent. The rows are the commands of one session, and **the
+row number is the sequence** (blank lines and a header are no rows), so progress *is* the session's
+next sequence, replicated. Which session it is stands in the configuration key ``import/<first 16
+hex digits of the sha256 of the uncompressed file>``, written by compare-and-set, so that two starts
+at once agree:
+
+===============  =============================================================================
+value            meaning
+===============  =============================================================================
+``SESSION``      under way; the session expects the next row
+``SESSION ROWS`` the same, but ROWS rows were imported before this session: its first is the next
+``done ROWS``    all rows are imported, and the session is closed
+===============  =============================================================================
+
+A file without a key may be an earlier one that was corrected or has grown. It goes on where that
+one stopped if the members are what its first rows, as many as were imported, make of them
+(:func:`_earlier`). No more is needed, so this also holds for imports that an older release began.
+
+A session can expire, but only when SESSIONS_MAX others were used after it. Then nobody knows the
+progress, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.
+"""
+
+from __future__ import annotations
+
+import csv
+import hashlib
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, NamedTuple, TypeAlias
+
+import anyio.lowlevel
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.metadata.commands import (
+    ConfigEntry,
+    Member,
+    MemberJoin,
+    MemberLeave,
+    MemberUpdate,
+    encode_command,
+)
+from trex_paxos.dashboard.importers.common import (
+    FORMATS,
+    KEYS,
+    Imported,
+    ImportRefusedError,
+    ImportStoppedError,
+    Told,
+    lines_of,
+    readable,
+)
+from trex_paxos.voters.client import Client, connect
+from trex_paxos.voters.client.api import done
+from trex_paxos.voters.driver.driver import Driver, Ticket, open_driver
+from trex_paxos.voters.driver.errors import Compacted, OutcomeUnknown, Rejected, TrexError
+
+__all__ = [
+    "FORMATS",
+    "KEYS",
+    "REMOVE",
+    "ImportRefusedError",
+    "ImportStoppedError",
+    "Imported",
+    "Source",
+    "Told",
+    "commands",
+    "examine",
+    "import_file",
+    "readable",
+    "row_command",
+]
+
+LINE_BYTES_MAX: Final = 4096
+"""A longer line is refused."""
+COLUMNS: Final = ("time", "machine id", "event type", "platform id", "cpus", "memory")
+ADD, REMOVE, UPDATE = "0", "1", "2"
+DONE: Final = "done"
+BREATH_ROWS: Final = 1024
+"""After so many rows of a check, other tasks have their turn."""
+READS_MAX: Final = 10
+"""So often what is imported is read, if it goes on changing: another import may be running."""
+
+_NUMBER: Final = re.compile(r"(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?", re.ASCII)
+_MACHINE: Final = re.compile(r"[0-9]{1,20}")
+_TIME: Final = re.compile(r"[0-9]+")
+_ROUNDED: Final = re.compile(r"[0-9][.,][0-9]+[eE]\+?[0-9]+")
+_HEADINGS: Final = ("time", "machine", "event", "platform", "cpu", "mem")
+"""What the headings of the columns contain, in any case of letters."""
+
+Event: TypeAlias = MemberJoin | MemberLeave | MemberUpdate
+
+
+class Source(msgspec.Struct, frozen=True):
+    """A trace file whose lines are all good: its path, the sha256 of its uncompressed bytes, how
+    many rows it has, and what messages call it."""
+
+    path: Path
+    sha256: str
+    rows: int
+    name: str = ""
+
+    @property
+    def key(self) -> str:
+        """The configuration key of its import."""
+        return f"{KEYS}{self.sha256[:16]}"
+
+
+def _rows(
+    path: Path, name: str, take: Callable[[bytes], None] = lambda _: None
+) -> Iterator[tuple[int, Event]]:
+    """The line number and the command of each row; ``take`` gets every line as it is. Raises
+    ImportRefusedError, which names the line, the value and what to do."""
+    begun = False
+    for number, line in enumerate(lines_of(path, name, LINE_BYTES_MAX), 1):
+        take(line)
+        try:
+            fields = _fields(line.removeprefix(b"\xef\xbb\xbf") if number == 1 else line)
+            if not any(fields) or (not begun and _is_header(fields)):
+                continue
+            event = _event(fields)
+        except ValueError as error:
+            raise ImportRefusedError(
+                f"{name}, line {number}: {error}. Correct the file and give the same command "
+                "again. Nothing was sent"
+            ) from error
+        begun = True
+        yield number, event
+
+
+def _fields(line: bytes) -> list[str]:
+    """The columns of one line; none of a blank one. Raises ``ValueError``."""
+    if len(line) > LINE_BYTES_MAX:
+        raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
+    try:
+        text = line.decode()
+    except UnicodeDecodeError as error:
+        raise ValueError(
+            f"byte {line[error.start]:#04x} is not text in UTF-8; save the file in UTF-8"
+        ) from error
+    text = text.rstrip("\r\n")
+    if "\r" in text or "\0" in text:
+        raise ValueError(
+            "there is a control character inside the line; save the file as CSV in UTF-8, with "
+            "line ends as on Linux or Windows"
+        )
+    try:
+        fields = next(csv.reader([text], strict=True, skipinitialspace=True), [])
+    except csv.Error as error:
+        raise ValueError(f"a quotation mark has no partner or a wrong place ({error})") from error
+    if len(fields) != len(COLUMNS) and any(fields):
+        for mark, marks in ((";", "semicolons"), ("\t", "tabs"), ("|", "vertical bars")):
+            if text.count(mark) == len(COLUMNS) - 1:
+                raise ValueError(f"the columns are separated by {marks}; save them with commas")
+        raise ValueError(
+            f"{len(fields)} columns instead of {len(COLUMNS)} ({', '.join(COLUMNS)}) in "
+            f"{text[:80]!r}"
+        )
+    return [field.strip() for field in fields]
+
+
+def _is_header(fields: list[str]) -> bool:
+    """Whether these are headings. Raises ``ValueError`` if they are those of other columns."""
+    if any(letter.isdigit() for field in fields[:3] for letter in field) or not all(fields):
+        return False
+    for name, heading, field in zip(COLUMNS, _HEADINGS, fields, strict=True):
+        if heading not in field.lower():
+            raise ValueError(
+                f"the heading {field!r} stands where {name!r} was expected; the columns are "
+                f"{', '.join(COLUMNS)}"
+            )
+    return True
+
+
+def _event(fields: list[str]) -> Event:
+    time, machine, event, platform, cpus, memory = fields
+    for name, value, pattern in (
+        ("time", time, _TIME),
+        ("machine id", machine, _MACHINE),
+    ):
+        if not pattern.fullmatch(value):
+            rounded = _ROUNDED.fullmatch(value)
+            why = ": a spreadsheet has rounded it, so export the original again" if rounded else ""
+            raise ValueError(f"{name} {value!r} is not a whole number{why}")
+    for name, value in (("cpus", cpus), ("memory", memory)):
+        if value and not _NUMBER.fullmatch(value):
+            raise ValueError(f"{name} {value!r} is not a number such as 0.25")
+    attributes = {"platform": platform, "cpus": cpus, "memory": memory}
+    match event:
+        case "0":
+            return MemberJoin(machine, attributes=attributes)
+        case "1":
+            return MemberLeave(machine)
+        case "2":
+            return MemberUpdate(machine, attributes=attributes)
+        case _:
+            raise ValueError(f"event type {event!r} is not 0 (ADD), 1 (REMOVE) or 2 (UPDATE)")
+
+
+def row_command(line: bytes) -> Event:
+    """The command that one row stands for. Raises ``ValueError`` saying what is wrong with it."""
+    fields = _fields(line)
+    if not fields:
+        raise ValueError("the line is blank")
+    return _event(fields)
+
+
+def examine(path: Path, name: str = "") -> Source:
+    """Read a file once: all its lines are checked and its rows counted. Messages call it ``name``.
+    Raises ImportRefusedError."""
+    digest, rows = hashlib.sha256(), 0
+    for _ in _rows(path, name or str(path), digest.update):
+        rows += 1
+    return Source(path, digest.hexdigest(), rows, name or str(path))
+
+
+def commands(source: Source, first_row: int) -> Iterator[tuple[int, bytes]]:
+    """(row, encoded command) from ``first_row`` on. Raises ImportRefusedError."""
+    for row, (_, event) in enumerate(_rows(source.path, source.name), 1):
+        if row >= first_row:
+            yield row, encode_command(event)
+
+
+async def _settle(driver: Driver, source: Source, row: int, ticket: Ticket) -> int:
+    """Wait until a row is acknowledged; its slot, 0 if another import of the file knows it."""
+    try:
+        return done(await driver.finish(ticket)).slot
+    except Compacted:
+        return 0
+    except Rejected as error:
+        line, event = next(
+            each for count, each in enumerate(_rows(source.path, source.name), 1) if count == row
+        )
+        raise ImportRefusedError(
+            f"{source.name}, line {line}: the cluster refused the change of member {event.id}: "
+            f"{error}. The rows after it that were already sent are imported. Make this change "
+            "yourself with `trex members`, and give the same command again: it goes on after them"
+        ) from error
+
+
+async def _swap(client: Client, key: str, slot: int, value: str | None) -> int:
+    """Compare and set; the slot of the write, 0 if somebody else was first."""
+    try:
+        try:
+            return (await client.cas(key, slot, value)).slot
+        except OutcomeUnknown as error:
+            return (await client.resolve(error)).slot
+    except Rejected as error:
+        if error.reason not in ("cas_failed", "not_found"):
+            raise
+        return 0
+
+
+class _Place(NamedTuple):
+    """Where an import stands."""
+
+    entry: ConfigEntry
+    session: int
+    """0: the import is done."""
+    before: int
+    """Rows imported before this session."""
+
+    async def imported(self, client: Client) -> int | None:
+        """How many rows are imported; None when nobody knows, as the session has expired."""
+        if self.session == 0:
+            return self.before
+        sequence = await client.driver.next_sequence(self.session)
+        return self.before + sequence - 1 if sequence else None
+
+
+def _place(entry: ConfigEntry) -> _Place | None:
+    """What the key of an import says; None when it does not belong to one."""
+    first, _, second = (entry.value or "").partition(" ")
+    if first == DONE and second.isdecimal():
+        return _Place(entry, 0, int(second))
+    if first.isdecimal() and (not second or second.isdecimal()):
+        return _Place(entry, int(first), int(second or 0))
+    return None
+
+
+async def _begun(client: Client) -> list[tuple[int, _Place]]:
+    """All imports that have rows, and how many."""
+    places = [place for entry in await client.list(KEYS) if (place := _place(entry)) is not None]
+    return [(rows, place) for place in places if (rows := await place.imported(client))]
+
+
+async def _at_once(client: Client) -> tuple[list[tuple[int, _Place]], dict[str, Member]]:
+    """:func:`_begun`, and all members at the same moment. Rows that were on their way when an
+    import stopped may come meanwhile: then both are read again."""
+    begun = await _begun(client)
+    for _ in range(READS_MAX):
+        members = {member.id: member for member in await client.members()}
+        before, begun = begun, await _begun(client)
+        if begun == before:
+            break
+    return begun, members
+
+
+async def _earlier(
+    source: Source, all_begun: list[tuple[int, _Place]], members: dict[str, Member]
+) -> tuple[_Place, int] | None:
+    """The import of an earlier version of this file, and how many of its rows are imported.
+
+    That is one where the members are exactly what as many rows of this file make of them. At least
+    one of them must live, and none be older than the session: otherwise any file would do.
+    """
+    begun: dict[int, list[_Place]] = {}
+    for rows, place in all_begun:
+        if rows <= source.rows:
+            begun.setdefault(rows, []).append(place)
+    found = None
+    alive: set[str] = set()
+    differ: set[str] = set()
+    for row, (_, event) in enumerate(_rows(source.path, source.name), 1):
+        if row > max(begun, default=0):
+            break
+        member = members.get(event.id)
+        if isinstance(event, MemberLeave):
+            alive.discard(event.id)
+            same = member is None
+        elif isinstance(event, MemberJoin) and event.id in alive:
+            continue  # the cluster refused it
+        else:
+            alive.add(event.id)
+            same = member is not None and member.attributes == event.attributes
+        (differ.discard if same else differ.add)(event.id)
+        if row in begun and alive and not differ:
+            oldest = min(members[each].updated_slot for each in alive)
+            places = [each for each in begun[row] if each.session < oldest]
+            if places:
+                found = max(places, key=lambda each: each.session), row
+        if row % BREATH_ROWS == 0:
+            await anyio.lowlevel.checkpoint()
+    return found
+
+
+async def _check(source: Source, imported: int, members: dict[str, Member]) -> None:
+    """Raise ImportRefusedError for a row that the cluster would refuse, given its members."""
+    alive = set(members)
+    for row, (line, event) in enumerate(_rows(source.path, source.name), 1):
+        if row % BREATH_ROWS == 0:
+            await anyio.lowlevel.checkpoint()
+        if row <= imported:
+            continue
+        joins = isinstance(event, MemberJoin)
+        if joins == (event.id in alive):
+            what = "is a member already, so it cannot be added" if joins else "is not a member"
+            advice = (
+                "Remove the line if it was imported already, or the member (`trex members leave`)"
+                if joins and event.id in members
+                else "Correct the line"
+            )
+            raise ImportRefusedError(
+                f"{source.name}, line {line}: machine {event.id} {what}. {advice}, and give the "
+                "same command again. Nothing was sent"
+            )
+        (alive.discard if isinstance(event, MemberLeave) else alive.add)(event.id)
+
+
+async def _begin(client: Client, source: Source) -> None:
+    """Write the key of an import that has none. Raises ImportRefusedError."""
+    begun, members = await _at_once(client)
+    earlier = await _earlier(source, begun, members)
+    imported = 0 if earlier is None else earlier[1]
+    await _check(source, imported, members)
+    session, value = 0, f"{DONE} {source.rows}"
+    if earlier is not None and earlier[0].session:
+        value = earlier[0].entry.value  # its session goes on: rows in flight cannot come twice
+    elif imported < source.rows:
+        session = await client.driver.open_session()
+        value = f"{session} {imported}" if imported else str(session)
+    if not await _swap(client, source.key, 0, value) and session:
+        await client.driver.close_session(session)
+    if earlier is not None and earlier[0].session:
+        await _swap(client, earlier[0].entry.key, earlier[0].entry.slot, None)
+
+
+async def _session(client: Client, source: Source) -> tuple[_Place, int]:
+    """Where the import of ``source`` stands, and how many rows are imported."""
+    while True:
+        entry = await client.get(source.key)
+        if entry is None:
+            try:
+                await _begin(client, source)
+            except ImportRefusedError:
+                if await client.get(source.key) is None:
+                    raise  # or else another import of the file began meanwhile
+            continue
+        place = _place(entry)
+        if place is None:
+            raise ImportRefusedError(
+                f"The key {source.key} holds {(entry.value or entry.raw)[:40]!r}, which no import "
+                "wrote. If nobody needs it, remove it with `trex config delete`"
+            )
+        imported = await place.imported(client)
+        if imported is not None:
+            return place, imported
+        again = await client.get(source.key)
+        if again is not None and again.slot == entry.slot:
+            raise ImportRefusedError(
+                f"The session {place.session} of this import has expired, so its progress is "
+                "unknown. To begin again at the first row, remove the members it added and "
+                f"`trex config delete {source.key}`"
+            )
+
+
+async def import_file(
+    cluster: ClusterConfig,
+    credentials: Path,
+    source: Source,
+    *,
+    in_flight_max: int,
+    deadline_s: float,
+    told: Told,
+) -> Imported:
+    """Import what is not imported yet of ``source``, ``in_flight_max`` rows at a time.
+
+    ``deadline_s`` is how long a row may go unacknowledged. Raises ImportRefusedError for a row
+    that the cluster refuses, and ImportStoppedError.
+    """
+    row = None
+    try:
+        async with connect(cluster, credentials, deadline_s=deadline_s) as client:
+            place, row = await _session(client, source)
+            first_row = row + 1
+            told(row, source.rows)
+            if place.session == 0:
+                return Imported(source.rows, first_row, place.entry.slot, source.key)
+            last_slot = 0
+
+            def acknowledged(slot: int) -> None:
+                nonlocal row, last_slot
+                row = (row or 0) + 1
+                last_slot = max(last_slot, slot)
+                told(row, source.rows)
+
+            async with open_driver(
+                cluster,
+                credentials,
+                deadline_s=deadline_s,
+                in_flight_max=in_flight_max,
+                session=place.session,
+                next_sequence=first_row - place.before,
+            ) as driver:
+                flying: deque[tuple[int, Ticket]] = deque()
+                failure: ImportRefusedError | None = None
+                try:
+                    for number, command in commands(source, first_row):
+                        flying.append((number, await driver.begin(command)))
+                        while flying and flying[0][1].done.is_set():
+                            acknowledged(await _settle(driver, source, *flying.popleft()))
+                except ImportRefusedError as error:
+                    failure = error
+                while flying:
+                    try:
+                        acknowledged(await _settle(driver, source, *flying.popleft()))
+                    except ImportRefusedError as error:
+                        failure = failure or error
+                if failure is not None:
+                    raise failure
+            finished = await _swap(client, source.key, place.entry.slot, f"{DONE} {source.rows}")
+            await client.driver.close_session(place.session)
+            return Imported(source.rows, first_row, finished or last_slot, source.key)
+    except TrexError as error:
+        where = "before its first row" if row is None else f"after {row} of {source.rows} rows"
+        raise ImportStoppedError(
+            f"The import stopped {where}: {error}. The same command goes on where it stopped, "
+            "without repeating or losing a row"
+        ) from error

@@ -1,0 +1,1 @@
+"""Configuration keys and transactions in files: reading, comparing, applying."""

@@ -1,0 +1,162 @@
+"""The file of ``trex txn``: a transaction in JSON or TOML.
+
+What can stand in it are the functions of ``voters.when`` and ``voters.do`` with their arguments. A
+``value`` that is not text is given as ``value_base64``. All else is refused with its place in the
+file.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import re
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any, Final, Literal, TypeVar, get_args
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import Compare, Operation
+from trex_paxos.dashboard.keyfiles.formats import FileFaultError, from_base64
+from trex_paxos.voters import do, when
+
+T = TypeVar("T", bound=msgspec.Struct)
+_GRANTED: Final = "granted"
+"""In the file, the lease that the transaction granted before."""
+_BASE64: Final = "value_base64"
+_PLACE: Final = re.compile(r"(.*?)(?: - at `\$\.?(.*)`)?", re.DOTALL)
+_FIELD: Final = re.compile(r"Object (contains unknown|missing required) field `(.*)`", re.DOTALL)
+
+
+class FileError(ValueError):
+    """The file is no transaction. The text begins with the place."""
+
+
+class _File(msgspec.Struct, rename={"otherwise": "else"}, forbid_unknown_fields=True):
+    """The file before its parts are understood."""
+
+    compare: list[dict[str, Any]] = []
+    then: list[dict[str, Any]] = []
+    otherwise: list[dict[str, Any]] = []
+
+
+class TxnFile(msgspec.Struct, frozen=True):
+    """What the file asks for; operations with their names."""
+
+    compare: list[Compare]
+    then: list[tuple[str, Operation]]
+    otherwise: list[tuple[str, Operation]]
+
+
+def read_txn(text: str) -> TxnFile:
+    """Understand the text of a file. Raises :class:`FileError`."""
+    is_json = text.lstrip().startswith("{")  # as no TOML does
+    try:
+        found = msgspec.json.decode(text) if is_json else msgspec.toml.decode(text)
+        if is_json:  # of two equal names JSON takes the last, and the guards before it are lost
+            json.loads(text, object_pairs_hook=_each_once)
+    except FileError:
+        raise
+    except (ValueError, RecursionError) as error:
+        raise FileError(f"FILE is no {'JSON' if is_json else 'TOML'}: {error}") from error
+    parts = _converted(found, _File, "")
+    if parts == _File():
+        raise FileError("FILE asks for nothing")
+    return TxnFile(
+        [_comparison(each, f"compare[{at}]") for at, each in enumerate(parts.compare)],
+        [_operation(each, f"then[{at}]") for at, each in enumerate(parts.then)],
+        [_operation(each, f"else[{at}]") for at, each in enumerate(parts.otherwise)],
+    )
+
+
+def _each_once(pairs: list[tuple[str, object]]) -> None:
+    names = set()
+    for name, _ in pairs:
+        if name in names:
+            raise FileError(f"{name}: it stands in one object twice. Remove one")
+        names.add(name)
+
+
+def _comparison(part: dict[str, Any], at: str) -> Compare:
+    """``{"config": KEY, ...}``: the first argument has the name of the function."""
+    names = [name for name in _COMPARISONS if name in part]
+    if not names:
+        raise FileError(f"{at} must have one of {', '.join(_COMPARISONS)}")
+    name = names[0]
+    compared: Compare = _called(when, name, _converted(part, _COMPARISONS[name], at), at)
+    if len(part) == 1 and name != "lease":
+        raise FileError(f"{at} compares nothing. Add what is to be so, such as `exists`")
+    return compared
+
+
+def _operation(part: dict[str, Any], at: str) -> tuple[str, Operation]:
+    """``{"put": {...}}``: the name of the function, and its arguments."""
+    if len(part) != 1:
+        raise FileError(f'{at} must have one operation, such as {{"get": {{"key": "a"}}}}')
+    ((name, arguments),) = part.items()
+    if name not in _OPERATIONS:
+        raise FileError(f"{at}.{name}: there is no such operation, only {', '.join(_OPERATIONS)}")
+    at = f"{at}.{name}"
+    return name, _called(do, name, _converted(arguments, _OPERATIONS[name], at), at)
+
+
+def _called(module: ModuleType, name: str, arguments: msgspec.Struct, at: str) -> Any:  # noqa: ANN401
+    given = msgspec.structs.asdict(arguments)
+    encoded = given.pop(_BASE64, None)
+    if encoded is not None:
+        if given["value"] is not None:
+            raise FileError(f"{at}: give value or {_BASE64}, not both")
+        try:
+            given["value"] = from_base64(encoded, f"{at}.{_BASE64}")
+        except FileFaultError as error:
+            raise FileError(str(error)) from error
+    elif module is do and given.get("value", "") is None:
+        raise FileError(f"{at}.value: it is missing")
+    if given.get("lease") == _GRANTED:
+        given["lease"] = do.GRANTED
+    first = given.pop(next(iter(given)))
+    return getattr(module, name)(first, **given)
+
+
+def _converted(value: object, kind: type[T], at: str) -> T:
+    """``value``, which stands ``at`` this place, as ``kind``. Raises :class:`FileError`."""
+    try:
+        return msgspec.convert(value, kind)
+    except msgspec.ValidationError as error:
+        found = _PLACE.fullmatch(str(error))
+        assert found is not None, "all of it is optional"
+        why, below = found.groups("")
+        places = [at, below]
+        if field := _FIELD.fullmatch(why):
+            places.append(field[2])
+            known = ", ".join(each.encode_name for each in msgspec.structs.fields(kind))
+            is_unknown = field[1].startswith("contains")
+            why = f"there is no such field, only {known}" if is_unknown else "it is missing"
+        place = ".".join(filter(None, places))
+        raise FileError(f"{place}: {why}" if place else why) from None
+
+
+def _arguments(function: Callable[..., object], first: str = "") -> type[msgspec.Struct]:
+    """The arguments of ``function``; the first is called ``first``, if that is given. One that may
+    be bytes has a second name for these."""
+    fields: list[Any] = []
+    for name, parameter in inspect.signature(function, eval_str=True).parameters.items():
+        kind = parameter.annotation
+        if name == "lease" and not first:
+            kind = kind | Literal["granted"]
+        if name == "value" and bytes in get_args(kind):
+            fields += [(name, str | None, None), (_BASE64, str | None, None)]
+            continue
+        shown = first if first and not fields else name
+        needed = parameter.default is parameter.empty
+        fields.append((shown, kind) if needed else (shown, kind, parameter.default))
+    return msgspec.defstruct(function.__name__, fields, forbid_unknown_fields=True)
+
+
+_OPERATIONS: Final = {
+    name: _arguments(getattr(do, name)) for name in do.__all__ if callable(getattr(do, name))
+}
+_COMPARISONS: Final = {
+    name: _arguments(getattr(when, name), name)
+    for name in sorted(when.__all__, key=lambda name: name == "lease")  # members have one too
+}

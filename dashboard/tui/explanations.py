@@ -1,0 +1,236 @@
+"""The texts of the key Explain: a voter, a ballot, a slot or a listener, as Markdown."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.fmt import as_markdown
+from trex_paxos.dashboard.health import rules
+from trex_paxos.dashboard.health.advice import (
+    SIGNS,
+    Finding,
+    findings,
+    health_of,
+    heard_now,
+    led_since_ms,
+)
+from trex_paxos.dashboard.health.rules import (
+    Health,
+    listed,
+)
+from trex_paxos.dashboard.health.view import (
+    Span,
+    View,
+)
+
+
+def _open_span(view: View, voter: int) -> Span | None:
+    return next(
+        (each for each in reversed(view.spans) if each.voter == voter and each.to_ms is None), None
+    )
+
+
+# --- explaining -------------------------------------------------------------------------------
+
+
+def _list(found: Sequence[Finding]) -> str:
+    if not found:
+        return "**Nothing is wrong here, and there is nothing to do.**"
+    return "\n\n".join(
+        f"**{SIGNS[each.level]} {as_markdown(each.subject)}** {as_markdown(each.words)}.\n\n"
+        f"{as_markdown(each.advice)}".rstrip()
+        for each in found
+    )
+
+
+_ROLES: Final = {
+    "leader": "It **leads**: it alone proposes, each command in the next free slot, and counts a "
+    "slot as *fixed* once a majority has it on disk.",
+    "candidate": "It **stands for election**: it asks a majority to promise that they accept "
+    "nothing under a lower ballot, and to report what they have accepted, so that nothing fixed is "
+    "lost.",
+    "polling": "It **asks** whether the others still hear a leader. It stands for election only if "
+    "a majority does not, so a voter that is merely cut off disturbs nobody.",
+    rules.LEARNER: "It **copies the log**: its disk has no vote.",
+    "follower": "It **follows**: it writes what the leader proposes to its disk and confirms it. "
+    "Its answer counts towards the majority.",
+}
+
+
+def explain_voter(view: View, voter: int) -> str:
+    """What is wrong with this voter and what to do, what it is doing, and what its numbers mean, as
+    Markdown."""
+    known = view.voter(voter)
+    if known is None:
+        return f"# Voter {voter}\n\nThere is no such voter today."
+    judged = health_of(view)
+    lines = [f"# Voter {voter}"]
+    lines.append(_list([each for each in findings(view) if each.subject == f"voter {voter}"]))
+    lines.append(_restart_words(judged, voter))
+    digest = known.digest
+    if digest is None or known.heard_ms is None:
+        lines.append(
+            "It has not been heard from since this dashboard started. The other voters can work "
+            f"without it as long as {judged.majority} of {len(view.voters)} hear each other."
+        )
+        return "\n\n".join(lines)
+    ago = fmt.age(view.now_ms - known.heard_ms)
+    if heard_now(view, known):
+        lines.append(_ROLES.get(digest.role, "It runs.") + f" Last heard from {ago} ago.")
+    else:
+        lines.append(f"It is **silent**: last heard from {ago} ago. The numbers are that old.")
+    span = _open_span(view, voter)
+    if span is not None and span.why:
+        since_ms = led_since_ms(view, known) if span.role == "leader" else span.from_ms
+        so_long = fmt.age(view.now_ms - since_ms)
+        lines.append(f"It has had this role for {so_long}. Reason: {as_markdown(span.why)}.")
+    if judged.leader == voter and digest.quorum_age_ms >= 0:
+        lines.append(
+            f"A majority answered it {fmt.age(digest.quorum_age_ms)} ago. A commit takes "
+            f"{fmt.micros(digest.commit_p50_us)} (median), {fmt.micros(digest.commit_p99_us)} "
+            "(p99)."
+        )
+    to_tip = view.tip_slot - digest.fixed
+    lines.append(
+        f"- **promised {digest.promised}**: it refuses every ballot below this one, even after a "
+        "restart. That is what makes two leaders harmless.\n"
+        f"- **accepted {fmt.count(digest.last_accepted)}**: the highest slot on its disk. A slot "
+        "that a majority has accepted is fixed.\n"
+        f"- **fixed {fmt.count(digest.fixed)}**: as far as it knows, nothing up to here can "
+        f"change any more; {fmt.plural(to_tip, 'slot')} behind the newest.\n"
+        f"- **applied {fmt.count(digest.applied)}**: its state is as of this slot.\n"
+        f"- **journal {fmt.size(digest.journal_bytes)}**, {fmt.size(digest.free_bytes)} free; "
+        f"the newest snapshot is at slot {fmt.count(digest.snapshot_slot)}.\n"
+        f"- **sync {fmt.micros(digest.fsync_p50_us)} / {fmt.micros(digest.fsync_p99_us)}** "
+        "(median, p99): how long its disk takes to make a vote durable.\n"
+        f"- **boot {digest.boot}**, up {fmt.age(digest.uptime_s * 1_000)}, version "
+        f"{as_markdown(digest.version)}."
+    )
+    return "\n\n".join(lines)
+
+
+def _restart_words(judged: Health, voter: int) -> str:
+    """Is it safe to stop this one now?"""
+    if judged.leader == 0:
+        return "**Safe to restart?** No: there is no leader now."
+    if judged.voter(voter).may_stop and voter == judged.leader:
+        return (
+            "**Safe to restart?** Yes. Hand leadership over first (`trex leader handover`), so "
+            "that no write waits for an election."
+        )
+    if judged.voter(voter).may_stop:
+        return "**Safe to restart?** Yes: a majority of the others is well."
+    return f"**Safe to restart?** No. {as_markdown(judged.advice)}"
+
+
+def explain_ballot(view: View, ballot: str) -> str:
+    """Who led under this ballot ("era.round.voter") and when, and what a ballot is, as Markdown."""
+    lines = [f"# Ballot {as_markdown(ballot)}"]
+    spans = [each for each in view.spans if str(each.ballot) == ballot]
+    story = []
+    for span in spans:
+        if span.role not in ("candidate", "leader"):
+            continue
+        verb = "led" if span.role == "leader" else "stood"
+        until = "until now" if span.to_ms is None else f"to {fmt.moment(span.to_ms, millis=True)}"
+        length = fmt.age((view.now_ms if span.to_ms is None else span.to_ms) - span.from_ms)
+        why = f": {as_markdown(span.why)}" if span.why else ""
+        story.append(
+            f"- voter {span.voter} {verb} from {fmt.moment(span.from_ms, millis=True)} {until} "
+            f"({length}){why}"
+        )
+    lines.append("\n".join(story) or "No voter was seen to stand or lead under it.")
+    bound = [
+        each.voter for each in view.voters if each.digest and str(each.digest.promised) == ballot
+    ]
+    if bound:
+        they = "it refuses" if len(bound) == 1 else "they refuse"
+        lines.append(f"Promised by {listed(bound)}: {they} every lower ballot.")
+    if str(view.ballot) == ballot:
+        lines.append("It is the **highest** ballot that any voter reports.")
+    elif spans and max(each.ballot for each in spans) < view.ballot:
+        lines.append(f"Ballot {view.ballot} is higher: nothing is fixed under this one any more.")
+    slots = [each.slot for each in view.slots if str(each.ballot) == ballot]
+    if slots:
+        lines.append(
+            f"Of the newest slots, {fmt.count(slots[0])} to {fmt.count(slots[-1])} were first "
+            "proposed under it."
+        )
+    lines.append(
+        "A ballot is the number under which a voter stands for election: era, round, voter. The "
+        "higher one wins, and no two voters ever use the same. A voter leads once a majority has "
+        "promised to follow its ballot, until a higher one is promised."
+    )
+    return "\n\n".join(lines)
+
+
+def explain_slot(view: View, slot: int) -> str:
+    """Whether this slot is fixed, who has accepted it and what it holds, as Markdown."""
+    lines = [f"# Slot {fmt.count(slot)}"]
+    held = [each.voter for each in view.voters if each.digest and each.digest.last_accepted >= slot]
+    if slot <= view.tip_slot:
+        lines.append(f"**● It is fixed.** {len(held)} of {len(view.voters)} voters have it.")
+    elif held:
+        lines.append(
+            f"**It is accepted by {listed(held)}.** It is fixed once "
+            f"{health_of(view).majority} of {len(view.voters)} have accepted it."
+        )
+    elif any(each.digest and each.digest.proposed >= slot for each in view.voters):
+        lines.append("**○ It is proposed** and on its way to the disks.")
+    else:
+        lines.append(f"It is still empty: the newest fixed slot is {fmt.count(view.tip_slot)}.")
+    seen = next((each for each in view.slots if each.slot == slot), None)
+    if seen is not None:
+        about = f" of `{as_markdown(seen.key)}`" if seen.key else ""
+        lines.append(
+            f"It holds **{as_markdown(seen.kind)}**{about}, {fmt.size(seen.size_bytes)}, first "
+            f"proposed under ballot {seen.ballot} by voter {seen.ballot.voter}."
+        )
+        if seen.kind == "noop":
+            lines.append("A no-op fills a gap after a change of leader. It changes nothing.")
+    elif slot <= view.tip_slot:
+        lines.append(f"SQL shows what it holds: `SELECT * FROM commits WHERE slot = {slot}`.")
+    lines.append(
+        "A slot holds one command, and all nodes apply the slots in the same order. It is first "
+        "*proposed* (by the leader), then *accepted* (on a voter's disk), then *fixed* (on the "
+        "disks of a majority: it can never change, and only then does the client get its answer)."
+    )
+    return "\n\n".join(lines)
+
+
+def explain_listener(view: View, name: str, instance: int) -> str:
+    """What is wrong with this listener and what to do, and how it is doing, as Markdown."""
+    lines = [f"# Listener {as_markdown(name)}"]
+    known = view.listeners.get((name, instance))
+    if known is None:
+        lines.append("It is not known any more: it left, or was silent for long.")
+        return "\n\n".join(lines)
+    report = known.report
+    lag = max(0, report.tip - report.applied)
+    lines.append(_list([each for each in findings(view) if each.subject == f"listener {name}"]))
+    if report.gaps * 100 > report.applied > 0 or report.resets > 1:
+        lines.append(
+            "It had many gaps for the slots it applied. Either its receive buffer is too small "
+            "(`net.core.rmem_max`), its machine is overloaded, or the network loses packets."
+        )
+    ago = fmt.age(view.now_ms - known.heard_ms)
+    through = "directly" if known.direct else "through a voter"
+    stored = "no store" if report.stored < 0 else f"stored {fmt.count(report.stored)}"
+    behind = f", for {fmt.age(report.behind_ms)}" if lag and report.behind_ms else ""
+    lines.append(
+        f"- last heard from {ago} ago, {through}; up {fmt.age(report.uptime_s * 1_000)}, version "
+        f"{as_markdown(report.version)}\n"
+        f"- applied **{fmt.count(report.applied)}**, {stored}; "
+        f"**{fmt.plural(lag, 'slot')}** behind{behind}\n"
+        f"- {fmt.plural(report.gaps, 'gap')}, {fmt.plural(report.repairs, 'repair request')}, "
+        f"{fmt.plural(report.catchups, 'catch-up')}, {fmt.plural(report.resets, 'reset')} "
+        "since it started"
+    )
+    lines.append(
+        "A listener follows the stream of fixed slots and never votes: no commit waits for it, "
+        "however slow it is. It requests again what it missed (*repair*). If it is far behind, it "
+        "downloads a range of slots (*catch-up*) or starts again from a snapshot (*reset*)."
+    )
+    return "\n\n".join(lines)

@@ -1,0 +1,1 @@
+"""The tabs of ``trex-dash``, one module each."""

@@ -1,0 +1,120 @@
+"""The tab Locks: who holds which lock or election, and who waits for it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from textual.app import ComposeResult
+
+from trex_paxos.core.metadata.claims import NO_CLAIMS, Claims
+from trex_paxos.core.metadata.commands import Claim
+from trex_paxos.dashboard.fmt import as_markdown, count, plural
+from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.widgets.lines import Lines, cut
+from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
+from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
+
+COLUMNS: Final = (
+    Column("turn", "turn", 9),
+    Column("kind", "kind", 8, rank=2),
+    Column("name", "name", 22, grows=40),
+    Column("value", "value", 14, grows=24),
+    Column("lease", "lease", 7, rank=3, right=True),
+    Column("since", "since slot", 10, rank=1, right=True),
+)
+NOBODY: Final = "Nobody holds a lock or an election."
+
+
+class LocksPane(Pane):
+    """All claims by name, each queue in the order of its turns."""
+
+    TITLE = "Locks"
+    HELP = """\
+Programs take **locks** and stand for **elections** with `client.lock`, `client.election`, `trex
+lock` and `trex elect`. Whoever asked first is served first.
+
+`● holds` has the lock, or leads. `◌ 1.` is the next to get it. **value** is what a candidate tells
+others, such as its address. Each claim is on a **lease** of its own: if its client dies, the lease
+ends, and the next one follows.
+
+To take a lock from its holder: `trex lease revoke LEASE`.
+"""
+
+    def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._summary: Final = Lines(classes="summary")
+        self._table: Final[RowTable[int]] = RowTable(COLUMNS)
+        self._claims: Claims = NO_CLAIMS
+        self._turns: dict[int, int] = {}
+        """Of each claim: 0 if it holds, else how many are served before it, and one."""
+        self._rows: tuple[int, ...] = ()
+        self._words = ""
+
+    def compose(self) -> ComposeResult:
+        """How many there are, and the table."""
+        yield self._summary
+        yield self._table
+
+    def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
+        """Draw the claims of the listener's state."""
+        claims = feed.listener.state.claims
+        if claims is not self._claims:
+            self._claims = claims
+            self._turns = _turns(claims)
+            self._rows = tuple(self._turns)
+            holding = sum(turn == 0 for turn in self._turns.values())
+            waiting = len(self._turns) - holding
+            self._words = f"{plural(holding, 'holder')}, {count(waiting)} waiting"
+        self._table.show(self._rows, self._cells)
+        words = self._words if self._rows else NOBODY
+        self._summary.put((((cut(words, self.size.width), "dim"),),))
+
+    def _cells(self, number: int) -> tuple[Cell, ...]:
+        claim, turn = self._claims.rows[number], self._turns[number]
+        state = ("● holds", "ok") if turn == 0 else (f"◌ {turn}.", "note")
+        since = claim.token or claim.id
+        texts = (claim.kind, claim.name, claim.value, str(claim.lease), count(since))
+        return (state, *[(text, "") for text in texts])
+
+    def subject(self) -> Subject | None:
+        """The claim under the cursor."""
+        number = self._table.selected
+        return None if number is None else Subject("claim", str(number))
+
+    def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
+        """A claim; from the state, not from the view."""
+        if subject.kind != "claim":
+            return None
+        claim = feed.listener.state.claims.rows.get(int(subject.name))
+        if claim is None:
+            return f"# claim {subject.name}\n\nIt has ended."
+        return _explained(claim)
+
+
+def _turns(claims: Claims) -> dict[int, int]:
+    """The turn of each claim, by name and in the order of the turns."""
+    turns = {}
+    for chunk in claims.names.chunks:
+        for place in chunk:
+            waiting = 0
+            for ids in claims.queues[place].ids.chunks:
+                for number in ids:
+                    waits = not claims.rows[number].token
+                    waiting += waits
+                    turns[number] = waiting if waits else 0
+    return turns
+
+
+def _explained(claim: Claim) -> str:
+    what = f"{claim.kind} {as_markdown(claim.name)}"
+    if claim.token:
+        state = f"holds it since slot {count(claim.token)}. That is its fencing token"
+    else:
+        state = "waits for its turn"
+    told = f"It tells others: {as_markdown(claim.value)}\n\n" if claim.value else ""
+    return (
+        f"# {what}\n\nThe client that asked in slot {count(claim.id)} {state}.\n\n{told}"
+        f"It is on lease {claim.lease}. If the client dies, the lease ends, and the next one "
+        f"follows. To end it now: `trex lease revoke {claim.lease}`."
+    )

@@ -1,0 +1,144 @@
+"""The HTTP API of a listener, as an ASGI application.
+
+Who may ask is not decided here: see ``guard``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from starlette.applications import Starlette
+from starlette.convertors import Convertor, register_url_convertor
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.routing import Route
+from starlette.types import ASGIApp
+
+from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.events import events
+from trex_paxos.listeners.http.openapi import Operation, document
+from trex_paxos.listeners.http.parameters import Level, Select, Since, asked, converted
+from trex_paxos.listeners.http.queries import Queries
+from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
+from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
+from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
+
+EVENTS: Final = "text/event-stream"
+_ANY_TEXT: Final = "trex_text"
+
+Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
+
+
+async def _changes(watch: Watch, request: Request) -> Response:
+    """Follow all changes as server-sent events, without a gap.
+
+    The id of an event is its slot. `change` has what one slot changed. `reset` has the whole state
+    instead: forget what you had. It comes first with `since=0`, and whenever the changes after your
+    last event are no longer kept.
+    """
+    about = asked(request, Since)
+    since = about.since
+    if last := request.headers.get("last-event-id"):
+        since = converted({"since": last}, Since).since
+    headers = {**PLAIN, **slot_headers(watch.listener.applied)}
+    stream = events(watch, since, about.kind, about.prefix)
+    if request.method == "HEAD":
+        stream = in_turn(())
+    return StreamingResponse(stream, 200, headers, EVENTS)
+
+
+class _Text(Convertor[str]):
+    """The rest of a path, line breaks and slashes included."""
+
+    regex = r"[\s\S]*"
+
+    def convert(self, value: str) -> str:
+        return value
+
+    def to_string(self, value: str) -> str:
+        return value
+
+
+register_url_convertor(_ANY_TEXT, _Text())
+
+
+async def _refused(_request: Request, error: Exception) -> Response:
+    assert isinstance(error, RefusedError)
+    return error.response()
+
+
+async def _unserved(request: Request, error: Exception) -> Response:
+    """What Starlette refuses: an unknown path, or method."""
+    assert isinstance(error, HTTPException)
+    if error.status_code == 405:
+        why = f"{request.method} is not possible here"
+        return RefusedError(405, "method_not_allowed", why, error.headers).response()
+    why = "There is nothing here. GET /v1/openapi.json says what there is"
+    return RefusedError(error.status_code, "unknown_path", why).response()
+
+
+async def _stopped(_request: Request, error: Exception) -> Response:
+    return RefusedError(503, "stopped", str(error)).response()
+
+
+async def _failed(_request: Request, error: Exception) -> Response:
+    return RefusedError(500, "internal", f"{type(error).__name__}. The log says more").response()
+
+
+def application(listener: Listener, sql: Path | None = None) -> Starlette:
+    """The HTTP API of ``listener``, to serve or to mount in an ASGI application of your own, on the
+    listener's event loop. ``sql`` is the SQL socket that answers queries (default: the one that
+    ``listener.serve_sql()`` serves).
+
+    It answers whoever asks: it is for your application to say who may.
+    """
+    if sql is None and listener.directory is not None:
+        sql = listener.directory / SOCKET_FILE
+    watch, query = Watch(listener), Queries(sql).answer
+    served: list[tuple[Operation, Answer]] = [
+        (
+            Operation("GET", each.path, each.content.__doc__, each.question, each.answer),
+            partial(read, each),
+        )
+        for each in RESOURCES
+    ]
+    served += [
+        (
+            Operation("GET", "/v1/changes", _changes.__doc__, Since, responses.Event, EVENTS),
+            _changes,
+        ),
+        (
+            Operation("POST", "/v1/sql", query.__doc__, Level, responses.SqlAnswer, body=Select),
+            query,
+        ),
+    ]
+    described = responses.encode(document(operation for operation, _ in served))
+
+    async def openapi(_request: Request) -> Response:
+        return Response(described, 200, PLAIN, JSON)
+
+    def route(operation: Operation, answer: Answer) -> Route:
+        async def handle(request: Request) -> ASGIApp:
+            return await answer(watch, request)
+
+        path = re.sub(r"{(\w+)}", rf"{{\1:{_ANY_TEXT}}}", operation.path)
+        return Route(path, handle, methods=[operation.method])
+
+    return Starlette(
+        routes=[
+            *(route(operation, answer) for operation, answer in served),
+            Route("/v1/openapi.json", openapi),
+        ],
+        exception_handlers={
+            RefusedError: _refused,
+            HTTPException: _unserved,
+            ListenerStoppedError: _stopped,
+            Exception: _failed,
+        },
+    )

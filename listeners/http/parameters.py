@@ -1,0 +1,149 @@
+"""What may be asked of the HTTP service: its parameters, as types.
+
+The OpenAPI document is made of them. The fields of a question are the names in its path and the
+parameters of its query; nothing else may be given, and nothing twice, so that a mistyped name is an
+error and not ignored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal, TypeVar
+from urllib.parse import parse_qsl, unquote_to_bytes
+
+import msgspec
+from msgspec import Meta
+from starlette.requests import Request
+
+from trex_paxos.runtime.http.errors import RefusedError
+
+SLOT_MAX: Final = (1 << 63) - 1
+WAIT_S_MAX: Final = 600.0
+"""Longest wait that a request may ask for, in seconds."""
+PARAMETERS_MAX: Final = 16
+"""Most parameters of a request."""
+_UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
+
+Slot = Annotated[int, Meta(ge=0, le=SLOT_MAX)]
+_Q = TypeVar("_Q", bound=msgspec.Struct)
+
+
+class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """How new an answer must be."""
+
+    read: Annotated[
+        Literal["local", "linearizable"],
+        Meta(
+            description="`linearizable`: the answer has everything that was acknowledged before "
+            "the request."
+        ),
+    ] = "local"
+    at_least: Annotated[
+        Slot, Meta(description="Wait until this slot is reached, to read your own write.")
+    ] = 0
+    wait: Annotated[
+        str,
+        Meta(
+            description="Wait for at most this time, such as `500ms`, `30s` or `5m`.",
+            pattern="^[0-9]{1,6}(ms|s|m)?$",
+        ),
+    ] = "30s"
+
+    @property
+    def wait_s(self) -> float:
+        """``wait`` in seconds."""
+        number = self.wait.rstrip("ms")
+        return min(WAIT_S_MAX, int(number) * _UNITS_S[self.wait[len(number) :]])
+
+
+class Anything(Level, frozen=True, kw_only=True):
+    """A question about the state."""
+
+    after: Annotated[
+        Slot | None,
+        Meta(
+            description="Answer as soon as something of it has changed after this slot, and else "
+            "when `wait` is over."
+        ),
+    ] = None
+
+
+class OfPrefix(Anything, frozen=True, kw_only=True):
+    """About the configuration keys with a prefix."""
+
+    prefix: Annotated[str, Meta(description="How the keys begin.")] = ""
+
+
+class OfKey(Anything, frozen=True, kw_only=True):
+    """About one key."""
+
+    key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
+
+
+class OfMember(Anything, frozen=True, kw_only=True):
+    """About one member."""
+
+    id: Annotated[str, Meta(description="The id of the member, percent-encoded.")]
+
+
+class Since(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Which changes to send."""
+
+    since: Annotated[
+        Slot | None,
+        Meta(
+            description="Begin after this slot; 0: with the whole state (default: from now on). "
+            "The header `Last-Event-ID` counts more."
+        ),
+    ] = None
+    kind: Annotated[
+        Literal["config", "member", "lease", "claim"] | None,
+        Meta(description="Only changes of this kind."),
+    ] = None
+    prefix: Annotated[str, Meta(description="Only keys or ids that begin so.")] = ""
+
+
+class Nothing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """No parameters."""
+
+
+class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a query."""
+
+    sql: Annotated[str, Meta(description="One SELECT.")]
+
+
+def asked(request: Request, question: type[_Q]) -> _Q:
+    """What ``request`` asks. Raises :class:`RefusedError`."""
+    try:
+        unquote_to_bytes(request.scope.get("raw_path") or b"").decode()
+        query = parse_qsl(
+            request.scope["query_string"].decode("ascii"),
+            keep_blank_values=True,
+            errors="strict",
+            max_num_fields=PARAMETERS_MAX,
+        )
+    except ValueError as error:
+        raise RefusedError(400, "invalid", "the address is no text in UTF-8") from error
+    given = dict(request.path_params)
+    for name, value in query:
+        if name in given:
+            raise RefusedError(400, "invalid", f"{name!r} is given twice")
+        given[name] = value
+    return converted(given, question)
+
+
+def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
+    """A question out of texts. Raises :class:`RefusedError`."""
+    try:
+        return msgspec.convert(given, question, strict=False)
+    except msgspec.ValidationError as error:
+        raise RefusedError(400, "invalid", str(error)) from error
+
+
+def select_of(body: bytes) -> Select:
+    """What the body of a request asks. Raises :class:`RefusedError`."""
+    try:
+        return msgspec.json.decode(body, type=Select)
+    except (ValueError, RecursionError) as error:
+        raise RefusedError(400, "invalid", f"the body: {error}") from error

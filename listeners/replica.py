@@ -1,0 +1,866 @@
+"""What follows a cluster for a listener: it takes slots from the network and applies them.
+
+One task owns all of it: it takes datagrams and catch-up answers, lets the learner put them in
+order, applies each slot to the state in memory at once, tells its listeners, and leaves storing to
+the store's thread.  Nothing that a subscriber or a query does can hold it up.  Only a store that is
+far behind can: memory is bounded, so it stops reading until there is room again, and then catches
+up.
+
+Listeners that keep no store share a follower (``replica_pool``): what comes is received, proven and
+applied once, however many they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import logging
+import os
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import anyio
+import anyio.abc
+import msgspec
+
+from trex_paxos.core.access import REVOKED_KEY, revoked_serials
+from trex_paxos.core.chain import FixedRun, genesis_of
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.eras import eras_after
+from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
+from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.state import (
+    EMPTY,
+    KeptRing,
+    MetadataState,
+    apply,
+    state_chunks,
+    state_from,
+)
+from trex_paxos.core.sessions import NO_SESSIONS, deliver
+from trex_paxos.core.snapshot import (
+    NOT_FORMED,
+    Snapshot,
+    SnapshotError,
+    decode_snapshot,
+    encode_snapshot,
+)
+from trex_paxos.core.stream.learner import (
+    CatchupFailed,
+    CatchUpFrom,
+    CatchupIn,
+    Clock,
+    HelperHeard,
+    Installed,
+    LearnerConfig,
+    LearnerEvent,
+    RepairHeard,
+    StreamIn,
+    first_state,
+    learn,
+)
+from trex_paxos.core.stream.proof import ContradictionError
+from trex_paxos.core.stream.roster import Roster
+from trex_paxos.core.wire.messages import (
+    SNAPSHOT_SLOTS,
+    VOTER_ID_MAX,
+    AskOther,
+    CatchupEntries,
+    Eras,
+    Genesis,
+    ListenerReport,
+    OutcomeStatus,
+    RepairRequest,
+    SnapshotOffer,
+    StreamRun,
+    StreamTip,
+    decode_value,
+)
+from trex_paxos.listeners.changes import (
+    CHANGES_BYTES_MAX,
+    CHANGES_KEPT_MAX,
+    Kept,
+    Reset,
+    SlotChanges,
+    difference,
+)
+from trex_paxos.listeners.read_barrier import Barrier
+from trex_paxos.listeners.source.catchup import CatchupError, Conversation
+from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
+from trex_paxos.listeners.source.voter_set import Voters, in_files
+from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.logs import command_id
+
+if TYPE_CHECKING:
+    from trex_paxos.listeners.sql.queries import Queries
+    from trex_paxos.listeners.store.backfill import Filler
+    from trex_paxos.listeners.store.database import Store
+    from trex_paxos.listeners.store.schema import AppliedSlot
+    from trex_paxos.listeners.store.writer import StoreWriter
+
+TURN_SLOTS_MAX: Final = 256
+"""After this many slots in one turn the owner lets the rest of the loop have its turn."""
+SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS
+"""A listener that lacks so many slots, or has none, takes the newest snapshot for its state."""
+STOP_DEADLINE_S: Final = 5.0
+"""How long a stop waits for what is applied to be stored; the rest is fetched again."""
+EVIDENCE_FILE: Final = "contradiction.json"
+"""In the directory of a listener that stopped because voters contradicted each other."""
+STORE_FILE: Final = "store.duckdb"
+
+LOG: Final = logging.getLogger("trex.listener")
+_NO_CHANGES: Final[tuple[Change, ...]] = ()
+
+
+def say(level: int, event: str, **fields: object) -> None:
+    """Log ``event`` (part.noun.verb) with its fields."""
+    if LOG.isEnabledFor(level):
+        LOG.log(level, event, extra={"trex_fields": fields})
+
+
+class Observer(Protocol):
+    """Who looks over a listener's shoulder: a dashboard, a recorder.
+
+    It is called in the middle of the listener's own turn, so it must be quick (tens of
+    microseconds) and must not wait: what it costs, the listener pays. An exception out of it ends
+    the listener like any other failure: raised where the block of :func:`open_listener` ends.
+    What is to live on beside a faulty observer subscribes to :meth:`Listener.changes` instead.
+    """
+
+    def heard(self, voter: int, message: StreamTip) -> None:
+        """``voter``'s heartbeat came. Taken as it came: late, twice, or old ones too."""
+        ...
+
+    def reported(self, report: ListenerReport) -> None:
+        """Another listener's report came."""
+        ...
+
+    def delivered(self, run: FixedRun) -> None:
+        """``run`` was applied: ascending, no slot twice, none left out but by :meth:`jumped`."""
+        ...
+
+    def jumped(self, from_slot: int, to_slot: int) -> None:
+        """A snapshot brought the state from ``from_slot`` to ``to_slot``; what comes next is
+        ``to_slot + 1``."""
+        ...
+
+
+class ListenerOptions(msgspec.Struct, frozen=True):
+    """What an embedding program may tune. ``changes_kept_max`` and ``changes_bytes_max`` bound what
+    is kept for subscribers that are behind; ``learner`` replaces the learner's configuration (its
+    name and voters are filled in). With ``helps`` it serves repairs and catch-up to other listeners
+    from what it holds in memory, on a TCP port of its own of the stream's interface. Without
+    ``reports`` nobody hears of it: for what runs beside a listener that reports. ``history`` is how
+    much ``commits`` and ``history`` keep: "all", "none", or about so many of the newest slots."""
+
+    changes_kept_max: int = CHANGES_KEPT_MAX
+    changes_bytes_max: int = CHANGES_BYTES_MAX
+    learner: LearnerConfig = LearnerConfig("", ())
+    helps: bool = True
+    reports: bool = True
+    history: int | str = "all"
+
+
+DEFAULT_OPTIONS: Final = ListenerOptions()
+
+
+class _Jump(msgspec.Struct, frozen=True):
+    """A snapshot downloaded, verified and decoded by the catch-up task."""
+
+    snapshot: Snapshot
+    state: MetadataState
+    base: MetadataState
+    """The state that ``changes`` is the difference to."""
+    changes: tuple[Change, ...]
+    helper: int
+    """Who offered it."""
+    skips: bool
+    """Whether the slots that it stands for could be had, too."""
+
+
+class Lateness:
+    """For how long a listener has not been where it should be.
+
+    Not "since it was at its tip last": one that follows a busy stream closely need never be exactly
+    there.  It is told by the oldest tip it has not reached, so it is 0 when it is there, and small
+    while it keeps up.
+    """
+
+    def __init__(self) -> None:
+        self._target = 0
+        self._since_ms: int | None = None
+
+    def moved(self, applied: int, tip: int, now_ms: Callable[[], int]) -> None:
+        """It is at ``applied`` and knows of ``tip``."""
+        if self._since_ms is not None and applied < self._target:
+            return
+        self._target = tip
+        self._since_ms = now_ms() if applied < tip else None
+
+    def ms(self, now_ms: int) -> int:
+        """So many milliseconds."""
+        return 0 if self._since_ms is None else max(0, now_ms - self._since_ms)
+
+
+class SlotWaiters:
+    """Who waits for which slot."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[int, int, anyio.Event]] = []
+        self._count = 0
+
+    async def wait(self, slot: int) -> None:
+        """Wait until :meth:`reached` is told ``slot`` or a later one, or all are released."""
+        self._count += 1
+        event = anyio.Event()
+        heapq.heappush(self._waiting, (slot, self._count, event))
+        try:
+            await event.wait()
+        finally:
+            if not event.is_set():  # given up
+                self._waiting = [held for held in self._waiting if held[2] is not event]
+                heapq.heapify(self._waiting)
+
+    def reached(self, slot: int) -> None:
+        """All slots up to ``slot`` are there."""
+        while self._waiting and self._waiting[0][0] <= slot:
+            heapq.heappop(self._waiting)[2].set()
+
+    def release(self) -> None:
+        """Nobody waits any more."""
+        for _, _, event in self._waiting:
+            event.set()
+        self._waiting = []
+
+
+class Keeper:
+    """The store of a listener, its writer, and the queries on it. Only what is opened with a
+    directory has one: this is where duckdb is imported."""
+
+    def __init__(self, store: Store, tip: Callable[[], int]) -> None:
+        from trex_paxos.listeners.sql.queries import Queries
+        from trex_paxos.listeners.store.database import StoreBatch, Stored
+        from trex_paxos.listeners.store.schema import AppliedSlot
+        from trex_paxos.listeners.store.writer import StoreWriter
+
+        self.store: Final = store
+        self.writer: Final[StoreWriter] = StoreWriter(store)
+        self.queries: Final[Queries] = Queries(store.connect, tip=tip)
+        self.row: Final = AppliedSlot
+        self.batch: Final = StoreBatch
+        self.whole: Final = Stored
+        self.rows: list[AppliedSlot] = []
+        """Applied in this turn."""
+        self.filler: Filler | None = None
+        """Adds what the store skipped."""
+        store.relieve = self.queries.relieve
+
+
+class Told(Protocol):
+    """A listener, as what follows the cluster for it sees it."""
+
+    def moved(self, *, plans_changed: bool) -> None:
+        """A turn is over: something may have been applied."""
+        ...
+
+    def ended(self, failure: Exception | None) -> None:
+        """Nothing comes any more, because of ``failure`` if there is one."""
+        ...
+
+
+class Follower:
+    """Follows ``cluster`` for one or several listeners. ``name`` is the first one's."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        name: str,
+        directory: Path | None,
+        store: Store | None,
+        *,
+        seed: int,
+        network: Network,
+        options: ListenerOptions,
+        observer: Observer | None,
+        workers: Workers,
+    ) -> None:
+        self._name = name
+        self._directory = directory
+        self.counters: Final[Counter[str]] = Counter()
+        """What happened since the start, by name."""
+        self.reports: Final = options.reports
+        """Whether its listeners report."""
+        self.failure: Exception | None = None
+        """What stopped it."""
+        self.has_ended = False
+        """Whether it follows no longer."""
+        self._listeners: list[Told] = []
+        self._voters = Voters(cluster)
+        self._observer = observer
+        self._workers = workers
+        self._learner = msgspec.structs.replace(
+            options.learner, name=name, voters=cluster.voter_ids, seed=seed
+        )
+        self._sessions = NO_SESSIONS
+        self.state = EMPTY
+        """The metadata after the newest slot that is applied."""
+        self._genesis: Genesis | None = None
+        self._eras: Eras | None = None
+        self._learned = first_state(cluster.cluster_id_bytes)
+        self.keeper: Keeper | None = None
+        if store is not None:
+            self.keeper = Keeper(store, lambda: self.kept.tip)
+            stored = store.load()
+            if stored is not None:
+                self.state, self._sessions = stored.metadata, stored.sessions
+                self._genesis = None if stored.genesis == NOT_FORMED else stored.genesis
+                self._eras = stored.eras
+                self._voters = Voters(cluster, named=store.voters)
+                self._learned = first_state(cluster.cluster_id_bytes, stored.slot, stored.chain)
+        self._chain = self._learned.chain
+        self.kept: Final = Kept(
+            self._learned.slot, options.changes_kept_max, options.changes_bytes_max
+        )
+        self._ring = KeptRing()
+        self._plans = KeptPlans()
+        self._plans_changed = False
+        self._slot_changes = _NO_CHANGES
+        self.first_tip: int | None = None
+        """The first tip that was heard."""
+        self.ready: Final = anyio.Event()
+        """Set once it has reached that."""
+        self._wake_ms: int | None = None
+        self._arrived: deque[LearnerEvent | _Jump] = deque()
+        self._wanted: CatchUpFrom | None = None
+        self._wanted_event = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._joined, self._over = asyncio.Event(), asyncio.Event()
+        self.lateness: Final = Lateness()
+        self._heard_s: float | None = None
+        """When a voter was heard last: by the stream, or by an answer to catch-up."""
+        self._roster = Roster()
+        self._listeners_told = 0
+        """How many listeners the leader knows. Where there is no multicast, few reports come."""
+        self._network = network
+        self.asks_voters: Final = isinstance(network, Asked)
+        """Whether :attr:`barrier` can be used."""
+        self.source: Final = network.stream(self.counters)
+        self._archives = network.archives(self.counters, self.revoked)
+        self._slots = SlotWaiters()
+        self.barrier: Final = Barrier(self._conversation, self._reach, self.counters)
+        if self.keeper is not None and self.keeper.store.fills:
+            assert isinstance(network, Remembering)
+            assert directory is not None
+            from trex_paxos.listeners.store.backfill import Filler
+
+            self.keeper.filler = Filler(
+                cluster.cluster_id_bytes,
+                self.keeper.writer,
+                network.past(Counter(), self.revoked),
+                lambda: self._voters.ids,
+                directory,
+            )
+        self.source.begin(self._learned.slot, self._chain)
+        self._follow(self._eras)
+
+    @property
+    def ring(self) -> Ring:
+        """The ring of :attr:`state`."""
+        return self._ring.of(self.state)
+
+    @property
+    def plans(self) -> tuple[Plan, ...]:
+        """The changes of the ring that are under way."""
+        return self._plans.of(self.state)
+
+    def capture(self) -> bytes | None:
+        """All that is applied, as the bytes of a snapshot; None while nothing is."""
+        if not self.kept.applied:
+            return None
+        return b"".join(
+            encode_snapshot(
+                self.kept.applied,
+                self._chain,
+                self._genesis or NOT_FORMED,
+                self._sessions,
+                state_chunks(self.state),
+                self._eras,
+            )
+        )
+
+    def revoked(self) -> frozenset[str]:
+        """The serials of certificates that are no longer good, as of what is applied."""
+        entry = self.state.config.get(REVOKED_KEY)
+        if entry is None:
+            return frozenset()
+        try:
+            return revoked_serials(entry.value)
+        except ConfigError:
+            return frozenset()  # voters say so in their logs
+
+    def listeners_known(self) -> int:
+        """How many listeners there are, as far as is known here."""
+        heard = self._roster.expected(self.now_ms()) + max(1, len(self._listeners))
+        return max(heard, self._listeners_told)
+
+    def join(self, listener: Told) -> None:
+        """From now on ``listener`` is told."""
+        self._listeners.append(listener)
+        self._joined.set()
+        if self.has_ended:
+            listener.ended(self.failure)
+
+    def leave(self, listener: Told) -> None:
+        """It is told nothing more."""
+        self._listeners.remove(listener)
+
+    # --- the owner --------------------------------------------------------------------------
+
+    def now_ms(self) -> int:
+        """The loop's clock in milliseconds."""
+        return int(self._loop.time() * 1000)
+
+    def heard_ms(self) -> int:
+        """How long ago a voter was heard; -1: never."""
+        return -1 if self._heard_s is None else int(1000 * (self._loop.time() - self._heard_s))
+
+    async def _own(self) -> None:
+        """The one task that changes anything."""
+        source = self.source
+        self._learn(Clock(self.now_ms()))
+        while True:
+            # Half a millisecond more, so that the clock truly shows the millisecond asked for.
+            until_s = None if self._wake_ms is None else (self._wake_ms + 0.5) / 1000
+            await source.wait(until_s)
+            self._turn()
+            if self.keeper is not None:
+                await self._keep(self.keeper)
+
+    async def _keep(self, keeper: Keeper) -> None:
+        """Wait while the store is too far behind. Meanwhile datagrams wait in the kernel, and what
+        is lost there is caught up. If its disk refuses, go on: it continues from a snapshot."""
+        if not await keeper.writer.room():
+            self._store_whole(keeper)
+
+    def _store_whole(self, keeper: Keeper) -> None:
+        """Have all that is in memory stored in place of what the store holds."""
+        keeper.rows = []
+        genesis = self._genesis or NOT_FORMED
+        whole = keeper.whole(
+            self.kept.applied, self._chain, genesis, self._sessions, self.state, self._eras
+        )
+        keeper.writer.reset(whole, self.kept.tip)
+
+    def _turn(self) -> None:
+        """Take what arrived, up to a bound, then tell everybody."""
+        self.source.done(self._learned.slot)
+        enough = self._learned.slot + TURN_SLOTS_MAX
+        arrived, source = self._arrived, self.source
+        try:
+            while arrived and self._learned.slot < enough:
+                event = arrived.popleft()
+                if isinstance(event, _Jump):
+                    self._install(event)
+                else:
+                    self._learn(event)
+            while self._learned.slot < enough:
+                heard = source.take()
+                if heard is None:
+                    break
+                sender, message = heard
+                match message:
+                    case RepairRequest():
+                        self._learn(RepairHeard(message, self.now_ms()))
+                    case ListenerReport():
+                        self._hear_report(message)
+                    case StreamRun() | StreamTip():
+                        if isinstance(message, StreamTip) and message.leading:
+                            self._listeners_told = message.digest.listeners.known
+                        self._learn(StreamIn(sender, message, self.now_ms()))
+                        self._heard_s = self._loop.time()
+                        if self.first_tip is None:
+                            self.first_tip = message.tip_slot
+                        if self._observer is not None and isinstance(message, StreamTip):
+                            self._observer.heard(sender, message)
+            now_ms = self.now_ms()
+            if self._wake_ms is not None and now_ms >= self._wake_ms:
+                self._learn(Clock(now_ms))
+            if arrived:
+                source.wake()
+        finally:
+            self._tell()
+
+    def _learn(self, event: LearnerEvent) -> None:
+        catching = self._learned.catching is not None
+        self._learned, effects = learn(self._learner, self._learned, event)
+        if not catching and self._learned.catching is not None:
+            self.counters["catchups"] += 1
+        for name in effects.counters:
+            self.counters[name] += 1
+            if name == "chain_mismatch":
+                say(logging.WARNING, "listener.chain.mismatch", slot=self._learned.slot)
+        for run in effects.deliver:
+            self._apply(run)
+            self.source.delivered(run)
+        for request in effects.requests:
+            self.source.request(request)
+        for wanted in effects.catchup:
+            self._wanted = wanted
+            self._wanted_event.set()
+        self._wake_ms = effects.wake_ms
+
+    def _apply(self, run: FixedRun) -> None:
+        sessions = self._sessions
+        keeper = self.keeper
+        slot = run.first - 1
+        traced = LOG.isEnabledFor(logging.DEBUG)
+        for data, chain in zip(run.values, run.chains, strict=True):
+            slot += 1
+            self._slot_changes = _NO_CHANGES
+            value = decode_value(data)
+            sessions, _ = deliver(sessions, slot, value, self._apply_command)
+            self._sessions, self._chain = sessions, chain
+            changes = self._slot_changes
+            if changes:
+                self.kept.add(SlotChanges(slot, changes), len(data))
+                self._ring.note(changes)
+                if any(change.key.startswith(PLAN_PREFIX) for change in changes):
+                    self._plans_changed = True
+            if keeper is not None:
+                keeper.rows.append(keeper.row(slot, data, chain, changes))
+            self.kept.applied = slot
+            if traced and value.sequence:
+                name = command_id(value.session, value.sequence)
+                say(logging.DEBUG, "listener.command.applied", command=name, slot=slot)
+        self._genesis = genesis_of(run.values, self._genesis)
+        eras = eras_after(self._eras, self._genesis, run.first, run.values)
+        if eras is not self._eras:
+            self._follow(eras)
+        if self._observer is not None:
+            self._observer.delivered(run)
+
+    def _follow(self, eras: Eras | None) -> None:
+        """Hear, ask and believe who votes by ``eras``, from the next slot on."""
+        self._eras = eras
+        if eras is None:
+            return
+        self._voters = self._voters.after(eras, self._genesis or NOT_FORMED)
+        self._learner = msgspec.structs.replace(self._learner, voters=self._voters.ids)
+        if isinstance(self._network, Signed):
+            self._network.use(self._voters)
+        self.barrier.use(eras.now)
+
+    def _apply_command(self, slot: int, command: bytes) -> tuple[int, bytes]:
+        self.state, result, self._slot_changes = apply(self.state, slot, command)
+        return OutcomeStatus.APPLIED, result
+
+    def _tell(self) -> None:
+        """Hand on what this turn applied: to the store, to who waits, to subscribers."""
+        kept = self.kept
+        applied, tip = kept.applied, max(self._learned.tip, kept.applied)
+        keeper = self.keeper
+        if keeper is not None and (keeper.rows or tip > kept.tip):
+            rows, keeper.rows = tuple(keeper.rows), []
+            keeper.writer.add(keeper.batch(rows, self._sessions, self.state, applied, tip))
+        kept.tip = max(kept.tip, tip)
+        self.lateness.moved(applied, tip, self.now_ms)
+        self._slots.reached(applied)
+        if self.first_tip is not None and applied >= self.first_tip and not self.ready.is_set():
+            self.ready.set()
+            say(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
+        plans_changed, self._plans_changed = self._plans_changed, False
+        for listener in self._listeners:
+            listener.moved(plans_changed=plans_changed)
+
+    def _install(self, jump: _Jump) -> None:
+        """Take a snapshot for the state, at once, unless the stream was faster."""
+        now_ms = self.now_ms()
+        if jump.skips and not self._may_skip:  # it may have taken long to come
+            self._learn(CatchupFailed(jump.helper, now_ms))
+            return
+        before, snapshot = self.kept.applied, jump.snapshot
+        slot, chain = snapshot.slot, snapshot.chain
+        if slot > before:
+            changes = jump.changes
+            if jump.base is not self.state:
+                changes = difference(self.state, jump.state)
+            self.state, self._sessions = jump.state, snapshot.sessions
+            self._genesis, self._chain = snapshot.formed, chain
+            self._follow(snapshot.eras)
+            self.source.begin(slot, chain)
+            self._ring.forget()
+            self.kept.add(Reset(before, slot, changes), 0)
+            self.kept.applied = slot
+            self.counters["resets"] += 1
+            say(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
+            if self.keeper is not None:
+                self._store_whole(self.keeper)
+            if self._observer is not None:
+                self._observer.jumped(before, slot)
+        self._learn(Installed(slot, chain, now_ms))
+
+    def _hear_report(self, report: ListenerReport) -> None:
+        self.counters["reports_heard"] += 1
+        if not self._roster.heard(report, self.now_ms()):
+            self.counters["reports_ignored"] += 1
+        if report.helps:
+            able = report.ready and not report.behind_ms and not report.leaving
+            self._learn(HelperHeard(report.instance, able, self.now_ms()))
+        if self._observer is not None:
+            self._observer.reported(report)
+
+    # --- catch-up ---------------------------------------------------------------------------
+
+    async def _catch_up(self) -> None:
+        """Hold the catch-up conversation that the learner wants, one at a time, each answered."""
+        while True:
+            await self._wanted_event.wait()
+            self._wanted_event.clear()
+            wanted, self._wanted = self._wanted, None
+            assert wanted is not None
+            try:
+                event = await self._converse(wanted.helper, wanted.first)
+            except (CatchupError, SnapshotError) as error:
+                self.counters["catchup_failed"] += 1
+                say(
+                    logging.INFO,
+                    "listener.catchup.failed",
+                    helper=wanted.helper,
+                    first=wanted.first,
+                    reason=str(error),
+                )
+                event = CatchupFailed(wanted.helper, self.now_ms())
+            self._arrived.append(event)
+            self.source.wake()
+
+    def _conversation(self) -> Conversation:
+        """A connection for :class:`Barrier`."""
+        assert isinstance(self._network, Asked), "barrier() looked"
+        return self._network.conversation(self.counters, self.revoked)
+
+    async def _reach(self, slot: int) -> None:
+        """Wait until ``slot`` is applied, whichever listener is closed meanwhile."""
+        if self.kept.applied < slot:
+            await self._slots.wait(slot)
+
+    async def _help(self) -> None:
+        """Serve other listeners."""
+        await self._network.help(self.revoked)
+
+    @property
+    def _may_skip(self) -> bool:
+        """Whether a snapshot in place of slots costs nothing that its user wants."""
+        keeper = self.keeper
+        is_stored = keeper is None or keeper.filler is not None or not keeper.store.keeps_history
+        return is_stored and not self.kept.is_read
+
+    async def _converse(self, helper: int, first: int) -> LearnerEvent | _Jump:
+        archives = self._archives
+        newest = (
+            archives.newest
+            if isinstance(archives, Newest)
+            and helper <= VOTER_ID_MAX
+            and (first == 1 or self._learned.tip - first >= SKIPPED_SLOTS)
+            and self._may_skip
+            else None
+        )
+        answer = await (newest or archives.entries)(helper, first)
+        match answer:
+            case CatchupEntries() | AskOther():
+                if isinstance(answer, CatchupEntries):
+                    self._heard_s = self._loop.time()
+                    if self.first_tip is None:
+                        self.first_tip = answer.tip.slot
+                return CatchupIn(helper, answer, self.now_ms())
+            case SnapshotOffer():
+                say(
+                    logging.INFO,
+                    "listener.snapshot.offered",
+                    helper=helper,
+                    slot=answer.slot,
+                    size_bytes=answer.size_bytes,
+                )
+                ids = self._voters.ids
+                at = ids.index(helper) if helper in ids else 0
+                data = await archives.snapshot(answer, (*ids[at:], *ids[:at]))
+                decode = partial(_decode_jump, helper=helper, skips=newest is not None)
+                return await self._workers.run(decode, answer, data, self.state)
+
+    # --- its life ---------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Follow from when the first listener joins until :meth:`stop`, then store what is applied.
+        What stops it before is left in :attr:`failure`."""
+
+        async def guarded(
+            work: Callable[[], Coroutine[Any, Any, None]], scope: anyio.CancelScope
+        ) -> None:
+            try:
+                with scope:
+                    await work()
+            except Exception as error:  # noqa: BLE001 - raised where the listener's block ends
+                if isinstance(error, ContradictionError):
+                    with anyio.CancelScope(shield=True):
+                        await self._workers.run(keep_evidence, self._directory, error)
+                self._end(error)
+                tasks.cancel_scope.cancel()
+
+        keeper, scopes = self.keeper, tuple(anyio.CancelScope() for _ in range(5))
+        try:
+            await self._joined.wait()
+            async with anyio.create_task_group() as tasks:
+                if keeper is not None:
+                    tasks.start_soon(guarded, keeper.writer.run, anyio.CancelScope())
+                tasks.start_soon(guarded, self._own, scopes[0])
+                tasks.start_soon(guarded, self._catch_up, scopes[1])
+                tasks.start_soon(guarded, self._help, scopes[2])
+                tasks.start_soon(guarded, self.barrier.run, scopes[3])
+                if keeper is not None and keeper.filler is not None:
+                    tasks.start_soon(guarded, keeper.filler.run, scopes[4])
+                await self._over.wait()
+                for scope in scopes:
+                    scope.cancel()
+                if keeper is not None and keeper.writer.refusal is None and self.failure is None:
+                    with anyio.move_on_after(STOP_DEADLINE_S):
+                        await keeper.writer.wait_stored(self.kept.applied)
+                tasks.cancel_scope.cancel()
+        finally:
+            self._end(None)
+            self.source.close()
+            with anyio.CancelScope(shield=True):
+                await self._archives.aclose()
+                if keeper is not None:
+                    await keeper.queries.close()
+
+    def stop(self) -> None:
+        """End :meth:`run`."""
+        self._joined.set()
+        self._over.set()
+
+    def _end(self, failure: Exception | None) -> None:
+        self.failure = self.failure or failure
+        self.has_ended = True
+        self.barrier.close()
+        for listener in list(self._listeners):
+            listener.ended(self.failure)
+
+
+@asynccontextmanager
+async def open_follower(
+    cluster: ClusterConfig,
+    name: str,
+    directory: Path | None,
+    *,
+    seed: int,
+    network: Network,
+    public: Mapping[int, bytes],
+    options: ListenerOptions,
+    observer: Observer | None,
+) -> AsyncIterator[Follower]:
+    """A follower that is to be run; with a store in ``directory`` if there is one. ``public`` are
+    the keys of voters. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
+    history_slots = _history_slots(options.history)
+    store: Store | None = None
+    workers = Workers("trex-listener")
+    try:
+        if directory is not None:
+            from trex_paxos.listeners.store.database import Store, StoreError
+
+            for each in (directory, *directory.parents):
+                if each.is_file():
+                    raise StoreError(f"{each} is a file. The directory of a listener is a folder")
+            if (directory / EVIDENCE_FILE).exists():
+                raise ConfigError(
+                    f"{directory / EVIDENCE_FILE}: this listener stopped, because voters signed "
+                    "contradicting tips. Find out which disk or voter is wrong. Then delete this "
+                    "file and the store beside it."
+                )
+            store = await workers.run(
+                partial(
+                    Store.open,
+                    voters=in_files(cluster, public),
+                    history_slots=history_slots,
+                    fills=isinstance(network, Remembering),
+                ),
+                directory / STORE_FILE,
+                cluster.cluster_id_bytes,
+                name,
+            )
+        yield Follower(
+            cluster,
+            name,
+            directory,
+            store,
+            seed=seed,
+            network=network,
+            options=options,
+            observer=observer,
+            workers=workers,
+        )
+    finally:
+        if store is not None:
+            await workers.run(store.close)
+        workers.close()
+
+
+def _history_slots(wanted: int | str) -> int | None:
+    """Of how many slots ``commits`` and ``history`` keep the rows; None: of all."""
+    if wanted == "all":
+        return None
+    if wanted == "none":
+        return 0
+    if not str(wanted).isdecimal():
+        raise ConfigError(f'history is "all", "none" or a number of slots, not {wanted!r}')
+    return int(wanted)
+
+
+def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
+    """Write the slot, its two chains and the tips that were signed where the listener keeps its
+    store, for whoever must find out."""
+    tips = [
+        {
+            "voter": tip.voter,
+            "ballot": str(tip.ballot),
+            "slot": tip.slot,
+            "chain": tip.chain.hex(),
+            "signature": tip.signature.hex(),
+        }
+        for tip in error.tips
+    ]
+    evidence = {
+        "slot": error.slot,
+        "chain_held": error.chains[0].hex(),
+        "chain_signed": error.chains[1].hex(),
+        "tips": tips,
+    }
+    LOG.error("listener.contradiction", extra={"trex_fields": {"why": str(error), **evidence}})
+    if directory is None:
+        return
+    draft = directory / f".{EVIDENCE_FILE}"
+    try:
+        with draft.open("wb") as file:
+            file.write(msgspec.json.encode(evidence) + b"\n")
+            file.flush()
+            os.fsync(file.fileno())
+        draft.replace(directory / EVIDENCE_FILE)
+    except OSError as full:  # it is in the log, and the next start finds the contradiction again
+        say(logging.ERROR, "listener.evidence.failed", why=str(full))
+
+
+def _decode_jump(
+    offer: SnapshotOffer, data: bytes, base: MetadataState, *, helper: int, skips: bool
+) -> _Jump:
+    """Decode a snapshot, in a thread. Raises :class:`SnapshotError`."""
+    snapshot = decode_snapshot(data)
+    if (snapshot.slot, snapshot.chain) != (offer.slot, offer.chain):
+        raise SnapshotError(f"it is at slot {snapshot.slot}, offered was {offer.slot}")
+    try:
+        state = state_from(snapshot.machine)
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise SnapshotError(f"the metadata in it cannot be decoded: {error}") from error
+    return _Jump(snapshot, state, base, difference(base, state), helper, skips)

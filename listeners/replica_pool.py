@@ -1,0 +1,84 @@
+"""Which listeners share what follows the cluster for them.
+
+Each follower runs in a task of its own, until the last of its listeners is closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Final
+from weakref import WeakKeyDictionary
+
+import anyio
+
+from trex_paxos.listeners.replica import Follower
+
+
+class _Running:
+    """A follower, its task, and the names of its listeners."""
+
+    def __init__(self, opened: AbstractAsyncContextManager[Follower]) -> None:
+        self.names: list[str] = []
+        self.follower: asyncio.Future[Follower] = asyncio.get_running_loop().create_future()
+        self._task = asyncio.create_task(self._run(opened))
+
+    async def _run(self, opened: AbstractAsyncContextManager[Follower]) -> None:
+        try:
+            async with opened as follower:
+                self.follower.set_result(follower)
+                await follower.run()
+        except BaseException as error:
+            if self.follower.done():
+                raise
+            self.follower.set_exception(error)
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether one more listener can use it."""
+        if not self.follower.done():
+            return True
+        return self.follower.exception() is None and not self.follower.result().has_ended
+
+    async def end(self) -> None:
+        """Stop following. Raises what went wrong with that."""
+        if self.follower.done() and self.follower.exception() is None:
+            self.follower.result().stop()
+        else:
+            self._task.cancel()
+        await asyncio.wait([self._task])
+        if not self._task.cancelled():
+            self._task.result()
+
+
+_running: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, list[_Running]]]] = (
+    WeakKeyDictionary()
+)
+"""Of each event loop, by what listeners must have in common to share one."""
+
+
+@asynccontextmanager
+async def following(
+    key: object, name: str, opened: Callable[[], AbstractAsyncContextManager[Follower]]
+) -> AsyncIterator[Follower]:
+    """What follows the cluster for the listener ``name``: that of others with the same ``key``, or
+    a new one. With None it is not shared; nor do two listeners of one name share. Raises what
+    ``opened`` raises."""
+    here = _running.setdefault(asyncio.get_running_loop(), {})
+    shared = here.setdefault(key, []) if key is not None else []
+    running = next((each for each in shared if each.goes_on and name not in each.names), None)
+    if running is None:
+        running = _Running(opened())
+        shared.append(running)
+    running.names.append(name)
+    try:
+        yield await asyncio.shield(running.follower)
+    finally:
+        running.names.remove(name)
+        if not running.names:
+            shared.remove(running)
+            if not shared:
+                here.pop(key, None)
+            with anyio.CancelScope(shield=True):
+                await running.end()

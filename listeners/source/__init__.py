@@ -1,0 +1,5 @@
+"""Where a listener's slots come from: multicast, unicast and catch-up. Start with ``network``."""
+
+from trex_paxos.listeners.source.network import Network
+
+__all__ = ["Network"]

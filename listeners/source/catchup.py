@@ -1,0 +1,439 @@
+"""Catch-up: how a listener fetches what it missed.
+
+It asks the archive of a voter, or another listener, over TLS: for entries, or for a snapshot if the
+log no longer reaches back.  Voters have signed what comes of it (``trust``), whoever sends it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import random
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from types import MappingProxyType
+from typing import IO, Final, TypeAlias
+
+import anyio
+import msgspec
+from anyio.streams.tls import TLSAttribute, TLSStream
+
+from trex_paxos.core.access import Holder, why_not_voter
+from trex_paxos.core.addresses import with_port
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.wire.frames import (
+    Channel,
+    Frame,
+    FrameBuffer,
+    FrameError,
+    Identity,
+    decode_catchup,
+    encode_body,
+    frame,
+)
+from trex_paxos.core.wire.messages import (
+    VOTER_ID_MAX,
+    AskOther,
+    CatchupEntries,
+    CatchupMessage,
+    CatchupRequest,
+    SnapshotChunk,
+    SnapshotOffer,
+    SnapshotRequest,
+    decode_value,
+)
+from trex_paxos.listeners.source.relay import HELPED_ROLES, Revoked
+from trex_paxos.listeners.source.trust import Trust
+from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
+from trex_paxos.runtime.net.sockets import resolved
+
+CONNECT_DEADLINE_S: Final = 2.0
+"""Longest wait for a TCP connection, in seconds."""
+ANSWER_DEADLINE_S: Final = 5.0
+"""Longest wait for the whole answer to one request, in seconds."""
+SNAPSHOT_BYTES_MAX: Final = 1 << 32
+"""Largest snapshot a listener downloads, in bytes."""
+MARK_SPREAD_S: Final = 1.0
+"""A voter is asked for its address mark at a random time within so many seconds: hundreds of
+listeners may want to know at once."""
+LOG: Final = logging.getLogger("trex.listener")
+_READ_BYTES: Final = 1 << 18
+_BROKEN: Final = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, ConfigError)
+"""What ends a conversation, or keeps it from beginning."""
+_BEYOND: Final = 1 << 62
+"""No voter has this slot: asked for it, it answers with its signed tip alone."""
+
+CatchupAnswer: TypeAlias = CatchupEntries | SnapshotOffer | AskOther
+
+
+class CatchupError(Exception):
+    """A catch-up request to ``helper`` failed (``reason``). Another one may answer."""
+
+    def __init__(self, helper: int, reason: str) -> None:
+        who = "voter" if helper <= VOTER_ID_MAX else "listener"
+        super().__init__(f"{who} {helper}: {reason}")
+        self.helper = helper
+        self.reason = reason
+
+
+def values_good(values: tuple[bytes, ...]) -> bool:
+    """Whether each of them can be decoded."""
+    try:
+        for value in values:
+            decode_value(value)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return False
+    return True
+
+
+class _Download:
+    """A snapshot on its way: the bytes so far in an unnamed temporary file, and their digest."""
+
+    def __init__(self, offer: SnapshotOffer, directory: Path | None) -> None:
+        self.offer = offer
+        self.offset = 0
+        self.digest = hashlib.blake2b(digest_size=32)
+        self.file: IO[bytes] = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - kept open
+
+    def add(self, data: bytes) -> None:
+        self.file.write(data)
+        self.digest.update(data)
+        self.offset += len(data)
+
+    def read(self) -> bytes:
+        self.file.seek(0)
+        return self.file.read()
+
+
+def _why_ignored(
+    cluster: ClusterConfig, voter: int, places: Sequence[tuple[str, int]], reason: str
+) -> str:
+    """For the log. ``reason`` is why ``voter`` could not be asked for its address mark; "": it
+    was asked."""
+    there = f"voter {voter} at " + " or ".join(with_port(*place) for place in places)
+    copy = f"give it another [stream] group than {cluster.stream.group} in its cluster file."
+    if not reason:
+        return (
+            f"A copy of this cluster is running, and what it sends is ignored. It signs as voter "
+            f"{voter}, but it is not {there}. To keep the two apart, {copy}"
+        )
+    return (
+        f"Messages signed as voter {voter} come from a cluster with other addresses, and are "
+        f"ignored. Only {there} can confirm them, and it could not be asked: {reason}. If voters "
+        "have moved, bring the new cluster file to this machine. If a copy of this cluster is "
+        f"running, {copy}"
+    )
+
+
+def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
+    """Why ``helper`` is not to be believed there, where ``holder`` showed its certificate; "" if it
+    is."""
+    if holder.serial in revoked():
+        return f"the certificate of {holder.grant.name!r} was revoked"
+    if helper <= VOTER_ID_MAX:
+        return why_not_voter(holder.grant, helper)
+    if holder.grant.role not in HELPED_ROLES:
+        return f"its certificate has the role {holder.grant.role}, not listener"
+    return ""
+
+
+class Conversation:
+    """One TLS connection at a time, to a voter's archive or another listener: one request, one
+    answer. It is kept for the next request to the same helper. Each step has its deadline."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        credentials: Credentials,
+        counters: Counter[str],
+        addresses: Mapping[int, tuple[str, int]],
+        revoked: Revoked,
+        voters: Callable[[], Voters] | None = None,
+    ) -> None:
+        """``voters`` says who votes by the log; without it they are those of ``cluster``."""
+        self._voters = voters or (lambda: Voters(cluster))
+        self._addresses = addresses
+        self._revoked = revoked
+        self._cluster = cluster
+        self._credentials = credentials
+        self._counters = counters
+        self._identity = Identity(cluster.cluster_id_bytes)
+        self._stream: TLSStream | None = None
+        self._helper = 0
+        self._buffer = FrameBuffer(cluster.cluster_id_bytes, Channel.CATCHUP)
+
+    async def ask(self, helper: int, request: CatchupMessage) -> CatchupMessage:
+        """The answer of ``helper``. Raises :class:`CatchupError`."""
+        return (await self.hear(helper, request))[1]
+
+    async def hear(self, helper: int, request: CatchupMessage) -> tuple[Frame, CatchupMessage]:
+        """As :meth:`ask`, with the frame of the answer: its header says which disk speaks."""
+        self._counters["catchup_requests"] += 1
+        try:
+            stream = await self._connected(helper)
+            with anyio.fail_after(ANSWER_DEADLINE_S):
+                await stream.send(frame(self._identity, Channel.CATCHUP, encode_body(request)))
+                answer = await self._next_frame(stream)
+            return answer, decode_catchup(answer.body)
+        except TimeoutError as error:
+            await self.hang_up()
+            raise CatchupError(helper, "it did not answer in time") from error
+        except FrameError as error:
+            await self.hang_up()
+            self._counters[f"dropped_{error.reason}"] += 1
+            raise CatchupError(
+                helper, f"it sent something that is no message of this cluster ({error.reason})"
+            ) from error
+        except _BROKEN as error:
+            await self.hang_up()
+            why = tls_trouble(error.__cause__ or error) or str(error) or type(error).__name__
+            raise CatchupError(helper, why) from error
+        except BaseException:
+            # Cancelled in the middle of an answer: the connection cannot be used again.
+            await self.hang_up()
+            raise
+
+    async def _connected(self, helper: int) -> TLSStream:
+        if self._stream is not None and self._helper == helper:
+            return self._stream
+        await self.hang_up()
+        places = self._places(helper)
+        for host, port in places[:-1]:
+            try:
+                return await self._connect(helper, host, port)
+            except _BROKEN:
+                continue  # it may be at the next
+        return await self._connect(helper, *places[-1])
+
+    def _places(self, helper: int) -> tuple[tuple[str, int], ...]:
+        """Where ``helper`` may be, at least one host and port."""
+        if helper > VOTER_ID_MAX:
+            if helper not in self._addresses:
+                raise ConfigError("it no longer offers catch-up")
+            return (self._addresses[helper],)
+        found = self._voters().archives(helper)
+        if not found:
+            raise ConfigError("neither the log nor the cluster file says where it is")
+        return found
+
+    async def _connect(self, helper: int, host: str, port: int) -> TLSStream:
+        with anyio.fail_after(CONNECT_DEADLINE_S):
+            stream = await anyio.connect_tcp(
+                await resolved(host),
+                port,
+                ssl_context=self._credentials.client,
+                tls_standard_compatible=False,
+            )
+        session = stream.extra(TLSAttribute.ssl_object)  # noqa: S610 - not SQL
+        try:
+            holder = other_end(session, self._cluster.cluster_id_bytes)
+            why = why_not_ask(helper, self._revoked, holder)
+            if why:
+                raise ConfigError(why)
+        except ConfigError:
+            await anyio.aclose_forcefully(stream)
+            raise
+        self._stream, self._helper = stream, helper
+        self._buffer = FrameBuffer(self._cluster.cluster_id_bytes, Channel.CATCHUP)
+        return stream
+
+    async def _next_frame(self, stream: TLSStream) -> Frame:
+        while True:
+            data = await stream.receive(_READ_BYTES)
+            self._counters["catchup_bytes"] += len(data)
+            frames = self._buffer.feed(data)
+            if len(frames) > 1:
+                raise FrameError("length")
+            if frames:
+                return frames[0]
+
+    async def hang_up(self) -> None:
+        """Close the connection, if there is one."""
+        stream, self._stream, self._helper = self._stream, None, 0
+        if stream is not None:
+            with anyio.CancelScope(shield=True), suppress(OSError):
+                await anyio.aclose_forcefully(stream)
+
+
+class CatchupClient(Conversation):
+    """Fetches what was missed from voters' archives and other listeners.
+
+    ``addresses`` says where listeners help, ``revoked`` which certificates are no longer good.
+    ``counters`` counts ``catchup_requests``, ``catchup_bytes`` and ``snapshot_chunks``.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        credentials: Credentials,
+        name: str,
+        counters: Counter[str],
+        directory: Path | None,
+        trust: Trust,
+        *,
+        addresses: Mapping[int, tuple[str, int]] = MappingProxyType({}),
+        revoked: Revoked = frozenset,
+        past: bool = False,
+    ) -> None:
+        """With ``past`` archives answer everybody else first."""
+        super().__init__(cluster, credentials, counters, addresses, revoked, lambda: trust.voters)
+        self._trust = trust
+        self._name = name
+        self._past = past
+        self._directory = directory
+        self._download: _Download | None = None
+        self._thread = Workers("trex-catchup")
+        self._questions: set[asyncio.Task[None]] = set()
+        """Conversations about address marks, beside the main one."""
+        if trust.ask is None:
+            trust.ask = self._ask_mark
+
+    async def aclose(self) -> None:
+        """Close the connection and forget an unfinished download."""
+        for question in self._questions:
+            question.cancel()
+        if self._questions:
+            await asyncio.wait(self._questions)
+        self._thread.close()
+        await self.hang_up()
+        self._drop_download()
+
+    async def newest(self, voter: int, first: int) -> CatchupAnswer:
+        """As :meth:`entries`, but a snapshot that is beyond slot ``first`` is preferred."""
+        return await self._entries(
+            voter, CatchupRequest(self._name, first, state=True, past=self._past)
+        )
+
+    async def entries(self, helper: int, first: int) -> CatchupAnswer:
+        """Ask ``helper`` (a voter, or above VOTER_ID_MAX a listener) for fixed entries from slot
+        ``first``; what it answers is signed by voters.
+
+        Raises :class:`CatchupError` when it cannot be reached, is silent beyond the deadline, or
+        answers something else than was asked; ``ContradictionError`` when what it answers and what
+        is proven cannot both be.
+        """
+        return await self._entries(helper, CatchupRequest(self._name, first, past=self._past))
+
+    async def _entries(self, helper: int, request: CatchupRequest) -> CatchupAnswer:
+        first = request.first
+        answer = await self.ask(helper, request)
+        match answer:
+            case CatchupEntries():
+                answer = self._trust.readable(answer)
+                if helper <= VOTER_ID_MAX:
+                    self._trust.given(helper, answer.tip)
+                good = answer.first == first and values_good(answer.values)
+                signed = good and self._trust.entries(answer)
+            case SnapshotOffer():
+                good = answer.slot >= first and 0 < answer.size_bytes <= SNAPSHOT_BYTES_MAX
+                good = good and helper <= VOTER_ID_MAX  # a listener has none
+                signed = good and self._trust.offer(answer)
+            case AskOther():
+                if self._past:
+                    await self.hang_up()  # it asks later: its place is for who must catch up now
+                return answer
+            case _:
+                good = signed = False
+        if signed and isinstance(answer, CatchupEntries | SnapshotOffer):
+            return answer
+        await self.hang_up()
+        if good:
+            self._counters["dropped_unsigned"] += 1
+            raise CatchupError(helper, "its answer is not signed by a voter of this cluster")
+        raise CatchupError(helper, f"its answer ({type(answer).__name__}) does not fit the request")
+
+    async def snapshot(self, offer: SnapshotOffer, voters: Sequence[int]) -> bytes:
+        """Download the offered snapshot and return its bytes, verified by the offer's digest.
+
+        ``voters`` are asked in turn: whoever fails is followed by the next at the offset reached,
+        and it gives up when all failed in a row. An unfinished download is kept, and goes on when
+        the same snapshot is offered again.  Raises :class:`CatchupError`.
+        """
+        held = self._download
+        if held is None or held.offer.slot != offer.slot or held.offer.digest != offer.digest:
+            self._drop_download()
+            held = self._download = _Download(offer, self._directory)
+        failed: CatchupError | None = None
+        turn = failures = 0
+        while held.offset < offer.size_bytes:
+            voter = voters[turn % len(voters)]
+            try:
+                data = await self._chunk(voter, offer, held.offset)
+            except CatchupError as error:
+                failed = error
+                failures += 1
+                turn += 1
+                if failures == len(voters):
+                    raise CatchupError(voter, f"snapshot {offer.slot}: {failed.reason}") from failed
+                self._counters["snapshot_resumed"] += 1
+                continue
+            failures = 0
+            await self._thread.run(held.add, data)
+            self._counters["snapshot_chunks"] += 1
+        good = held.digest.digest() == offer.digest
+        try:
+            if not good:
+                voter = voters[turn % len(voters)]
+                raise CatchupError(
+                    voter, f"snapshot {offer.slot} was damaged on the way: its digest is wrong"
+                )
+            return await self._thread.run(held.read)
+        finally:
+            self._drop_download()
+
+    async def _chunk(self, voter: int, offer: SnapshotOffer, offset: int) -> bytes:
+        answer = await self.ask(voter, SnapshotRequest(offer.slot, offset))
+        match answer:
+            case SnapshotChunk(slot=offer.slot, offset=at, data=data) if at == offset and data:
+                if offset + len(data) <= offer.size_bytes:
+                    return data
+                reason = "it sent more bytes than the snapshot has"
+            case SnapshotChunk():
+                reason = "it sent another part of the snapshot than requested"
+            case AskOther():
+                raise CatchupError(voter, answer.reason)
+            case _:
+                reason = f"its answer ({type(answer).__name__}) does not fit the request"
+        await self.hang_up()
+        raise CatchupError(voter, reason)
+
+    def _ask_mark(self, voter: int, heard: int) -> None:
+        question = asyncio.get_running_loop().create_task(self._learn_mark(voter, heard))
+        self._questions.add(question)
+        question.add_done_callback(self._questions.discard)
+
+    async def _learn_mark(self, voter: int, heard: int) -> None:
+        """Ask ``voter``, at its address in the log or in the cluster file, for its address mark:
+        somebody who has its key was heard under the mark ``heard``, which is not known; or (0) it
+        is new."""
+        await asyncio.sleep(random.uniform(0, MARK_SPREAD_S))  # noqa: S311 - spreads questions
+        talk = Conversation(
+            self._cluster, self._credentials, self._counters, {}, self._revoked, self._voters
+        )
+        reason = ""
+        try:
+            answer = await talk.ask(voter, CatchupRequest(self._name, _BEYOND))
+            if isinstance(answer, CatchupEntries):
+                self._trust.given(voter, answer.tip)
+            else:
+                reason = answer.reason if isinstance(answer, AskOther) else "it answered wrongly"
+        except CatchupError as error:
+            reason = error.reason
+        finally:
+            await talk.hang_up()
+        if heard and not self._trust.marks.knows(heard):
+            why = _why_ignored(self._cluster, voter, self._voters().archives(voter), reason)
+            LOG.warning(
+                "listener.copy.ignored", extra={"trex_fields": {"voter": voter, "why": why}}
+            )
+
+    def _drop_download(self) -> None:
+        held, self._download = self._download, None
+        if held is not None:
+            held.file.close()

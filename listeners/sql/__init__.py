@@ -1,0 +1,1 @@
+"""Running the SELECTs of users, within limits of time and memory."""

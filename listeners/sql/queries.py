@@ -1,0 +1,462 @@
+"""SQL for users: one SELECT at a time that can hurt neither the listener nor its store.
+
+This module alone runs SQL that somebody else wrote.  What holds, each claim with a test:
+
+==========================  ======================================================================
+a write in any disguise     ``BEGIN TRANSACTION READ ONLY``: the engine refuses it (a CTE with
+                            DELETE … RETURNING has statement type SELECT, so looking is not enough)
+a text that never parses    its length and its open brackets are bounded before the engine sees it
+any other statement         exactly one statement, of type SELECT, is let through to the engine
+files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
+settings                    ``lock_configuration=true``; set by the store
+state between requests      each query has a connection of its own, closed after it
+a query that never ends     interrupted at its deadline
+a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
+                            joins, aggregates, but not a single vast string or list
+                            (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
+a huge result               rows and bytes are counted while they are fetched, not after
+a value deep in values      refused over the socket above NESTING_MAX levels
+a hostile neighbour         directory 0700, socket 0600, the peer's uid checked
+==========================  ======================================================================
+
+``duckdb`` is imported where a query is run, not by a client of the socket (``unix_socket``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+import resource
+import threading
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+
+import anyio
+import anyio.abc
+import msgspec
+
+from trex_paxos.runtime.aio.thread_pool import Workers, tell
+
+if TYPE_CHECKING:
+    import duckdb
+from trex_paxos.listeners.sql.memory import _mapped_bytes
+
+SQL_BYTES_MAX: Final = 1 << 16
+"""Longest query text, in bytes of UTF-8. DuckDB parses with Python's lock held, so that the loop
+waits meanwhile, and cannot be interrupted at it; on some texts the time grows with their square."""
+BRACKETS_MAX: Final = 64
+"""Most brackets, ``( [ {``, open at once in a query: a thousand unclosed parentheses take DuckDB's
+parser seconds, and four thousand a minute, growing with the cube; and its binder cannot be
+interrupted at a list of lists, which it takes a gigabyte and seconds for."""
+ROWS_MAX: Final = 200_000
+"""Most rows of one result."""
+RESULT_BYTES_MAX: Final = 32 << 20
+"""Largest result, in encoded bytes."""
+DEADLINE_MS: Final = 10_000
+"""Deadline of a query that names none, in milliseconds."""
+DEADLINE_MS_MAX: Final = 600_000
+"""Longest deadline a query may ask for, in milliseconds."""
+QUERIES_MAX: Final = 4
+"""Most queries running at once; one more waits, within its deadline."""
+RELIEVE_S: Final = 2.0
+"""How long a store that lacks memory waits for interrupted queries, in seconds."""
+CLOSE_S: Final = 2.0
+"""How long closing waits for interrupted queries, in seconds."""
+HEADROOM_BYTES_MIN: Final = 256 << 20
+"""While others run, no query begins in a contained process that can map less than this."""
+
+_FETCH_ROWS: Final = 2048
+_TAKEN: Final = "other queries use all the memory now; try again later"
+_TOO_DEEP: Final = "a value of the result is nested too deeply; select a part of it"
+_INTERRUPT_AGAIN_S: Final = 0.05
+_log: Final = logging.getLogger("trex.listener")
+FILLING_FORMAT: Final = 1 << 16
+"""The format number of a store is at least this while ``commits`` and ``history`` are being
+filled."""
+_FILLED_LATER: Final = frozenset(("commits", "history"))
+
+
+# --- errors ---------------------------------------------------------------------------------
+
+
+class SqlError(Exception):
+    """A query was not answered. The class says why, the text what to do; nothing was changed."""
+
+
+class SqlRefusedError(SqlError):
+    """Not one SELECT, or it wants what a reader may not: writes, files, extensions, settings."""
+
+
+class SqlInvalidError(SqlError):
+    """The engine does not accept it: syntax, unknown name, wrong type, failed conversion."""
+
+
+class SqlDeadlineError(SqlError):
+    """Not done by its deadline (or, with ``at_least_slot``, the store did not get there)."""
+
+
+class SqlTooLargeError(SqlError):
+    """The text, or the result, is over its limit. Add a LIMIT or aggregate."""
+
+
+class SqlMemoryError(SqlError):
+    """It needs more memory than the store's limit, or the store needed that memory itself."""
+
+
+class SqlBusyError(SqlError):
+    """Too many connections, or queries, at once. Try again later."""
+
+
+class SqlUnavailableError(SqlError):
+    """No listener answers here, it is stopping, its disk cannot be read, or it hung up."""
+
+
+class HistoryError(SqlError):
+    """It reads ``commits`` or ``history``, which are still being filled; or (``begin``) only the
+    slot with which they begin, which is not known yet. Listeners wait and ask again, so nobody else
+    sees it."""
+
+    def __init__(self, *, begin: bool) -> None:
+        super().__init__("commits and history are still being filled")
+        self.begin: Final = begin
+
+
+# --- what is asked and answered ----------------------------------------------------------------
+
+
+ReadLevel: TypeAlias = Literal["local", "linearizable"]
+"""How fresh an answer is: as of what is here, or with every write that was acknowledged, to
+anybody, before the question."""
+
+
+class QueryResult(msgspec.Struct, frozen=True):
+    """``rows`` of a SELECT as of ``slot`` (stored), ``lag`` slots behind the tip heard last.
+    ``types`` are DuckDB's names of the columns' types."""
+
+    columns: tuple[str, ...]
+    types: tuple[str, ...]
+    rows: tuple[tuple[Any, ...], ...]
+    slot: int
+    lag: int
+
+
+# --- one query ------------------------------------------------------------------------------
+
+
+def run_select(
+    connection: duckdb.DuckDBPyConnection,
+    sql: str,
+    *,
+    rows_max: int = ROWS_MAX,
+    bytes_max: int = RESULT_BYTES_MAX,
+) -> QueryResult:
+    """Run one SELECT on ``connection``, a cursor of the store that nobody else uses; blocking.
+
+    Its transaction is read only, sees one stored slot whole, and is rolled back. ``interrupt()``
+    on the connection from another thread ends it as :class:`SqlDeadlineError`.
+    Raises :class:`SqlError`.
+    """
+    import duckdb
+
+    try:
+        if len(sql.encode()) > SQL_BYTES_MAX:
+            raise SqlTooLargeError(f"the query is longer than {SQL_BYTES_MAX} bytes")
+        if _brackets(sql) > BRACKETS_MAX:
+            raise SqlTooLargeError(f"more than {BRACKETS_MAX} brackets are open at once")
+        statements = connection.extract_statements(sql)
+        if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
+            kinds = ", ".join(statement.type.name for statement in statements) or "nothing"
+            raise SqlRefusedError(f"exactly one SELECT is run here, this is: {kinds}")
+        connection.execute("BEGIN TRANSACTION READ ONLY")
+        # The first read pins what the transaction sees, so that `slot` belongs to the rows.
+        here = connection.execute(
+            "SELECT stored, lag, format FROM main.listener, internal.identity"
+        ).fetchone()
+        assert here is not None
+        if here[2] >= FILLING_FORMAT:
+            _check_filled(connection, sql)
+        connection.execute(statements[0])
+        described = connection.description or []
+        for column, kind, *_ in described:
+            if "WITH TIME ZONE" in str(kind):  # DuckDB needs another package to bring it here
+                raise SqlRefusedError(
+                    f"column {column!r} has a time zone, which cannot be sent. Cast it to "
+                    "TIMESTAMP: that is the time in UTC."
+                )
+        rows: list[tuple[Any, ...]] = []
+        size_bytes = 0
+        while chunk := connection.fetchmany(_FETCH_ROWS):
+            rows.extend(chunk)
+            size_bytes += sum(map(_size_bytes, chunk))
+            if len(rows) > rows_max:
+                raise SqlTooLargeError(f"the result has more than {rows_max} rows; add a LIMIT")
+            if size_bytes > bytes_max:
+                raise SqlTooLargeError(f"the result is larger than {bytes_max} bytes; select less")
+        connection.rollback()
+    except (duckdb.Error, MemoryError, RecursionError, ValueError, OverflowError) as error:
+        raise _translated(error) from error
+    columns = tuple(str(column[0]) for column in described)
+    types = tuple(str(column[1]) for column in described)
+    return QueryResult(columns, types, tuple(rows), int(here[0]), int(here[1]))
+
+
+def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
+    """Raise :class:`HistoryError` if the answer depends on what is not filled yet."""
+    names = set(map(str.casefold, connection.get_table_names(sql)))  # through views and macros
+    if not _FILLED_LATER.isdisjoint(names):
+        raise HistoryError(begin=False)
+    if "cursor" in names:  # the view ``listener`` is made of it
+        begun = connection.execute("SELECT begun FROM internal.filling").fetchone()
+        plan = connection.execute(f"EXPLAIN (FORMAT json) {sql}").fetchall()
+        if begun == (False,) and "history_from_slot" in str(plan):
+            raise HistoryError(begin=True)
+
+
+def _brackets(sql: str) -> int:
+    """How many brackets are open at once at most; told by DuckDB's own tokenizer, so that none in
+    a text or a comment counts."""
+    count = sum(map(sql.count, "([{"))
+    if count <= BRACKETS_MAX:
+        return count
+    import duckdb
+
+    text = sql.encode()
+    held = most = 0
+    for offset, _ in duckdb.tokenize(sql):
+        token = text[offset : offset + 1]
+        if token in (b"(", b"[", b"{"):
+            held += 1
+            most = max(most, held)
+        elif token in (b")", b"]", b"}"):
+            held -= 1
+    return most
+
+
+def _size_bytes(value: object) -> int:
+    """About the encoded size of a value; exact enough to bound a result."""
+    match value:
+        case str() | bytes():
+            return 5 + len(value)
+        case list() | tuple():
+            return 5 + sum(map(_size_bytes, value))
+        case dict():
+            return 5 + sum(_size_bytes(key) + _size_bytes(item) for key, item in value.items())
+        case _:
+            return 9
+
+
+def _translated(error: Exception) -> SqlError:
+    import duckdb
+
+    # DuckDB's texts show the query with the place marked: keep them, less what is about settings.
+    text = str(error).split("\n\nPossible solutions")[0].strip() or type(error).__name__
+    match error:
+        case duckdb.InterruptException():
+            return SqlDeadlineError(
+                "the query was interrupted, at its deadline or because the store needed its memory"
+            )
+        case RecursionError():
+            return SqlTooLargeError(_TOO_DEEP)
+        case duckdb.OutOfMemoryException() | MemoryError():
+            return SqlMemoryError(
+                f"the query needs more memory than it may have ({text.splitlines()[0]})"
+            )
+        case duckdb.PermissionException() | duckdb.TransactionException():
+            return SqlRefusedError(text)
+        case duckdb.FatalException() | duckdb.ConnectionException():
+            return SqlUnavailableError(text)
+        case _:
+            return SqlInvalidError(text)
+
+
+class Queries:
+    """Runs users' queries: each in a thread and on a connection of its own, never in the way of
+    the writer, whose thread and connection are others. The threads are there from the start, for
+    the reason that ``workers`` tells.
+
+    ``connect`` lends a fresh cursor of the store; ``tip`` the newest slot known to be fixed, from
+    which the lag is told. At most ``queries_max`` run at once.
+    """
+
+    def __init__(
+        self,
+        connect: Callable[[], AbstractContextManager[duckdb.DuckDBPyConnection]],
+        *,
+        tip: Callable[[], int] = lambda: 0,
+        queries_max: int = QUERIES_MAX,
+    ) -> None:
+        self.connect: Final = connect
+        self._tip = tip
+        self._places = anyio.Semaphore(queries_max)
+        self._running: set[_Running] = set()
+        self._closed = False
+        self.runners: Final = Workers("trex-query", queries_max)
+        self.interrupters: Final = Workers("trex-interrupt", queries_max)
+
+    @property
+    def running(self) -> int:
+        """Queries running now, those given up but not yet stopped included."""
+        return len(self._running)
+
+    async def run(
+        self,
+        sql: str,
+        *,
+        deadline_ms: int = DEADLINE_MS,
+        rows_max: int = ROWS_MAX,
+        bytes_max: int = RESULT_BYTES_MAX,
+    ) -> QueryResult:
+        """The answer to one SELECT. Raises :class:`SqlError`. Cancelling it interrupts the query.
+
+        It returns at its deadline even if the engine is inside one call that cannot be interrupted;
+        that query keeps its place until it stops.
+        """
+        self._check_open()
+        deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
+        running: _Running | None = None
+        try:
+            with anyio.move_on_after(deadline_ms / 1000):
+                await self._places.acquire()
+                running = self._started(sql, rows_max, bytes_max)
+                await running.done.wait()
+            if running is None:
+                raise SqlBusyError(
+                    f"too many other queries were running for {deadline_ms} ms; try again later"
+                )
+            if not running.done.is_set():
+                running.interrupt()
+                raise SqlDeadlineError(
+                    f"the query was not done in {deadline_ms} ms and was interrupted"
+                )
+        except anyio.get_cancelled_exc_class():
+            if running is not None:
+                running.interrupt()
+                with anyio.move_on_after(CLOSE_S, shield=True):
+                    await running.done.wait()
+            raise
+        if running.error is not None:
+            raise running.error
+        result = running.result
+        if result is None:  # memory was short even for saying why
+            raise SqlMemoryError(_TAKEN)
+        return msgspec.structs.replace(result, lag=max(result.lag, self._tip() - result.slot))
+
+    def relieve(self) -> None:
+        """Interrupt every running query, because the store needs their memory, and wait until they
+        let go of it (RELIEVE_S at most). For ``Store.relieve``: called in the store's thread."""
+        running = tuple(self._running)
+        for query in running:
+            query.interrupt(for_the_store=True)
+        deadline = time.monotonic() + RELIEVE_S
+        for query in running:
+            query.wait_finished(max(0.0, deadline - time.monotonic()))
+
+    async def close(self) -> None:
+        """Interrupt what runs, refuse what comes, and wait until all are through, CLOSE_S at most;
+        to be called before the store is closed."""
+        self._closed = True
+        with anyio.move_on_after(CLOSE_S, shield=True):
+            for query in tuple(self._running):
+                query.interrupt()
+            for query in tuple(self._running):
+                await query.done.wait()
+        self.runners.close()
+        self.interrupters.close()
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise SqlUnavailableError("the store is closed")
+
+    def _started(self, sql: str, rows_max: int, bytes_max: int) -> _Running:
+        """A query in the place just taken, which it gives back when it ends."""
+        try:
+            self._check_open()
+            if self._running:  # else what is mapped is the allocators' own, for this one to use
+                _check_headroom()
+            running = _Running(self, sql, rows_max, bytes_max)
+            self.runners.submit(running.run)
+        except BaseException:
+            self._places.release()
+            raise
+        self._running.add(running)
+        return running
+
+    def ended(self, running: _Running) -> None:
+        """``running`` is through: its place is free."""
+        self._running.discard(running)
+        self._places.release()
+        running.done.set()
+
+
+class _Running:
+    """One query, run in one thread and interrupted from another."""
+
+    def __init__(self, queries: Queries, sql: str, rows_max: int, bytes_max: int) -> None:
+        self.done = anyio.Event()
+        self.result: QueryResult | None = None
+        self.error: SqlError | None = None
+        self._queries = queries
+        self._select = functools.partial(
+            run_select, sql=sql, rows_max=rows_max, bytes_max=bytes_max
+        )
+        self._loop = asyncio.get_running_loop()
+        self._connection: duckdb.DuckDBPyConnection | None = None
+        self._interrupted = threading.Event()
+        self._for_the_store = False
+        self._finished = threading.Event()
+
+    def interrupt(self, *, for_the_store: bool = False) -> None:
+        """End it soon. DuckDB forgets an interrupt that comes between two statements, so it is
+        repeated until the query's thread is through."""
+        self._for_the_store = self._for_the_store or for_the_store
+        if not self._interrupted.is_set():
+            self._interrupted.set()
+            self._queries.interrupters.submit(self._insist)
+
+    def wait_finished(self, timeout_s: float) -> None:
+        """Wait until its thread is through; any thread but the loop's may."""
+        self._finished.wait(timeout_s)
+
+    def _insist(self) -> None:
+        while not self._finished.is_set():
+            connection = self._connection
+            if connection is not None:
+                with suppress(Exception):  # it may be closed by now
+                    connection.interrupt()
+            self._finished.wait(_INTERRUPT_AGAIN_S)
+
+    def run(self) -> None:
+        """Run it, in this thread. Raises nothing."""
+        try:
+            with self._queries.connect() as connection:
+                self._connection = connection
+                try:
+                    if self._interrupted.is_set():
+                        raise SqlDeadlineError("the query was interrupted before it began")
+                    self.result = self._select(connection)
+                    if self._for_the_store:  # a failed transaction may have shown through
+                        raise SqlDeadlineError("the query was interrupted at its end")
+                finally:
+                    self._finished.set()
+        except (SqlError, MemoryError) as error:
+            self.error = error if isinstance(error, SqlError) else SqlMemoryError(str(error))
+            if self._for_the_store:
+                self.error = SqlMemoryError(
+                    "the query was interrupted, because the store needed its memory; try again"
+                )
+        except Exception as error:  # noqa: BLE001 - whatever it is, it is an answer to one query
+            self.error = SqlUnavailableError(f"{type(error).__name__}: {error}")
+        finally:
+            self._finished.set()
+            tell(self._loop, functools.partial(self._queries.ended, self))
+
+
+def _check_headroom() -> None:
+    """Raise :class:`SqlMemoryError` where this process is contained and near its bound: one more
+    query could take what its loop needs."""
+    bound, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if bound != resource.RLIM_INFINITY and bound - _mapped_bytes() < HEADROOM_BYTES_MIN:
+        raise SqlMemoryError(_TAKEN)

@@ -1,0 +1,458 @@
+"""SQL on a local socket: the server, its clients and their messages.
+
+On the socket a message is 4 bytes length (big-endian), then a MessagePack array: a client sends
+:class:`Request`, the server answers each with one :class:`Rows` or :class:`Failure`, in order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import stat
+import struct
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import anyio
+import anyio.abc
+import msgspec
+
+from trex_paxos.listeners.sql.queries import (
+    _TAKEN,
+    _TOO_DEEP,
+    DEADLINE_MS,
+    SQL_BYTES_MAX,
+    QueryResult,
+    ReadLevel,
+    SqlBusyError,
+    SqlDeadlineError,
+    SqlError,
+    SqlInvalidError,
+    SqlMemoryError,
+    SqlRefusedError,
+    SqlTooLargeError,
+    SqlUnavailableError,
+    _log,
+)
+from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.net.acceptor import Acceptor
+from trex_paxos.runtime.net.unix import private_socket, remove_own
+
+NESTING_MAX: Final = 64
+"""Most levels of lists, structs and maps of a value that is sent over the socket."""
+ENCODERS: Final = 2
+"""Threads that encode answers: the largest takes a second, in which the loop goes on."""
+CONNECTIONS_MAX: Final = 32
+"""Most connections to the socket; one more is told so and closed."""
+CONNECTIONS_WAITING_MAX: Final = 100
+"""Most connections that wait to be accepted."""
+IDLE_S: Final = 60.0
+"""A connection without a request for this many seconds is closed."""
+SOCKET_AGAIN_S: Final = 1.0
+"""Seconds between two looks at whether the socket's file is still there."""
+REQUEST_S: Final = 5.0
+"""A request must arrive whole within this many seconds of its first byte, and its answer be taken
+within as many of being sent."""
+_REQUEST_MARGIN_BYTES: Final = 64
+_LENGTH: Final = struct.Struct(">I")
+_PEER: Final = struct.Struct("3i")
+_SOCKET_PATH_BYTES_MAX: Final = 107
+ERRORS: Final[dict[str, type[SqlError]]] = {
+    error.__name__: error
+    for error in (
+        SqlRefusedError,
+        SqlInvalidError,
+        SqlDeadlineError,
+        SqlTooLargeError,
+        SqlMemoryError,
+        SqlBusyError,
+        SqlUnavailableError,
+    )
+}
+"""The class that a :class:`Failure` names."""
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """Run ``sql``, within ``deadline_ms``, once slot ``at_least_slot`` is stored (None: now)."""
+
+    sql: str
+    deadline_ms: int = DEADLINE_MS
+    at_least_slot: int | None = None
+    read: ReadLevel = "local"
+
+
+class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """The answer. Values are plain: texts, numbers, booleans, None, lists and maps; dates,
+    decimals and integers over 64 bits are texts. ``read`` is how fresh they are: an older listener
+    passes over what it is asked."""
+
+    columns: tuple[str, ...]
+    types: tuple[str, ...]
+    rows: tuple[tuple[Any, ...], ...]
+    slot: int
+    lag: int
+    read: ReadLevel = "local"
+
+
+class Failure(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """No answer: ``error`` is the name of a class of the tree above, ``message`` its text."""
+
+    error: str
+    message: str
+
+
+Response: TypeAlias = Rows | Failure
+RunQuery: TypeAlias = Callable[[Request], Awaitable[QueryResult]]
+"""What the listener gives to :func:`serve_sql`; it raises :class:`SqlError`."""
+_encoder: Final = msgspec.msgpack.Encoder(decimal_format="string")
+_request: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
+_response: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
+
+
+def _plain(value: object, levels: int = NESTING_MAX) -> object:
+    """``value`` as MessagePack has it. Raises :class:`SqlTooLargeError` for one nested deeper."""
+    match value:
+        case None | bool() | float() | str() | bytes():
+            return value
+        case int():
+            return value if -(1 << 63) <= value < 1 << 64 else str(value)
+        case list() | tuple() | dict() if levels == 0:
+            raise SqlTooLargeError(_TOO_DEEP)
+        case list() | tuple():
+            return [_plain(item, levels - 1) for item in value]
+        case dict():
+            return {str(key): _plain(item, levels - 1) for key, item in value.items()}
+        case _:
+            return str(value)
+
+
+def _encoded_answer(result: QueryResult, read: ReadLevel) -> bytes:
+    """The message that answers with ``result``. Raises :class:`SqlError`."""
+    try:
+        rows = tuple(tuple(_plain(value) for value in row) for row in result.rows)
+        return _framed(Rows(result.columns, result.types, rows, result.slot, result.lag, read))
+    except MemoryError as error:
+        raise SqlMemoryError("the result needs more memory than there is; select less") from error
+
+
+async def serve_sql(
+    path: Path,
+    run_query: RunQuery,
+    *,
+    counters: Counter[str] | None = None,
+    task_status: anyio.abc.TaskStatus[Path] = anyio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve queries on the unix socket ``path`` until cancelled; then the file is removed.
+
+    If the file disappears, or the disk has no room for it, it is made again as soon as possible.
+    The directory is made 0700 if missing, and must be the caller's own and closed to others: else
+    :class:`SqlUnavailableError`, also for a path too long for a socket. ``counters`` counts
+    "sql_requests", "sql_failures", "sql_malformed", "sql_slow", "sql_foreign", "sql_over_limit".
+    """
+    counts: Counter[str] = Counter() if counters is None else counters
+    try:
+        _check_place(path)
+    except PermissionError:
+        raise
+    except OSError:
+        pass  # no room for the directory: it is tried again below
+    # asyncio's streams: those of anyio 4.16 on a unix socket log an error when a receive is
+    # cancelled in the turn in which data arrives, and here every answered query cancels one.
+    encoders = Workers("trex-answer", ENCODERS)
+    async with anyio.create_task_group() as tasks:
+        connections: set[_Connection] = set()
+
+        def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            connection = _Connection(reader, writer, run_query, encoders, counts, connections)
+            tasks.start_soon(connection.serve)
+
+        def protocol() -> asyncio.StreamReaderProtocol:
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(SQL_BYTES_MAX), connected)
+
+        server: Acceptor | None = None
+        mine, started, why = 0, False, ""
+        try:
+            while True:
+                if server is None or not _is_there(path):
+                    if server is not None:
+                        await server.aclose()
+                        server = None
+                    try:
+                        sock, mine = _listening(path)
+                        server = Acceptor(sock, protocol)
+                    except (OSError, SqlUnavailableError) as error:
+                        if str(error) != why:
+                            why = str(error)
+                            log_event(_log, logging.WARNING, "listener.sql.failed", {"why": why})
+                    if not started:
+                        started = True
+                        task_status.started(path)
+                await anyio.sleep(SOCKET_AGAIN_S)
+        finally:
+            remove_own(path, mine)
+            encoders.close()
+            tasks.cancel_scope.cancel()
+            if server is not None:
+                await server.aclose()
+
+
+class _Connection:
+    """One client's connection, which asks one thing after the other."""
+
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        run_query: RunQuery,
+        encoders: Workers,
+        counts: Counter[str],
+        connections: set[_Connection],
+    ) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._run_query = run_query
+        self._encoders = encoders
+        self._counts = counts
+        self._connections = connections
+        # Awaiting `drain` then means that the kernel has taken all of an answer.
+        writer.transport.set_write_buffer_limits(high=0)
+
+    async def serve(self) -> None:
+        """Answer requests until the client goes or misbehaves."""
+        try:
+            if _peer_uid(self._writer) not in (os.geteuid(), 0):
+                self._counts["sql_foreign"] += 1
+            elif len(self._connections) >= CONNECTIONS_MAX:
+                self._counts["sql_over_limit"] += 1
+                await self._answer(
+                    Failure("SqlBusyError", f"{CONNECTIONS_MAX} connections are open already")
+                )
+            else:
+                self._connections.add(self)
+                while await self._serve_one():
+                    pass
+        except OSError:
+            pass  # it hung up
+        except MemoryError:
+            self._counts["sql_failures"] += 1
+            with suppress(OSError, MemoryError):
+                await self._answer(Failure("SqlMemoryError", _TAKEN))
+        finally:
+            self._connections.discard(self)
+            self._writer.close()
+
+    async def _serve_one(self) -> bool:
+        """Answer one request; whether the connection goes on."""
+        try:
+            request = await self._next_request()
+        except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+            self._counts["sql_malformed"] += 1
+            await self._answer(Failure("SqlInvalidError", f"this is not a request: {error}"))
+            return False
+        if request is None:
+            return False
+        self._counts["sql_requests"] += 1
+        message = await self._message_to(request)
+        return message is not None and await self._send(message)
+
+    async def _next_request(self) -> Request | None:
+        """The next request; None if the client went or was too slow. Raises
+        ``msgspec.DecodeError`` and its like."""
+        head = b""
+        with anyio.move_on_after(IDLE_S):
+            head = await self._reader.read(1)
+        if not head:
+            return None
+        try:
+            with anyio.fail_after(REQUEST_S):
+                head += await self._reader.readexactly(_LENGTH.size - 1)
+                (length,) = _LENGTH.unpack(head)
+                if length > SQL_BYTES_MAX + _REQUEST_MARGIN_BYTES:
+                    raise msgspec.DecodeError(f"a request of {length} bytes is over the limit")
+                return _request.decode(await self._reader.readexactly(length))
+        except TimeoutError:
+            self._counts["sql_slow"] += 1
+            return None
+        except asyncio.IncompleteReadError:
+            return None
+
+    async def _message_to(self, request: Request) -> bytes | None:
+        """The answer, encoded; None if the client hung up meanwhile, which ends the query, or asked
+        for something else before this was answered."""
+        message: bytes | None = None
+
+        async def answer() -> None:
+            nonlocal message
+            try:
+                result = await self._run_query(request)
+                # In a thread: a large result would hold up the loop, which follows the stream.
+                message = await self._encoders.run(_encoded_answer, result, request.read)
+            except (SqlError, MemoryError) as error:
+                self._counts["sql_failures"] += 1
+                if isinstance(error, MemoryError):
+                    error = SqlMemoryError(_TAKEN)
+                message = _framed(Failure(type(error).__name__, str(error)))
+            tasks.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(answer)
+            await self._reader.read(1)
+            tasks.cancel_scope.cancel()
+        return message
+
+    async def _answer(self, failure: Failure) -> bool:
+        return await self._send(_framed(failure))
+
+    async def _send(self, message: bytes) -> bool:
+        """Send an answer; whether the client took it in time."""
+        try:
+            with anyio.fail_after(REQUEST_S):
+                self._writer.write(message)
+                await self._writer.drain()
+            return True
+        except TimeoutError:
+            self._counts["sql_slow"] += 1
+            self._writer.transport.abort()
+            return False
+
+
+def _listening(path: Path) -> tuple[socket.socket, int]:
+    """Our socket at ``path``, and the inode of its file."""
+    _check_place(path)
+    if path.is_socket():
+        path.unlink()  # also if the listener before this one has not ended yet
+    return private_socket(path, CONNECTIONS_WAITING_MAX)
+
+
+def _check_place(path: Path) -> None:
+    directory = path.parent
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    status = directory.stat()
+    if status.st_uid != os.geteuid() or stat.S_IMODE(status.st_mode) & 0o077:
+        raise SqlUnavailableError(
+            f"{directory} must belong to the user that runs the listener, with mode 0700; "
+            f"do: chmod 700 {directory}"
+        )
+    if len(os.fsencode(path)) > _SOCKET_PATH_BYTES_MAX:
+        raise SqlUnavailableError(
+            f"{path} is longer than the {_SOCKET_PATH_BYTES_MAX} bytes a socket's path may have; "
+            "use a shorter directory"
+        )
+
+
+def _is_there(path: Path) -> bool:
+    return os.path.lexists(path)
+
+
+def _peer_uid(writer: asyncio.StreamWriter) -> int:
+    """The user at the other end, on the kernel's word."""
+    peer = writer.get_extra_info("socket")
+    credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
+    _, uid, _ = _PEER.unpack(credentials)
+    return int(uid)
+
+
+def _framed(message: Request | Response) -> bytes:
+    body = _encoder.encode(message)
+    return _LENGTH.pack(len(body)) + body
+
+
+def query_socket(
+    path: Path,
+    sql: str,
+    *,
+    deadline_ms: int = DEADLINE_MS,
+    at_least_slot: int | None = None,
+    read: ReadLevel = "local",
+) -> QueryResult:
+    """Ask the listener whose socket is ``path``; blocking. Raises :class:`SqlError`.
+
+    The listener keeps the deadline; should it be stopped or hang, this gives up 2 s later.
+    """
+    request = Request(sql, deadline_ms, at_least_slot, read)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.settimeout(deadline_ms / 1000 + 2)
+        try:
+            client.connect(os.fspath(path))
+            client.sendall(_framed(request))
+            (length,) = _LENGTH.unpack(_receive_exactly(client, _LENGTH.size))
+            body = _receive_exactly(client, length)
+        except TimeoutError as error:
+            raise SqlDeadlineError(f"no answer at {path} within {deadline_ms} ms") from error
+        except OSError as error:
+            raise _nobody(path, error) from error
+    return _result_of(body, read)
+
+
+def _receive_exactly(client: socket.socket, size: int) -> bytes:
+    parts = bytearray()
+    while len(parts) < size:
+        part = client.recv(min(1 << 20, size - len(parts)))
+        if not part:
+            raise ConnectionResetError("the connection ended in the middle of the answer")
+        parts += part
+    return bytes(parts)
+
+
+async def query_socket_async(
+    path: Path,
+    sql: str,
+    *,
+    deadline_ms: int = DEADLINE_MS,
+    at_least_slot: int | None = None,
+    read: ReadLevel = "local",
+) -> QueryResult:
+    """As :func:`query_socket`, for async programs; cancelling it interrupts the query."""
+    request = Request(sql, deadline_ms, at_least_slot, read)
+    return _result_of(await answer_from(path, request), read)
+
+
+async def answer_from(path: Path, request: Request) -> bytes:
+    """The message (:data:`Response`, encoded) with which the listener at ``path`` answers;
+    cancelling it interrupts the query. Raises :class:`SqlError`."""
+    writer: asyncio.StreamWriter | None = None
+    try:
+        with anyio.fail_after(request.deadline_ms / 1000 + 2):
+            reader, writer = await asyncio.open_unix_connection(path)
+            writer.write(_framed(request))
+            (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
+            return await reader.readexactly(length)
+    except TimeoutError as error:
+        raise SqlDeadlineError(f"no answer at {path} within {request.deadline_ms} ms") from error
+    except (OSError, asyncio.IncompleteReadError) as error:
+        raise _nobody(path, error) from error
+    finally:
+        if writer is not None:
+            writer.transport.abort()
+
+
+def _nobody(path: Path, error: Exception) -> SqlUnavailableError:
+    why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return SqlUnavailableError(
+        f"no listener answers at {path} ({why}); "
+        "is `trex-listener run` running with this directory?"
+    )
+
+
+def _result_of(body: bytes, read: ReadLevel) -> QueryResult:
+    try:
+        response = _response.decode(body)
+    except (ValueError, RecursionError) as error:
+        raise SqlUnavailableError(
+            f"the answer cannot be read; is the listener of another version of TRex? ({error})"
+        ) from error
+    match response:
+        case Rows() if response.read != read:
+            raise SqlUnavailableError(
+                f"this listener is of an older version, which has no {read} reads. Upgrade it"
+            )
+        case Rows(columns=columns, types=types, rows=rows, slot=slot, lag=lag):
+            return QueryResult(columns, types, rows, slot, lag)
+        case Failure(error=name, message=message):
+            raise ERRORS.get(name, SqlError)(message)

@@ -1,0 +1,1 @@
+"""The listener's DuckDB file: its schema, and what writes it."""

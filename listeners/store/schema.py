@@ -1,0 +1,651 @@
+"""What is in the listener's DuckDB file: tables, views and macros, and how rows get there.
+
+This module holds SQL and makes rows; ``database`` runs it.
+
+Tables::
+
+    members   id, address, zone, weight, state, attributes JSON, tokens (NULL: derived from id),
+              joined_slot, updated_slot, lease (NULL: none)
+    ring      start_token, end_token (inclusive; they part 0 .. 2**64 - 1), replicas, owner first
+    config    key, value (NULL: it is not text in UTF-8), slot, value_base64 (of such a value; the
+              column is there from feature level 3 on)
+    leases    lease, ttl_ms, granted_slot
+    leased    key, lease: the keys of ``config`` that live on a lease (from feature level 2 on)
+    locks     who holds a lock and who waits for it, in order: name, claim (the slot that asked),
+              value (the holder's), lease, shared, permits, token (the slot that granted it; NULL:
+              it waits), waiting
+    elections as ``locks``; who holds one leads
+    commits   slot, ballot ("era.round.voter" first proposed under), voter, time (the proposer's
+              clock, UTC, informational), kind, key, bytes (of the command), chain
+    history   slot, kind ("member", "config", "lease", "claim"), key, old JSON, new JSON, op
+    listener  one row: name, applied, stored, tip, lag (slots behind the tip), history_from_slot;
+              applied and tip are as of the last transaction
+    voters    who votes: for each change of the voters a row of each, with id, host, peer_port,
+              client_port, archive_port, key (its public key; NULL: it stands in keys.toml),
+              first_slot, last_slot (NULL: no end is known). Changes are known before they count:
+              both may be above ``stored``. Before the first change address and key are those of
+              the listener's files
+    ballots   leadership as the log shows it, ordered by first_slot: ballot, voter, first_slot,
+              last_slot, slots (how many were first proposed under it; what a later leader took
+              over keeps its ballot), first_time, last_time (the proposer's clock)
+    internal.*  the rest of the state; no promise to users
+
+Time travel, by walking back from the present through ``history``::
+
+    members_at(slot)  the rows of ``members`` as they were at ``slot``, with the very same columns
+    config_at(slot)   as members_at, of ``config``
+    diff(a, b)        kind, key, old, new (JSON): the rows that differ between the states at slot a
+                      (``old``) and at slot b (``new``); a may be the later one. A row that was
+                      only written again, or changed and changed back, does not differ: config's
+                      ``slot`` and a member's ``updated_slot`` are not compared.
+
+All times are UTC, and so are ``now()`` and ``current_date``, whatever the machine's time zone.
+
+A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``; any other
+is an error that says so.
+
+A statement costs 1 to 3 ms of planning whatever it does and a bound Python object 0.4 µs with the
+interpreter locked, so rows go in as JSON lines: one text for a table, made by ``msgspec``, taken
+apart with ``unnest`` by DuckDB outside the lock (32,000 ranges: 45 ms; as bound lists 200, by its
+appender 155, row by row minutes).  There are no indexes: a delete by keys is one scan and a hash
+join, uniqueness comes from the state, and a primary key costs every batch more than it saves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import (
+    BytesEntry,
+    Change,
+    Claim,
+    ConfigEntry,
+    Lease,
+    Member,
+    Row,
+    describe_command,
+)
+from trex_paxos.core.metadata.ring import Range
+from trex_paxos.core.sessions import encode_session
+from trex_paxos.core.wire.messages import Kind, Seat, Value
+
+STATEMENT_BYTES_MAX: Final = 4 << 20
+"""Rows are cut into statements of about this many bytes of text."""
+LITERAL_CHARS_MAX: Final = 16 << 10
+"""Rows up to this many characters go through a prepared statement."""
+TIME_MS_MAX: Final = 253_402_300_799_999
+"""Latest proposer's clock that ``commits.time`` shows: the end of the year 9999."""
+
+
+class AppliedSlot(msgspec.Struct, frozen=True, gc=False):
+    """One applied slot: its encoded value, the chain at it, and what it changed."""
+
+    slot: int
+    value: bytes
+    chain: bytes
+    changes: tuple[Change, ...] = ()
+
+
+# --- tables -----------------------------------------------------------------------------------
+
+
+class _Column(NamedTuple):
+    name: str
+    sql_type: str
+    json_type: object
+    """As ``from_json`` wants it."""
+    take: str = "r.{}"
+    """From the parsed line ``r`` to the column."""
+
+
+class _Table:
+    """One table and the statements that fill it from JSON lines; the first column is the key."""
+
+    def __init__(self, name: str, *columns: _Column) -> None:
+        described = ", ".join(f'"{column.name}" {column.sql_type}' for column in columns)
+        names = ", ".join(f'"{column.name}"' for column in columns)
+        taken = ", ".join(column.take.format(f'"{column.name}"') for column in columns)
+        shape = msgspec.json.encode({column.name: column.json_type for column in columns}).decode()
+        key = columns[0]
+        self.empty: Final = ", ".join(f'NULL::{c.sql_type} AS "{c.name}"' for c in columns)
+        """The select list of no row."""
+        self.past: Final = (
+            f'SELECT {names} FROM {name} WHERE "{key.name}" NOT IN (SELECT key FROM changed)'  # noqa: S608
+            f" UNION ALL SELECT {taken} FROM (SELECT from_json(old, '{shape}') AS r"
+            " FROM changed WHERE old IS NOT NULL)"
+        )
+        """The rows as they were before ``changed`` (key, old), oldest of each key."""
+        self.name: Final = name
+        self.create: Final = f"CREATE TABLE {name} ({described})"
+        self.insert: Final = (
+            f"INSERT INTO {name} ({names}) SELECT {taken}"  # noqa: S608
+            f" FROM (SELECT from_json(line, '{shape}') AS r"
+            " FROM (SELECT unnest(string_split($1, chr(10))) AS line))"
+        )
+        self.delete: Final = (
+            f'DELETE FROM {name} WHERE "{key.name}" IN'  # noqa: S608 - names of our own
+            f" (SELECT unnest(from_json($1, '[\"{key.json_type}\"]')))"
+        )
+        self.clear: Final = f"DELETE FROM {name}"  # noqa: S608
+        prepared = "put_" + name.replace(".", "_")
+        self.prepare: Final = f"PREPARE {prepared} AS {self.insert}"
+        self.execute: Final = f"EXECUTE {prepared}"
+
+
+def _column(name: str, sql_type: str, json_type: object = None, take: str = "r.{}") -> _Column:
+    return _Column(name, sql_type, sql_type if json_type is None else json_type, take)
+
+
+_BYTES: Final = "from_base64(r.{})"
+
+MEMBERS: Final = _Table(
+    "main.members",
+    _column("id", "VARCHAR"),
+    _column("address", "VARCHAR"),
+    _column("zone", "VARCHAR"),
+    _column("weight", "BIGINT"),
+    _column("state", "VARCHAR"),
+    _column("attributes", "JSON"),
+    _column("tokens", "UBIGINT[]", ["UBIGINT"]),
+    _column("joined_slot", "BIGINT"),
+    _column("updated_slot", "BIGINT"),
+    _column("lease", "BIGINT"),
+)
+RING: Final = _Table(
+    "main.ring",
+    _column("end_token", "UBIGINT"),
+    _column("start_token", "UBIGINT"),
+    _column("replicas", "VARCHAR[]", ["VARCHAR"]),
+)
+CONFIG: Final = _Table(
+    "main.config",
+    _column("key", "VARCHAR"),
+    _column("value", "VARCHAR"),
+    _column("slot", "BIGINT"),
+)
+CONFIG_3: Final = _Table(
+    "main.config",
+    _column("key", "VARCHAR"),
+    _column("value", "VARCHAR"),
+    _column("slot", "BIGINT"),
+    _column("value_base64", "VARCHAR"),
+)
+"""The same table from feature level 3 on."""
+LEASES: Final = _Table(
+    "main.leases",
+    _column("lease", "BIGINT"),
+    _column("ttl_ms", "BIGINT"),
+    _column("granted_slot", "BIGINT"),
+)
+LEASED: Final = _Table(
+    "main.leased",
+    _column("key", "VARCHAR"),
+    _column("lease", "BIGINT"),
+)
+CLAIMS: Final = _Table(
+    "internal.claims",
+    _column("claim", "BIGINT"),
+    _column("kind", "VARCHAR"),
+    _column("name", "VARCHAR"),
+    _column("value", "VARCHAR"),
+    _column("lease", "BIGINT"),
+    _column("shared", "BOOLEAN"),
+    _column("permits", "BIGINT"),
+    _column("token", "BIGINT"),
+)
+_COMMITS: Final = _Table(
+    "main.commits",
+    _column("slot", "BIGINT"),
+    _column("ballot", "VARCHAR"),
+    _column("voter", "BIGINT"),
+    _column("time", "TIMESTAMP", "BIGINT", "epoch_ms(r.{})"),
+    _column("kind", "VARCHAR"),
+    _column("key", "VARCHAR"),
+    _column("bytes", "BIGINT"),
+    _column("chain", "BLOB", "VARCHAR", _BYTES),
+)
+_HISTORY: Final = _Table(
+    "main.history",
+    _column("slot", "BIGINT"),
+    _column("kind", "VARCHAR"),
+    _column("key", "VARCHAR"),
+    _column("old", "JSON"),
+    _column("new", "JSON"),
+    _column("op", "VARCHAR"),
+)
+VOTERS: Final = _Table(
+    "main.voters",
+    _column("id", "BIGINT"),
+    _column("host", "VARCHAR"),
+    _column("peer_port", "BIGINT"),
+    _column("client_port", "BIGINT"),
+    _column("archive_port", "BIGINT"),
+    _column("key", "BLOB", "VARCHAR", _BYTES),
+    _column("first_slot", "BIGINT"),
+    _column("last_slot", "BIGINT"),
+)
+SESSIONS: Final = _Table(
+    "internal.sessions",
+    _column("session", "BIGINT"),
+    _column("state", "BLOB", "VARCHAR", _BYTES),
+)
+STATE_TABLES: Final = (MEMBERS, RING, CONFIG, LEASES, SESSIONS)
+LOG_TABLES: Final = (_COMMITS, _HISTORY)
+
+CREATE: Final = (
+    "CREATE SCHEMA internal",
+    "CREATE TABLE internal.identity (format BIGINT, cluster_id BLOB, name VARCHAR)",
+    """CREATE TABLE internal.cursor (slot BIGINT, chain BLOB, metadata_slot BIGINT,
+    applied BIGINT, tip BIGINT, genesis BLOB, history_from_slot BIGINT)""",
+    *(table.create for table in (*STATE_TABLES, *LOG_TABLES)),
+    """CREATE VIEW main.listener AS SELECT name, applied, slot AS stored, tip,
+    greatest(tip - slot, 0) AS lag, history_from_slot FROM internal.identity, internal.cursor""",
+)
+ADD_VOTERS: Final = ("ALTER TABLE internal.cursor ADD COLUMN eras BLOB", VOTERS.create)
+"""What the stores of the first release lack. A new store takes this step too."""
+VOTERS_CHANGED: Final = "UPDATE internal.identity SET format = format + 1 WHERE format % 65536 = 1"
+"""From now on the first release cannot go on with the store."""
+MOVE_CURSOR: Final = (
+    "UPDATE internal.cursor SET slot = $1, chain = $2, metadata_slot = $3, applied = $4, tip = $5"
+)
+SET_GENESIS: Final = "UPDATE internal.cursor SET genesis = $1"
+END_VOTERS: Final = "UPDATE main.voters SET last_slot = $1 WHERE last_slot IS NULL"
+ORDER_VOTERS: Final = """UPDATE main.voters SET last_slot = (
+    SELECT min(later.first_slot) - 1 FROM main.voters AS later
+    WHERE later.first_slot > voters.first_slot)"""
+"""After earlier ones were added: each votes until others do."""
+LEAVE_VOTERS: Final = """UPDATE main.voters SET last_slot = greatest(first_slot, $1)
+    WHERE last_slot IS NULL AND first_slot < $2"""
+"""Before a jump: who voted is known up to the stored slot."""
+SET_ERAS: Final = "UPDATE internal.cursor SET eras = $1"
+SET_FORMAT: Final = "UPDATE internal.identity SET format = $1"
+SET_HISTORY: Final = "UPDATE internal.cursor SET history_from_slot = $1"
+FORGET: Final = tuple(f"DELETE FROM {table.name} WHERE slot < $1" for table in LOG_TABLES)  # noqa: S608
+"""Remove what is older than a slot."""
+BEGIN_FILLING: Final = (
+    """CREATE TABLE IF NOT EXISTS internal.filling AS
+    SELECT slot, false AS begun FROM internal.cursor""",
+    "UPDATE internal.filling SET begun = false",
+)
+"""``commits`` and ``history`` hold every slot up to the one in this table. It is there only while
+later ones are missing, which are being filled in. Before that has ``begun``, ``history_from_slot``
+may change: the log may no longer reach back."""
+SET_FILLED: Final = "UPDATE internal.filling SET slot = $1, begun = true"
+END_FILLING: Final = "DROP TABLE IF EXISTS internal.filling"
+
+
+# --- time travel ------------------------------------------------------------------------------
+
+
+def _at(name: str, table: _Table, kind: str) -> str:
+    """The macro ``name``: ``table`` at a slot. What did not change since is as it is now; what did
+    is as the first change after the slot found it. The first branch has no rows; it is what makes
+    a bad slot an error even where all else is empty."""
+    return f"""CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE
+    WITH moment AS (SELECT slot FROM internal.known_slot(at_slot)),
+    changed AS (
+        SELECT key, arg_min_null(old, slot) AS old FROM main.history
+        WHERE kind = '{kind}' AND slot > (SELECT slot FROM moment) GROUP BY key
+    )
+    SELECT {table.empty} FROM moment WHERE slot IS NULL UNION ALL {table.past}"""  # noqa: S608
+
+
+MACROS: Final = (
+    # The argument is bound where no column is in sight, so that a name in it is an error.
+    """CREATE OR REPLACE MACRO internal.known_slot(asked) AS TABLE
+    SELECT CASE
+        WHEN asked_slot IS NULL THEN error('the slot is NULL; give the number of a slot')
+        WHEN asked_slot < history_from_slot - 1 THEN error(
+            'history begins at slot ' || history_from_slot || ' here. Ask for slot '
+            || history_from_slot - 1 || ' or a later one, not ' || asked_slot)
+        WHEN asked_slot > slot THEN error(
+            'stored is slot ' || slot || ' so far, not ' || asked_slot)
+        ELSE asked_slot END AS slot
+    FROM (SELECT CAST(asked AS BIGINT) AS asked_slot), internal.cursor""",
+    _at("members_at", MEMBERS, "member"),
+    _at("config_at", CONFIG, "config"),
+    """CREATE OR REPLACE MACRO internal.content(line) AS
+    json_merge_patch(line, '{"slot": null, "updated_slot": null}')""",
+    """CREATE OR REPLACE MACRO main.diff(slot_a, slot_b) AS TABLE
+    WITH moment_a AS (SELECT slot FROM internal.known_slot(slot_a)),
+    moment_b AS (SELECT slot FROM internal.known_slot(slot_b)),
+    moments AS (SELECT moment_a.slot AS a, moment_b.slot AS b FROM moment_a, moment_b),
+    changed AS (
+        SELECT kind, key, arg_min_null(old, slot) AS earlier, arg_max_null(new, slot) AS later
+        FROM main.history
+        WHERE slot > (SELECT least(a, b) FROM moments)
+            AND slot <= (SELECT greatest(a, b) FROM moments)
+        GROUP BY kind, key
+    )
+    SELECT NULL::VARCHAR AS kind, NULL::VARCHAR AS key, NULL::JSON AS old, NULL::JSON AS new
+    FROM moments WHERE a IS NULL OR b IS NULL
+    UNION ALL SELECT kind, key, if(a <= b, earlier, later), if(a <= b, later, earlier)
+    FROM changed, moments WHERE internal.content(earlier) IS DISTINCT FROM internal.content(later)
+    ORDER BY kind, key""",
+    """CREATE OR REPLACE VIEW main.ballots AS
+    SELECT ballot, any_value(voter) AS voter, min(slot) AS first_slot, max(slot) AS last_slot,
+        count(*) AS slots, min(time) AS first_time, max(time) AS last_time
+    FROM main.commits GROUP BY ballot ORDER BY first_slot""",
+)
+"""Made anew whenever a store is opened: they hold nothing, and an older file gets them too."""
+
+
+def _claims(view: str, kind: str, source: str) -> str:
+    return f"""CREATE OR REPLACE VIEW main.{view} AS
+    SELECT name, claim, value, lease, shared, permits, token, token IS NULL AS waiting
+    FROM {source} WHERE kind = '{kind}' ORDER BY name, claim"""  # noqa: S608
+
+
+class LevelStep(NamedTuple):
+    """What the file of a state has once that was raised to a feature level: ``tables`` of the
+    state, made by ``changes``, and views and macros."""
+
+    tables: tuple[_Table, ...]
+    changes: tuple[str, ...]
+    views: tuple[str, ...]
+
+
+LEVEL_STEPS: Final = {
+    2: LevelStep(
+        (LEASED, CLAIMS),
+        (LEASED.create, CLAIMS.create),
+        (_claims("locks", "lock", CLAIMS.name), _claims("elections", "election", CLAIMS.name)),
+    ),
+    3: LevelStep(
+        (CONFIG_3,),
+        ("ALTER TABLE main.config ADD COLUMN value_base64 VARCHAR",),
+        (_at("config_at", CONFIG_3, "config"),),
+    ),
+}
+"""By level. So the file of a lower level is one that older versions know."""
+
+
+# --- rows as JSON lines -----------------------------------------------------------------------
+
+
+class _MemberRow(msgspec.Struct, frozen=True, gc=False):
+    id: str
+    address: str | None
+    zone: str | None
+    weight: int
+    state: str
+    attributes: dict[str, str]
+    tokens: tuple[int, ...] | None
+    joined_slot: int
+    updated_slot: int
+    lease: int | None
+
+
+class _ConfigRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    key: str
+    value: str | None
+    slot: int
+    lease: int = 0
+    value_base64: bytes | None = None
+
+
+class _ClaimRow(msgspec.Struct, frozen=True, gc=False):
+    claim: int
+    kind: str
+    name: str
+    value: str
+    lease: int
+    shared: bool
+    permits: int
+    token: int | None
+
+
+class _LeaseRow(msgspec.Struct, frozen=True, gc=False):
+    lease: int
+    ttl_ms: int
+    granted_slot: int
+
+
+class _RingRow(msgspec.Struct, frozen=True, gc=False):
+    end_token: int
+    start_token: int
+    replicas: tuple[str, ...]
+
+
+class _CommitRow(msgspec.Struct, frozen=True, gc=False):
+    slot: int
+    ballot: str
+    voter: int
+    time: int | None
+    kind: str
+    key: str | None
+    chain: bytes
+    bytes: int
+
+
+class _HistoryRow(msgspec.Struct, frozen=True, gc=False):
+    slot: int
+    kind: str
+    key: str
+    old: msgspec.Struct | None
+    new: msgspec.Struct | None
+    op: str
+
+
+class _VoterRow(msgspec.Struct, frozen=True, gc=False):
+    id: int
+    host: str | None
+    peer_port: int | None
+    client_port: int | None
+    archive_port: int | None
+    key: bytes | None
+    first_slot: int
+
+
+class _SessionRow(msgspec.Struct, frozen=True, gc=False):
+    session: int
+    state: bytes
+
+
+_json: Final = msgspec.json.Encoder()
+_KIND_NAMES: Final = {
+    Kind.NOOP: "noop",
+    Kind.OPEN: "open",
+    Kind.CLOSE: "close",
+    Kind.GENESIS: "genesis",
+    Kind.SKIP: "skip",
+    Kind.ERA: "era",
+}
+
+
+def row_json(row: Row) -> bytes:
+    """A row of the state as the JSON object that its table and ``history`` show."""
+    return _json.encode(_shown(row))
+
+
+def _shown(row: Row) -> msgspec.Struct:
+    match row:  # the most frequent first; a pattern with fields takes longer than the encoding
+        case ConfigEntry():
+            raw = row.raw if isinstance(row, BytesEntry) else None
+            return _ConfigRow(row.key, row.value, row.slot, row.lease, raw)
+        case Member():
+            return _MemberRow(
+                row.id,
+                row.address,
+                row.zone,
+                row.weight,
+                row.state,
+                row.attributes,
+                row.tokens,
+                row.joined_slot,
+                row.updated_slot,
+                row.lease or None,
+            )
+        case Claim():
+            return _ClaimRow(
+                row.id,
+                row.kind,
+                row.name,
+                row.value,
+                row.lease,
+                row.shared,
+                row.permits,
+                row.token or None,
+            )
+        case Lease():
+            return _LeaseRow(row.granted_slot, row.ttl_ms, row.granted_slot)
+
+
+def ring_json(row: Range) -> bytes:
+    """A range as a line of ``ring``."""
+    return _json.encode(_RingRow(row.end, row.start, row.replicas))
+
+
+def describe_value(value: Value) -> tuple[str, str | None]:
+    """(kind, key) of what a slot holds, as in ``commits``."""
+    kind = _KIND_NAMES.get(value.kind)
+    if kind is None:
+        return describe_command(value.command)
+    return kind, str(value.session) if value.kind in (Kind.CLOSE, Kind.SKIP) else None
+
+
+def _commit_json(slot: AppliedSlot, value: Value) -> bytes:
+    kind, key = describe_value(value)
+    time_ms = min(value.time_ms, TIME_MS_MAX) if value.time_ms > 0 else None
+    return _json.encode(
+        _CommitRow(
+            slot.slot,
+            str(value.ballot),
+            value.ballot.voter,
+            time_ms,
+            kind,
+            key,
+            slot.chain,
+            len(value.command),
+        )
+    )
+
+
+class Statement(NamedTuple):
+    """One statement to run in a transaction."""
+
+    sql: str
+    parameters: tuple[object, ...]
+
+
+def _insert(table: _Table, lines: list[bytes]) -> Statement:
+    """DuckDB takes no parameter for a prepared statement, only a literal: cheaper while short."""
+    text = b"\n".join(lines).decode()
+    if len(text) > LITERAL_CHARS_MAX:
+        return Statement(table.insert, (text,))
+    literal = text.replace("'", "''")
+    return Statement(f"{table.execute}('{literal}')", ())
+
+
+def inserts(table: _Table, lines: Iterable[bytes]) -> Iterator[Statement]:
+    """Add ``lines`` to ``table``, in statements of about STATEMENT_BYTES_MAX."""
+    part: list[bytes] = []
+    size_bytes = 0
+    for line in lines:
+        part.append(line)
+        size_bytes += len(line)
+        if size_bytes >= STATEMENT_BYTES_MAX:
+            yield _insert(table, part)
+            part, size_bytes = [], 0
+    if part:
+        yield _insert(table, part)
+
+
+def deletes(table: _Table, keys: Sequence[str] | Sequence[int]) -> Iterator[Statement]:
+    """Remove the rows with ``keys`` from ``table``."""
+    if keys:
+        yield Statement(table.delete, (_json.encode(keys).decode(),))
+
+
+class _Edits:
+    """The last write to each key of one table within a batch."""
+
+    def __init__(self) -> None:
+        self._lines: dict[str | int, bytes | None] = {}
+        self._existed: list[str | int] = []
+
+    def note(self, key: str | int, existed: bool, line: bytes | None) -> None:
+        """``key`` becomes ``line`` (None: it goes); ``existed``: it was there before this."""
+        if key not in self._lines and existed:
+            self._existed.append(key)
+        self._lines[key] = line
+
+    def statements(self, table: _Table) -> Iterator[Statement]:
+        """Remove what was there before the batch, write what is there after it."""
+        yield from deletes(table, self._existed)  # type: ignore[arg-type]
+        yield from inserts(table, (line for line in self._lines.values() if line is not None))
+
+
+def logged(slots: Sequence[AppliedSlot], values: Sequence[Value]) -> Iterator[Statement]:
+    """Add ``slots``, which hold ``values``, to ``commits`` and ``history``."""
+    yield from inserts(_COMMITS, map(_commit_json, slots, values))
+    yield from inserts(
+        _HISTORY, (_history_json(slot.slot, change) for slot in slots for change in slot.changes)
+    )
+
+
+def _history_json(slot: int, change: Change) -> bytes:
+    old = _shown(change.old) if change.old is not None else None
+    new = _shown(change.new) if change.new is not None else None
+    op = "insert" if old is None else "delete" if new is None else "update"
+    return _json.encode(_HistoryRow(slot, change.kind, change.key, old, new, op))
+
+
+def config_table(level: int) -> _Table:
+    """The table ``config`` at a feature level."""
+    return CONFIG_3 if level >= 3 else CONFIG
+
+
+def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
+    """Bring the tables of a state of feature level ``level`` to what they are after ``changes``."""
+    members, config, leases, leased, claims = (_Edits() for _ in range(5))
+    for change in changes:
+        line = row_json(change.new) if change.new is not None else None
+        existed = change.old is not None
+        match change.kind:
+            case "member":
+                members.note(change.key, existed, line)
+            case "config":
+                config.note(change.key, existed, line)
+                was, is_ = is_leased(change.old), is_leased(change.new)
+                if was or is_:
+                    leased.note(change.key, was, line if is_ else None)
+            case "lease":
+                leases.note(int(change.key), existed, line)
+            case "claim":
+                claims.note(int(change.key), existed, line)
+    yield from members.statements(MEMBERS)
+    yield from config.statements(config_table(level))
+    yield from leases.statements(LEASES)
+    yield from leased.statements(LEASED)
+    yield from claims.statements(CLAIMS)
+
+
+def is_leased(row: Row | None) -> bool:
+    """Whether it is a key that lives on a lease."""
+    return isinstance(row, ConfigEntry) and row.lease > 0
+
+
+def session_json(item: tuple[int, Any]) -> bytes:
+    """A session, by its name, as a line of ``internal.sessions``."""
+    return _json.encode(_SessionRow(item[0], encode_session(item[1])))
+
+
+def voter_json(first_slot: int, seat: Seat, ours: Seat) -> bytes:
+    """A voter from ``first_slot`` on as a line of ``voters``. What ``seat``, as the log has it,
+    leaves out is taken from ``ours``, as the listener's files have it."""
+    at = seat if seat.host else ours
+    return _json.encode(
+        _VoterRow(
+            seat.id,
+            at.host or None,
+            at.peer_port or None,
+            at.client_port or None,
+            at.archive_port or None,
+            seat.key or ours.key or None,
+            first_slot,
+        )
+    )

@@ -1,0 +1,239 @@
+"""An event loop in a thread of its own, for programs that use threads instead of asyncio.
+
+The thread never keeps a program alive: what is open in it is closed when the interpreter exits. A
+process that was forked has no such thread. Whoever calls from there gets an error at once, and the
+connections and files that the parent process still uses are left alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import importlib.util
+import os
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from typing import Any, Final, Generic, TypeVar
+
+from trex_paxos.runtime.aio.forks import why_not_here
+
+CALLS_S: Final = 1.0
+"""After the end of what they use, calls under way get this many seconds to end by themselves."""
+INTERRUPTED_S: Final = 0.5
+"""An interrupted call gets this many seconds to end."""
+SIGNAL_S: Final = 0.5
+"""A signal that comes just before a thread begins to wait does not interrupt the wait. So a thread
+waits again after this many seconds."""
+CLOSE_S: Final = 30.0
+"""The longest that :meth:`LoopThread.close` waits for the thread."""
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class LoopEndedError(RuntimeError):
+    """The event loop does not run. ``begun``: whether the call may have had an effect."""
+
+    def __init__(self, message: str, *, begun: bool = False) -> None:
+        super().__init__(message)
+        self.begun = begun
+
+
+class LoopThread(Generic[T]):
+    """What ``opener()`` opens, as ``value``, on an event loop in a thread of its own. Raises what
+    ``opener()`` raises. Any thread may use it. ``what`` names it in messages."""
+
+    def __init__(self, what: str, opener: Callable[[], AbstractAsyncContextManager[T]]) -> None:
+        self._what = what
+        self._process = os.getpid()
+        self._stop = asyncio.Event()
+        self._ended = self._closed = False
+        self._failure: BaseException | None = None
+        self._calls: set[Future[Any]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._entered: list[AbstractAsyncContextManager[Any]] = []
+        """What :meth:`within` has entered and not left."""
+        self._loop = _new_loop()
+        opened: Future[T] = Future()
+        self._calls.add(opened)
+        # While a thread runs, its frames keep `self` and all that is open alive. They do so for
+        # ever in a forked process: nothing is finalized there, which would disturb the parent.
+        self._thread = threading.Thread(
+            target=self._work, args=(opener, opened), name=f"trex-{what}", daemon=True
+        )
+        self._thread.start()
+        atexit.register(self.close)
+        try:
+            self.value: Final = opened.result()
+        except BaseException:  # also Ctrl-C: then the thread ends as soon as it has opened
+            self._closed = opened.done()
+            self.stop()
+            raise
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this process is a fork of the one that opened it."""
+        return os.getpid() != self._process
+
+    @property
+    def running(self) -> bool:
+        """Whether its thread runs."""
+        return self._thread.is_alive()
+
+    def check(self) -> None:
+        """Raise :class:`LoopEndedError` in a fork of the process that opened it."""
+        if why := why_not_here(self._what, self._process):
+            raise LoopEndedError(why)
+
+    def run(self, work: Callable[[], Awaitable[R]]) -> R:
+        """Run ``work`` on the loop and wait for it. Raises what it raises, what ended the loop, or
+        :class:`LoopEndedError`. When the wait is interrupted, the work is cancelled."""
+        self.check()
+        if threading.current_thread() is self._thread:
+            raise RuntimeError(
+                f"This call would wait for itself, because it comes from the event loop of the "
+                f"{self._what}. Await the asynchronous method there."
+            )
+        call: Future[R] = Future()
+        tasks: list[asyncio.Task[None]] = []
+
+        def begin() -> None:
+            tasks.append(asyncio.ensure_future(_settle(call, work)))
+            self._tasks.add(tasks[0])
+            tasks[0].add_done_callback(self._tasks.discard)
+
+        self._calls.add(call)  # first: either this sees the end, or the end sees the call
+        try:
+            if self._ended:
+                raise self._failure or LoopEndedError(
+                    f"This {self._what} is closed. Open a new one."
+                )
+            try:
+                with suppress(RuntimeError):  # the loop has just ended, and so will the call
+                    self._loop.call_soon_threadsafe(begin)
+                while not call.done():
+                    with suppress(TimeoutError):
+                        call.exception(SIGNAL_S)
+            except BaseException as interrupt:
+                with suppress(RuntimeError, TimeoutError):
+                    self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in tasks])
+                    for note in getattr(call.exception(INTERRUPTED_S), "__notes__", ()):
+                        interrupt.add_note(note)
+                raise
+        finally:
+            self._calls.discard(call)
+        if isinstance(call.exception(), asyncio.CancelledError):
+            raise self._broken_off()
+        return call.result()
+
+    def within(self, manager: AbstractAsyncContextManager[R]) -> AbstractContextManager[R]:
+        """``manager``, entered and left on the loop. If the loop ends during the block, that leaves
+        ``manager`` with :class:`LoopEndedError`."""
+        return _Within(self, manager)
+
+    async def enter(self, manager: AbstractAsyncContextManager[R]) -> R:
+        """Enter ``manager``, which is left when the loop ends."""
+        entered = await manager.__aenter__()
+        self._entered.append(manager)
+        return entered
+
+    async def leave(
+        self, manager: AbstractAsyncContextManager[Any], error: BaseException | None
+    ) -> None:
+        """Leave ``manager``, unless the end of the loop has done so."""
+        if manager in self._entered:
+            self._entered.remove(manager)
+            kind, traceback = (type(error), error.__traceback__) if error else (None, None)
+            await manager.__aexit__(kind, error, traceback)
+
+    def stop(self) -> None:
+        """Begin to close, without waiting for it."""
+        if not self.inherited:
+            self._ended = True
+            with suppress(RuntimeError):  # the loop has ended
+                self._loop.call_soon_threadsafe(self._stop.set)
+
+    def close(self) -> None:
+        """Close what is open, and end the thread. Raises what ended it before, once. Does nothing
+        when it is closed, or in a forked process."""
+        if self.inherited or self._closed:
+            return
+        self.stop()
+        if threading.current_thread() is self._thread:
+            return
+        self._thread.join(CLOSE_S)
+        self._closed = True
+        if self._failure is not None:
+            raise self._failure
+
+    def _work(
+        self, opener: Callable[[], AbstractAsyncContextManager[T]], opened: Future[T]
+    ) -> None:
+        try:
+            with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+                runner.run(self._serve(opener, opened))
+        except BaseException as error:  # noqa: BLE001 - raised by whoever uses or closes it
+            self._failure = error
+        self._ended = True
+        for call in tuple(self._calls):
+            if not call.done():
+                call.set_exception(self._failure or self._broken_off())
+        atexit.unregister(self.close)
+
+    def _broken_off(self) -> LoopEndedError:
+        return LoopEndedError(
+            f"The {self._what} was closed during this call. The call may have had its effect.",
+            begun=True,
+        )
+
+    async def _serve(
+        self, opener: Callable[[], AbstractAsyncContextManager[T]], opened: Future[T]
+    ) -> None:
+        try:
+            async with opener() as value:
+                opened.set_result(value)
+                await self._stop.wait()
+                for manager in reversed(self._entered.copy()):
+                    with suppress(Exception):  # nobody waits for it
+                        await self.leave(manager, self._broken_off())
+        finally:
+            if self._tasks:
+                await asyncio.wait(tuple(self._tasks), timeout=CALLS_S)
+
+
+async def _settle(call: Future[R], work: Callable[[], Awaitable[R]]) -> None:
+    """Give ``call`` the result of ``work``. Nothing that it raises may end the loop."""
+    try:
+        result = await work()
+    except BaseException as error:  # noqa: BLE001 - raised by the thread that waits
+        call.set_exception(error)
+    else:
+        call.set_result(result)
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    if loop_options()["use_uvloop"]:
+        import uvloop
+
+        return uvloop.new_event_loop()
+    return asyncio.new_event_loop()
+
+
+class _Within(AbstractContextManager[R], Generic[R]):
+    def __init__(self, thread: LoopThread[Any], manager: AbstractAsyncContextManager[R]) -> None:
+        self._thread = thread
+        self._manager = manager
+
+    def __enter__(self) -> R:
+        return self._thread.run(lambda: self._thread.enter(self._manager))
+
+    def __exit__(self, _: object, error: BaseException | None, _traceback: object) -> None:
+        with suppress(LoopEndedError):
+            self._thread.run(lambda: self._thread.leave(self._manager, error))
+
+
+def loop_options() -> dict[str, bool]:
+    """The options of anyio's asyncio backend: uvloop, where it is installed."""
+    return {"use_uvloop": importlib.util.find_spec("uvloop") is not None}

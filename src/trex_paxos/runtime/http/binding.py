@@ -1,0 +1,115 @@
+"""Where HTTP is served, and by what its clients are known there.
+
+The process that reports holds the sockets, and a child of it serves on them. So clients that come
+while the child starts again wait instead of being refused.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.addresses import is_loopback, split_port
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.net.sockets import address_of, server_socket
+from trex_paxos.runtime.net.unix import private_socket, remove_own
+
+UNIX: Final = "unix:"
+BACKLOG: Final = 512
+"""Most connections that wait to be accepted."""
+
+
+class Options(msgspec.Struct, frozen=True):
+    """What ``--http``, ``--health``, ``--http-token`` and ``--http-certificate`` say."""
+
+    http: str = ""
+    health: str = ""
+    token: Path | None = None
+    certificate: Path | None = None
+
+
+class Site(msgspec.Struct, frozen=True):
+    """The same for the child: its sockets, as file descriptors (-1: none), and on which ``host`` it
+    serves ("": on a unix socket)."""
+
+    fd: int = -1
+    host: str = ""
+    health: int = -1
+    token: str = ""
+    certificate: str = ""
+
+    @property
+    def fds(self) -> tuple[int, ...]:
+        """Those that the child inherits."""
+        return tuple(fd for fd in (self.fd, self.health) if fd >= 0)
+
+
+@contextmanager
+def bound(options: Options, cluster: ClusterConfig, credentials: Path) -> Iterator[Site]:
+    """Sockets as ``options`` say, while the block runs. ``credentials`` is the folder of the node.
+    Raises :class:`ConfigError`."""
+    with ExitStack() as stack:
+        site = Site(token=str(options.token or ""), certificate=str(options.certificate or ""))
+        if options.http:
+            sock, host = stack.enter_context(listening("--http", options.http))
+            site = msgspec.structs.replace(site, fd=sock.fileno(), host=host)
+            proofs(site, sock, cluster, credentials)  # what is wrong is an error now, and only once
+        if options.health:
+            sock, _ = stack.enter_context(listening("--health", options.health))
+            site = msgspec.structs.replace(site, health=sock.fileno())
+        yield site
+
+
+def proofs(
+    site: Site, sock: socket.socket, cluster: ClusterConfig, credentials: Path
+) -> tuple[Tokens | None, Tls | None]:
+    """What clients of ``site`` must show, which serves on ``sock``; TLS only if others than this
+    machine reach it. Raises :class:`ConfigError`."""
+    tokens = Tokens(Path(site.token)) if site.token else None
+    if sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0]):
+        if site.certificate:
+            raise ConfigError("--http-certificate is for an address that other machines reach")
+        return tokens, None
+    certificate = Path(site.certificate) if site.certificate else None
+    return tokens, Tls(Credentials(credentials, cluster.cluster_id_bytes), certificate)
+
+
+def _parsed(option: str, address: str) -> Path | tuple[str, int]:
+    if address.startswith(UNIX) and address != UNIX:
+        return Path(address.removeprefix(UNIX))
+    found = split_port(address)
+    if found is None:
+        raise ConfigError(
+            f"{option} {address}: write HOST:PORT, such as 127.0.0.1:8270 or [::1]:8270, or "
+            "unix:PATH"
+        )
+    return found
+
+
+@contextmanager
+def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
+    """A socket that listens on ``address``, which ``option`` says, and its host ("": a unix
+    socket). Raises :class:`ConfigError`."""
+    where, inode = _parsed(option, address), 0
+    try:
+        if isinstance(where, Path):
+            sock, inode = private_socket(where, BACKLOG)
+        else:
+            sock = server_socket(address_of(where[0]), where[1], BACKLOG)
+    except OSError as error:
+        raise ConfigError(
+            f"{option} {address}: it is not possible to listen there: {error.strerror or error}"
+        ) from error
+    try:
+        yield sock, "" if isinstance(where, Path) else where[0]
+    finally:
+        if isinstance(where, Path):
+            remove_own(where, inode)
+        sock.close()

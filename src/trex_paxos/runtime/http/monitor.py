@@ -1,0 +1,152 @@
+"""Metrics and health of a voter or listener over HTTP, as its newest report says.
+
+===================  ==========================================================================
+``/livez``           200 while it reports; 503 when only a new start can help
+``/readyz``          200 if it is ready, else 503 and why; with ``?verbose`` every check
+``/metrics``         for Prometheus
+``/status``          all of the report, as JSON
+===================  ==========================================================================
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Final, cast
+
+import msgspec
+from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+)
+from prometheus_client.metrics_core import Metric as Family
+from prometheus_client.process_collector import ProcessCollector
+from prometheus_client.registry import Collector
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from trex_paxos.core.monitoring.metrics import LISTENER, VOTER, Metric
+from trex_paxos.core.monitoring.vitals import (
+    DURATIONS_US,
+    Durations,
+    Vitals,
+    VoterVitals,
+    checks,
+    is_alive,
+)
+from trex_paxos.core.wire.messages import Ballot
+from trex_paxos.runtime.http.connection import CONNECTION, Connection
+from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
+
+STATUS: Final = "/status"
+
+
+class Monitor(Collector):
+    """Answers from the newest report that it was given."""
+
+    def __init__(self) -> None:
+        self.vitals: Vitals | None = None
+        self._figures = CollectorRegistry()
+        self._figures.register(self)
+
+    # --- metrics ----------------------------------------------------------------------------
+
+    def describe(self) -> list[Family]:
+        """None are made before the first report."""
+        return []
+
+    def collect(self) -> Iterator[Family]:
+        """All metrics, for Prometheus' client library."""
+        vitals, now_s = self.vitals, time.monotonic()
+        if vitals is not None:
+            yield from ProcessCollector(pid=lambda: vitals.pid, registry=None).collect()
+            for metric in VOTER if isinstance(vitals, VoterVitals) else LISTENER:
+                value = metric.of(vitals, now_s)
+                if value is not None:
+                    yield _family(metric, value)
+
+    # --- answers ----------------------------------------------------------------------------
+
+    async def livez(self, _request: Request) -> Response:
+        """Whether a new start can help."""
+        if is_alive(self.vitals, time.monotonic()):
+            return PlainTextResponse("ok\n", 200, PLAIN)
+        return PlainTextResponse("it has not reported for too long\n", 503, PLAIN)
+
+    async def readyz(self, request: Request) -> Response:
+        """Whether it is ready."""
+        found = checks(self.vitals, time.monotonic())
+        failed = any(check.why for check in found)
+        lines = [
+            f"[-] {check.name}: {check.why}" if check.why else f"[+] {check.name}: ok"
+            for check in found
+            if check.why or "verbose" in request.query_params
+        ]
+        lines.append("not ready" if failed else "ok")
+        return PlainTextResponse("\n".join(lines) + "\n", 503 if failed else 200, PLAIN)
+
+    async def metrics(self, _request: Request) -> Response:
+        """The metrics."""
+        return Response(generate_latest(self._figures), 200, PLAIN, CONTENT_TYPE_LATEST)
+
+    async def status(self, _request: Request) -> Response:
+        """The whole report."""
+        if self.vitals is None:
+            return RefusedError(503, "not_ready", "it has not reported yet").response()
+        return Response(msgspec.json.encode(_plain(self.vitals)), 200, PLAIN, JSON)
+
+    def application(self, *, status: bool) -> Starlette:
+        """As an ASGI application; with or without ``/status``."""
+        routes = [
+            Route("/livez", self.livez),
+            Route("/readyz", self.readyz),
+            Route("/metrics", self.metrics),
+        ]
+        if status:
+            routes.append(Route(STATUS, self.status))
+        return Starlette(routes=routes)
+
+
+def open_to_all(app: ASGIApp) -> ASGIApp:
+    """``app`` without a guard, on connections that are bounded in time as all are."""
+
+    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
+        with cast("Connection", scope["state"][CONNECTION]).answering():
+            await app(scope, receive, send)
+
+    return answer
+
+
+def _family(metric: Metric, value: float | Mapping[str, float] | Durations) -> Family:
+    if isinstance(value, Durations):
+        ends = [*(str(end / 1e6) for end in DURATIONS_US), "+Inf"]
+        below = [sum(value.counts[: number + 1]) for number in range(len(ends))]
+        buckets = list(zip(ends, below, strict=True))
+        return HistogramMetricFamily(metric.name, metric.text, buckets, value.sum_us / 1e6)
+    kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
+    family = kind(metric.name, metric.text, labels=[metric.label] if metric.label else [])
+    for label, each in value.items() if isinstance(value, Mapping) else [("", value)]:
+        family.add_metric([label] if metric.label else [], float(each))
+    return family
+
+
+def _plain(value: object) -> object:
+    """As what JSON has, by the names of the fields."""
+    match value:
+        case Ballot():
+            return str(value)
+        case msgspec.Struct():
+            return {name: _plain(getattr(value, name)) for name in value.__struct_fields__}
+        case bytes():
+            return value.hex()
+        case dict():
+            return {str(key): _plain(each) for key, each in value.items()}
+        case tuple():
+            return [_plain(each) for each in value]
+        case _:
+            return value

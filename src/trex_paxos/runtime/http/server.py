@@ -1,0 +1,75 @@
+"""Serving an ASGI application on a socket, by uvicorn."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from email.utils import formatdate
+from typing import Final
+
+import anyio
+from starlette.types import ASGIApp
+from uvicorn.config import Config
+from uvicorn.server import ServerState
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.http.connection import IDLE_S, Connection
+from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.net.acceptor import Acceptor
+
+REFRESH_S: Final = 1.0
+"""Whether certificates were renewed is looked at so often, in seconds."""
+STOP_S: Final = 1.0
+"""How long answers under way may take at the end, in seconds."""
+LOG: Final = logging.getLogger("trex.http")
+
+
+async def _refresh(state: ServerState, tls: Tls | None) -> None:
+    """Once a second: the date that answers name, and renewed certificates."""
+    while True:
+        state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
+        try:
+            if tls is not None:
+                tls.refresh()
+        except (ConfigError, OSError) as error:
+            log_event(LOG, logging.ERROR, "http.credentials.refused", {"why": str(error)})
+        await anyio.sleep(REFRESH_S)
+
+
+@asynccontextmanager
+async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> AsyncIterator[None]:
+    """Have ``app`` answer on ``sock`` until the block ends."""
+    config = Config(
+        app,
+        http=Connection,
+        ws="none",
+        lifespan="off",
+        interface="asgi3",
+        log_config=None,
+        access_log=False,
+        proxy_headers=False,
+        timeout_keep_alive=int(IDLE_S),
+    )
+    config.load()
+    state = ServerState()
+    context = tls.context if tls is not None else None
+    acceptor = Acceptor(sock, lambda: Connection(config, state, {}), context)
+    refreshing = asyncio.create_task(_refresh(state, tls))
+    try:
+        yield
+    finally:
+        refreshing.cancel()
+        try:
+            await acceptor.aclose()
+            for connection in tuple(state.connections):
+                connection.shutdown()
+            if state.tasks:
+                with anyio.CancelScope(shield=True):
+                    await asyncio.wait(state.tasks, timeout=STOP_S)
+        finally:
+            for connection in tuple(state.connections):
+                connection.transport.abort()

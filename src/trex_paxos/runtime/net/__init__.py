@@ -1,0 +1,1 @@
+"""Sockets, and the parts of servers that voters and listeners share."""

@@ -1,0 +1,128 @@
+"""Accepting connections so that none stays open when the server stops.
+
+``asyncio.Server.close()`` forgets a connection that was accepted but has no protocol yet. So does
+cancelling the task that makes its transport, if that task has not begun.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import anyio
+
+from trex_paxos.runtime.logs import log_event
+
+ACCEPT_AGAIN_S: Final = 0.1
+"""When the process has no file descriptor or memory left, it accepts again after this time."""
+HANDSHAKE_S: Final = 5.0
+"""Seconds that a TLS handshake may take."""
+LOG: Final = logging.getLogger("trex.accepting")
+
+
+async def accept(listening: socket.socket) -> socket.socket:
+    """The next connection. ``loop.sock_accept`` fails with ``InvalidStateError`` when it is
+    cancelled at the moment in which a connection comes."""
+    while True:
+        try:
+            sock, _ = listening.accept()
+        except BlockingIOError:
+            await anyio.wait_readable(listening)
+        else:
+            sock.setblocking(False)
+            return sock
+
+
+class Acceptor:
+    """Accepts connections on ``listening`` and gives each a protocol from ``factory``; with a
+    ``context``, after a TLS handshake. When such a connection is closed, the other end has
+    ``goodbye_s`` seconds to answer (None: the loop's default)."""
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        factory: Callable[[], asyncio.BaseProtocol],
+        context: ssl.SSLContext | None = None,
+        goodbye_s: float | None = None,
+    ) -> None:
+        listening.setblocking(False)
+        self._listening = listening
+        self._factory = factory
+        self._context = context
+        self._goodbye_s = goodbye_s
+        self._loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.new: Final[dict[socket.socket, None]] = {}
+        """Connections that wait for their protocol, oldest first."""
+        self._failing = False
+        self._accepting = self._loop.create_task(self._accept())
+
+    async def pause(self) -> None:
+        """Wait until the next connection may be accepted: for one pass of the loop, so that a
+        server that stops takes few of those that wait for its successor. May be overridden."""
+        await asyncio.sleep(0)
+
+    def accept_failed(self, error: OSError | MemoryError) -> None:
+        """No connection could be accepted: log it, once until it works again. May be overridden."""
+        if not self._failing:
+            self._failing = True
+            why = str(error) or "there is no memory left"
+            log_event(LOG, logging.WARNING, "connection.accept.failed", {"why": why})
+
+    def handshake_failed(self, error: OSError) -> None:
+        """A new connection has ended without a protocol. May be overridden."""
+
+    def drop_oldest(self) -> None:
+        """End the oldest new connection. That is no failed handshake."""
+        oldest = next(iter(self.new))
+        del self.new[oldest]
+        with suppress(OSError):
+            oldest.shutdown(socket.SHUT_RDWR)  # its transport sees the end, and closes it
+
+    async def aclose(self) -> None:
+        """Accept no more. Afterwards each connection is closed, or its protocol has it."""
+        self._accepting.cancel()
+        while self.new:
+            self.drop_oldest()
+        with anyio.CancelScope(shield=True):  # it takes a few passes of the loop
+            try:
+                await asyncio.wait([self._accepting, *self._tasks])
+            finally:
+                self._listening.close()
+
+    async def _accept(self) -> None:
+        while True:
+            try:
+                self._take(await accept(self._listening))
+                await self.pause()
+            except (OSError, MemoryError) as error:
+                with suppress(MemoryError):
+                    self.accept_failed(error)
+                await asyncio.sleep(ACCEPT_AGAIN_S)
+
+    def _take(self, sock: socket.socket) -> None:
+        task = self._loop.create_task(self._connect(sock))
+        self.new[sock] = None
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        self._failing = False
+
+    async def _connect(self, sock: socket.socket) -> None:
+        try:
+            await self._loop.connect_accepted_socket(
+                self._factory,
+                sock,
+                ssl=self._context,
+                ssl_handshake_timeout=HANDSHAKE_S if self._context else None,
+                ssl_shutdown_timeout=self._goodbye_s,
+            )
+        except OSError as error:
+            if sock in self.new:
+                self.handshake_failed(error)
+        finally:
+            self.new.pop(sock, None)

@@ -1,0 +1,292 @@
+"""A process of TRex: its start, which waits for what the machine does not have yet, and its end.
+
+After a power cut every machine starts at once. Names, addresses, disks and the right time may come
+some seconds later than TRex. :func:`serve` waits for them, and ends the process with an exit code
+that says whether starting it again can help:
+
+====  ==========================  ================================================================
+code  name                        means
+====  ==========================  ================================================================
+1     ``REFUSED``                 refused: configuration, credentials, a port that stays taken
+2                                 usage: a wrong flag
+3     ``BROKEN``                  disk, journal, store, or a rule of the protocol that was broken
+70    ``CRASHED``                 an error in the program, with its traceback in the log
+75    ``NOT_YET``                 something is missing that may come by itself: start it again
+====  ==========================  ================================================================
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import gc
+import logging
+import os
+import signal
+import ssl
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Final, NamedTuple, NoReturn
+
+import anyio
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.credentials import ExpiredError, NotYetValidError
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.net.sockets import NotYetError, address_of, stream_address
+from trex_paxos.runtime.systemd import feed_watchdog, notify
+from trex_paxos.version import VERSION
+
+REFUSED: Final = 1
+BROKEN: Final = 3
+CRASHED: Final = os.EX_SOFTWARE
+NOT_YET: Final = os.EX_TEMPFAIL
+
+START_WAIT_S: Final = 20.0
+"""A start waits for each missing thing for this many seconds, then the process ends. Long enough
+for most of what comes late. Short enough for a person or script that made a mistake and waits for
+the exit code: a port or file that is missing for good is reported as 1 or 3, as it always was."""
+SERVICE_WAIT_S: Final = 300.0
+"""The same for a service of systemd: nobody waits for its exit code, and after 1 or 3 it stays
+down, although a disk may need minutes to be checked and mounted."""
+AGAIN_S_MIN: Final = 0.25
+AGAIN_S_MAX: Final = 2.0
+"""Seconds between two tries: the first and the longest pause."""
+LIFE_S_MIN: Final = 2.0
+"""A process that is to be started again lives for this many seconds at least. systemd gives up
+after 5 starts within 10 s, unless the unit says otherwise, and those of older versions do not."""
+
+GC_OBJECTS: Final = 50_000
+"""Young objects between two collections of garbage. What lives long is frozen at the start."""
+
+
+class Missing(NamedTuple):
+    """Something that a start can wait for. ``comes``: it usually comes without a person, so if it
+    is still missing at the end of the wait, the exit code is NOT_YET. ``unless`` is when there is
+    nothing to do, for the log."""
+
+    comes: bool
+    unless: str
+
+
+_CLOCK: Final = Missing(True, "the clock is about to be set")
+_CERTIFICATE: Final = Missing(False, "the clock is about to be set, or a new certificate copied")
+_NETWORK: Final = Missing(True, "the network or the name server is still starting")
+_SPACE: Final = Missing(True, "space on the disk is about to be freed")
+_BUSY: Final = Missing(True, "other programs are about to free memory or files")
+_PORT: Final = Missing(False, "the program that uses the port is about to end")
+_FILE: Final = Missing(False, "the disk with this file is about to be mounted")
+_LOCK: Final = Missing(False, "the other process is about to end")
+_BY_NUMBER: Final[Mapping[int, Missing]] = {
+    errno.ENOSPC: _SPACE,
+    errno.EDQUOT: _SPACE,
+    errno.ENOMEM: _BUSY,
+    errno.EMFILE: _BUSY,
+    errno.ENFILE: _BUSY,
+    errno.EADDRINUSE: _PORT,
+    errno.ENOENT: _FILE,
+    errno.ENOTDIR: _FILE,
+    errno.EACCES: _FILE,
+    errno.EROFS: _FILE,
+    errno.ESTALE: _FILE,
+    errno.ENOTCONN: _FILE,
+    errno.ENODEV: _FILE,
+    errno.ENXIO: _FILE,
+    errno.ETIMEDOUT: _FILE,
+    errno.EAGAIN: _LOCK,
+}
+"""By the error of the operating system. EIO is not among them: after a disk failed to write, what
+is read back may never have been stored."""
+
+
+def missing(error: BaseException | None) -> Missing | None:
+    """What a start that failed with ``error`` can wait for; None: a person is needed now."""
+    while error is not None:
+        match error:
+            case NotYetValidError():
+                return _CLOCK
+            case ExpiredError():
+                return _CERTIFICATE
+            case NotYetError():
+                return _NETWORK
+            case ssl.SSLError():
+                return None  # its numbers are those of another library
+            case OSError(errno=int(number), filename=file) if number in _BY_NUMBER:
+                found = _BY_NUMBER[number]
+                if found is not _FILE or file is not None:  # a port may be forbidden, too
+                    return found
+        error = error.__cause__
+    return None
+
+
+def start_wait_s(parent: int, environment: Mapping[str, str]) -> float:
+    """How long a start waits; of the process with that parent."""
+    is_service = parent == 1 and "INVOCATION_ID" in environment
+    return SERVICE_WAIT_S if is_service else START_WAIT_S
+
+
+async def look_up(cluster: ClusterConfig, host: str = "") -> None:
+    """Raise :class:`NotYetError` if ``host``, on which a process listens, is not known now, or the
+    interface of a stream that needs multicast. A name server that does not answer takes many
+    seconds; the thread that asks it is left alone, so that SIGTERM ends the process meanwhile."""
+    loop = asyncio.get_running_loop()
+    answered: asyncio.Future[OSError | None] = loop.create_future()
+
+    def answer(found: OSError | None) -> None:
+        if not answered.done():
+            answered.set_result(found)
+
+    def ask() -> None:
+        found = None
+        try:
+            if host:
+                address_of(host)
+            if cluster.stream.mode == "multicast":
+                stream_address(cluster)
+        except OSError as error:
+            found = error
+        with suppress(RuntimeError):  # the loop has ended
+            loop.call_soon_threadsafe(answer, found)
+
+    threading.Thread(target=ask, daemon=True).start()
+    if error := await answered:
+        raise error
+
+
+async def _serve(
+    logger: logging.Logger,
+    fields: dict[str, object],
+    opened: Callable[[], AbstractAsyncContextManager[object]],
+) -> None:
+    part = logger.name.rpartition(".")[2]
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
+    attempt = anyio.CancelScope()
+    runs = False
+
+    def stopping(number: signal.Signals) -> None:
+        log_event(logger, logging.INFO, f"{part}.stop.asked", {**fields, "signal": number.name})
+        stop.set()
+        if not runs:
+            attempt.cancel()
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stopping, number)
+    wait_s = start_wait_s(os.getppid(), os.environ)
+    until_s: dict[Missing, float] = {}
+    pause_s, say_s, said = AGAIN_S_MIN, 0.0, ""
+    while not stop.is_set():
+        attempt = anyio.CancelScope()
+        with attempt:
+            try:
+                async with opened():
+                    runs = True
+                    notify("READY=1", "STATUS=runs")
+                    feeding = asyncio.create_task(feed_watchdog())
+                    await stop.wait()
+                    feeding.cancel()
+                    notify("STOPPING=1", "STATUS=stops")
+                return
+            except Exception as error:
+                cause = only(error)
+                wanted = missing(cause)
+                now_s = loop.time()
+                if runs or wanted is None or now_s >= until_s.setdefault(wanted, now_s + wait_s):
+                    raise
+                why, left_s = str(cause), until_s[wanted] - now_s
+            if why != said or now_s >= say_s:
+                said, say_s = why, now_s + 4 * pause_s
+                told = {
+                    "why": why,
+                    "advice": f"Nothing to do if {wanted.unless}: the start is tried again",
+                    "ends_s": round(left_s),
+                }
+                log_event(logger, logging.WARNING, f"{part}.start.waits", {**fields, **told})
+                notify(f"STATUS=waits to start: {' '.join(why.split())}")
+            await asyncio.sleep(min(pause_s, left_s))
+            pause_s = min(AGAIN_S_MAX, 2 * pause_s)
+
+
+def only(error: BaseException) -> BaseException:
+    """The one exception in a group, or else the error itself."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
+
+
+def serve(
+    program: str,
+    logger: logging.Logger,
+    fields: dict[str, object],
+    opened: Callable[[], AbstractAsyncContextManager[object]],
+    code_of: Callable[[BaseException], int],
+) -> int:
+    """Run a service until SIGTERM or Ctrl-C; the exit code. ``opened`` starts it and runs it while
+    its context is open; it is called again while something is :func:`missing`. ``fields`` are in
+    each log line. ``code_of`` is the exit code of an error that needs a person: REFUSED, BROKEN, or
+    CRASHED for one that nobody foresaw.
+
+    SIGHUP is ignored: a closed terminal must not end a voter, and files that changed (credentials)
+    are read again without a signal."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        anyio.run(_serve, logger, fields, opened, backend_options=loop_options())
+        return 0
+    except BaseExceptionGroup as group:
+        error = only(group)
+    except Exception as raised:  # noqa: BLE001 - what it is decides the exit code
+        error = raised
+    wanted = missing(error)
+    code = NOT_YET if wanted is not None and wanted.comes else code_of(error)
+    if code == CRASHED:
+        part = logger.name.rpartition(".")[2]
+        logger.error("%s.run.crashed", part, exc_info=error, extra={"trex_fields": fields})
+    with suppress(OSError):  # whoever read it may be gone
+        sys.stderr.write(f"{program}: {str(error) or type(error).__name__}\n")
+    return code
+
+
+def run_program(program: str, main: Callable[..., object]) -> NoReturn:
+    """Run the command line ``main`` of ``program`` and exit. An error that nobody foresaw becomes
+    CRASHED, not Python's 1, which means REFUSED here."""
+    began_s = time.monotonic()
+    _fill_streams()
+    if sys.flags.optimize:
+        sys.exit(f"{program} does not run under python -O: its assertions are part of it")
+    try:
+        main(prog_name=program)
+        code: str | int | None = 0
+    except SystemExit as end:
+        code = end.code
+    except Exception:  # noqa: BLE001 - the traceback says what it was
+        traceback.print_exc()
+        code = CRASHED
+    if code in (CRASHED, NOT_YET):
+        time.sleep(max(0.0, began_s + LIFE_S_MIN - time.monotonic()))
+    sys.exit(code)
+
+
+def _fill_streams() -> None:
+    """Open what the caller closed of standard input, output and error (``2>&-``). Otherwise the
+    journal gets that number, and the error messages of a child process are written into it."""
+    while (number := os.open(os.devnull, os.O_RDWR)) <= 2:
+        pass
+    os.close(number)
+    sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: PTH123, SIM115 - open until the end
+
+
+def collect_rarely() -> None:
+    """Exempt from garbage collection what the process has loaded by now, and collect rarely."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(GC_OBJECTS, 20, 50)
+
+
+def product_version() -> str:
+    """The version of TRex."""
+    return VERSION

@@ -1,0 +1,151 @@
+"""What voters and listeners report: when they are ready, and their metrics."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from trex_paxos.core.monitoring.metrics import LISTENER, VOTER, tables
+from trex_paxos.core.monitoring.vitals import (
+    DEAD_MS,
+    DURATIONS_US,
+    HEARD_MS,
+    QUORUM_MS,
+    SILENT_MS,
+    Histogram,
+    ListenerVitals,
+    VoterVitals,
+    checks,
+    decode_vitals,
+    encode_vitals,
+    is_alive,
+    is_ready,
+)
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, PeerView, Status
+from trex_paxos.runtime.http.monitor import Monitor
+
+NOW_S = 1_000.0
+STATUS = Status(
+    id=0, voter=2, role="follower", leader=1, ballot=Ballot(1, 7, 1), promised=NO_BALLOT,
+    first_slot=0, last_accepted=12, fixed=11, applied=10, chain=b"c", boot=1, incarnation=5,
+    journal_bytes=4096, segments=1, snapshot_slot=8, free_bytes=9, fsync_p50_us=1, fsync_p99_us=2,
+    quorum_age_ms=10, peers=(PeerView(1, 20, 0, 0, 0), PeerView(3, -1, 0, 0, 0)), version="1.0",
+    counters={"refused.busy": 3, "client.tls_refused": 1, "repair.sent": 5, "loop.late_tick": 2},
+    uptime_s=1, time_ms=60_000, certificate_until_s=61,
+)  # fmt: skip
+VOTER_2 = VoterVitals(
+    at_s=NOW_S, pid=7, status=STATUS, quorum_age_ms=10, votes=True, leader_changes=4, clients=2,
+    sessions=1, listeners=3, free_bytes_min=5, syncs=Histogram().durations,
+    commits=Histogram().durations, snapshot_bytes=99, snapshot_ms=50_000,
+)  # fmt: skip
+LISTENER_A = ListenerVitals(
+    at_s=NOW_S, pid=7, name="a", version="1.0", uptime_s=1, applied=10, stored=9, tip=12, filled=4,
+    ready=True, behind_ms=1_500, heard_ms=30, stream="unicast through voter 1: no multicast",
+    store_error=None, certificate_until_s=61, time_ms=60_000,
+    counters={"repair_requested": 2, "gap_closed_by_stream": 1},
+)  # fmt: skip
+
+
+def failed(vitals, after_ms=0) -> list[str]:
+    now_s = NOW_S + after_ms / 1000
+    found = [check.name for check in checks(vitals, now_s) if check.why]
+    assert is_ready(vitals, now_s) == (not found)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("vitals", "after_ms", "names"),
+    [
+        (None, 0, ["reports"]),
+        (VOTER_2, 0, []),
+        (VOTER_2, SILENT_MS, []),
+        (VOTER_2, SILENT_MS + 1, ["reports"]),
+        (VOTER_2, QUORUM_MS, ["reports", "quorum"]),
+        (replace(VOTER_2, quorum_age_ms=-1), 0, ["quorum"]),
+        (replace(VOTER_2, quorum_age_ms=QUORUM_MS), 0, []),
+        (replace(VOTER_2, quorum_age_ms=QUORUM_MS), 1, ["quorum"]),
+        (replace(VOTER_2, votes=False), 0, ["vote"]),
+        (replace(VOTER_2, free_bytes_min=10), 0, ["disk"]),
+        (replace(VOTER_2, status=replace(STATUS, certificate_until_s=60)), 0, ["certificate"]),
+        (LISTENER_A, 0, []),
+        (LISTENER_A, SILENT_MS + 1, ["reports"]),
+        (replace(LISTENER_A, heard_ms=-1), 0, ["stream"]),
+        (replace(LISTENER_A, heard_ms=HEARD_MS + 1), 0, ["stream"]),
+        (replace(LISTENER_A, ready=False), 0, ["applied"]),
+        (replace(LISTENER_A, behind_ms=5_001), 0, ["applied"]),
+        (replace(LISTENER_A, store_error="the disk is full"), 0, ["store"]),
+    ],
+)
+def test_who_is_ready(vitals, after_ms, names):
+    assert failed(vitals, after_ms) == names
+
+
+def test_only_who_is_silent_for_long_is_dead():
+    assert is_alive(None, NOW_S)
+    assert is_alive(VOTER_2, NOW_S + DEAD_MS / 1000)
+    assert not is_alive(VOTER_2, NOW_S + DEAD_MS / 1000 + 1)
+
+
+@pytest.mark.parametrize("vitals", [VOTER_2, LISTENER_A])
+def test_a_report_is_a_line_that_is_no_json(vitals):
+    line = encode_vitals(vitals)
+    assert line.endswith(b"\n") and line.count(b"\n") == 1
+    assert decode_vitals(line.rstrip()) == vitals
+    for other in (b"", b"{}", b'["serial"]', b"="):
+        with pytest.raises(ValueError):  # noqa: PT011 - msgspec's own
+            decode_vitals(other)
+
+
+def test_durations_are_counted_by_their_upper_ends():
+    histogram = Histogram()
+    for took_us in (0, DURATIONS_US[0], DURATIONS_US[0] + 1):
+        histogram.add(took_us)
+    histogram.add(DURATIONS_US[-1] + 1, 5)
+    counts = histogram.durations.counts
+    assert counts[:2] == (2, 1) and counts[-1] == 5 and sum(counts) == 8
+    assert histogram.durations.sum_us == 2 * DURATIONS_US[0] + 1 + 5 * (DURATIONS_US[-1] + 1)
+
+
+def values(metrics, vitals):
+    return {metric.name: metric.of(vitals, NOW_S + 0.5) for metric in metrics}
+
+
+def test_the_metrics_of_a_voter():
+    found = values(VOTER, VOTER_2)
+    assert found["trex_ready"] and found["trex_report_age_seconds"] == 0.5
+    assert found["trex_has_leader"] and not found["trex_is_leader"]
+    assert (found["trex_era"], found["trex_ballot"]) == (1, 7)
+    slots = [found[f"trex_{name}_slot"] for name in ("applied", "committed", "stored")]
+    assert slots == [10, 11, 12]
+    assert found["trex_reject_total"] == {"busy": 3, "tls_refused": 1}
+    assert found["trex_repair_total"] == {"sent": 5}
+    assert found["trex_peer_heard_age_seconds"] == {"1": 0.02, "3": 1}, "3 was never heard from"
+    assert found["trex_snapshot_age_seconds"] == 10
+    assert found["trex_quorum_age_seconds"] == 0.01
+    new = replace(VOTER_2, snapshot_ms=0, quorum_age_ms=-1)
+    assert values(VOTER, new)["trex_snapshot_age_seconds"] is None
+    assert values(VOTER, new)["trex_quorum_age_seconds"] == -1
+
+
+def test_the_metrics_of_a_listener():
+    found = values(LISTENER, LISTENER_A)
+    assert (found["trex_listener_lag_slots"], found["trex_listener_lag_seconds"]) == (2, 1.5)
+    assert found["trex_stream"] == {"multicast": False, "unicast": True, "catch-up": False}
+    assert (found["trex_nack_sent_total"], found["trex_nack_suppressed_total"]) == (2, 0)
+    assert found["trex_repair_total"] == {"stream": 1}
+    assert found["trex_voter_heard_age_seconds"] == 0.03
+    unheard = replace(LISTENER_A, heard_ms=-1)
+    assert values(LISTENER, unheard)["trex_voter_heard_age_seconds"] is None
+
+
+def test_names_follow_the_conventions_of_prometheus():
+    for metrics in (VOTER, LISTENER):
+        names = [metric.name for metric in metrics]
+        assert len(set(names)) == len(names)
+        assert all(m.name.endswith("_total") == (m.kind == "counter") for m in metrics)
+    assert all(metric.name in tables() for metric in (*VOTER, *LISTENER))
+
+
+async def test_before_the_first_report_no_other_process_is_taken_for_the_node():
+    """Its start time would count as one more restart."""
+    assert b"process_" not in (await Monitor().metrics(None)).body

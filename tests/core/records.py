@@ -1,0 +1,15 @@
+"""Decoding journal records by themselves, which only tests do."""
+
+from __future__ import annotations
+
+import msgspec
+
+from trex_paxos.core.paxos.state import Record
+from trex_paxos.core.wire.frames import _decoded
+
+_records: msgspec.msgpack.Decoder[tuple[Record, ...]] = msgspec.msgpack.Decoder(tuple[Record, ...])
+
+
+def decode_records(body: bytes) -> tuple[Record, ...]:
+    """Decode the records of one journal batch. Raises :class:`FrameError` ("body")."""
+    return _decoded(_records, body)

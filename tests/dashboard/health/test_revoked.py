@@ -1,0 +1,37 @@
+"""Which voters run with a certificate that was revoked: voters that are only gateways, over TLS."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from tests.credentials import folder, papers
+from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.core.access import REVOKED_KEY, revoked_text
+from trex_paxos.dashboard.health import status_report
+from trex_paxos.dashboard.health.revoked import REFUSED, revoked_voters
+from trex_paxos.voters.client import connect
+
+pytestmark = pytest.mark.anyio
+
+
+async def test_a_voter_whose_certificate_was_revoked_is_named_and_not_its_network():
+    async with FakeCluster() as fake:
+        config, admin = fake.config, folder(fake.config)
+        serial = papers(config, "voter-3").holder.serial
+        async with connect(config, admin) as client:
+            await client.put(REVOKED_KEY, revoked_text(frozenset({serial})))
+        found = {voter: fake.status(voter, 1) for voter in config.voter_ids}
+        for voter in (2, 3):  # both look for a leader
+            found[voter] = msgspec.structs.replace(found[voter], role="polling")
+        before = fake.connections
+        assert await revoked_voters(config, admin, found) == frozenset()
+        assert fake.connections == before, "nobody refused anybody"
+        found[1] = msgspec.structs.replace(found[1], counters={REFUSED: 3})
+        revoked = await revoked_voters(config, admin, found)
+        assert revoked == {3}
+        judged = status_report.judge(config, found, revoked)
+        assert judged.voter(3).causes[0].code == "certificate_revoked"
+        assert "was revoked" in " ".join(status_report.status_words(found, judged))
+        fake.silent = {1, 2, 3}
+        assert await revoked_voters(config, admin, found) == frozenset(), "not known"

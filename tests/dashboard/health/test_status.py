@@ -1,0 +1,220 @@
+"""``trex status``: what it says of a cluster, and that its advice never ends the writes."""
+
+from __future__ import annotations
+
+import io
+from typing import Any
+
+import msgspec
+import pytest
+from rich.console import Console
+
+from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.wire.messages import Ballot, Era, Eras, PeerView, Seat, Status
+from trex_paxos.dashboard.admin.cluster_init import cluster_file
+from trex_paxos.dashboard.cli import tables
+from trex_paxos.dashboard.cli.commands import voters
+from trex_paxos.dashboard.health import status_report
+from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.voters.driver.errors import Unavailable
+
+FULL = {"free_bytes": 1 << 20}
+DAY_S = 86_400
+NOW_S = 1_800_000_000
+CUT_MS = 60_000
+POLLS = {"role": "polling", "ballot": Ballot(), "quorum_age_ms": 5_000}
+
+
+class Cluster:
+    """Voters that are well, but for ``changes`` of the status of a voter (None: it does not answer)
+    and ``cuts``, pairs of which the first does not hear the second."""
+
+    def __init__(
+        self,
+        voters: int = 5,
+        changes: dict[int, dict[str, Any] | None] | None = None,
+        cuts: tuple[tuple[int, int], ...] = (),
+        leader: int = 3,
+    ) -> None:
+        ports = tuple(range(20_001, 20_001 + 4 * voters + 4))
+        self.config = parse_cluster(cluster_file("here", ["127.0.0.1"] * voters, ports))
+        ids = self.config.voter_ids
+        fake, self.found = FakeCluster(voters), dict[int, Status | Unavailable]()
+        fake.leader = leader
+        dead = {voter for voter, each in (changes or {}).items() if each is None}
+        for voter in ids:
+            if voter in dead:
+                self.found[voter] = Unavailable(
+                    f"voter {voter} at host:1 cannot be reached: Connection refused. Check it"
+                )
+                continue
+            heard = {each: CUT_MS if each in dead or (voter, each) in cuts else 40 for each in ids}
+            status = msgspec.structs.replace(
+                fake.status(voter, 1), fixed=50_000, applied=50_000, free_bytes=1 << 36,
+                uptime_s=900, quorum_age_ms=40, time_ms=NOW_S * 1_000,
+                certificate_until_s=NOW_S + 300 * DAY_S,
+                peers=tuple(PeerView(each, heard[each], 0, 0, 1) for each in ids if each != voter),
+            )  # fmt: skip
+            self.found[voter] = msgspec.structs.replace(
+                status, **((changes or {}).get(voter) or {})
+            )
+
+    @property
+    def judged(self) -> Health:
+        return status_report.judge(self.config, self.found)
+
+    def printed(self, columns: int = 130) -> str:
+        console = Console(width=columns, record=True, file=io.StringIO())
+        console.print(tables.status_table(self.config, self.found, self.judged, columns))
+        return console.export_text()
+
+    @property
+    def said(self) -> str:
+        """All it says below the table."""
+        return " ".join(status_report.status_words(self.found, self.judged))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "writes", "may_stop", "words"),
+    [
+        (Cluster(), True, {1, 2, 3, 4, 5}, "Any one voter may be stopped."),
+        (Cluster(1, leader=1), True, set(), "Stop none"),
+        (Cluster(changes={4: FULL}), True, {1, 2, 3, 4, 5}, "its disk is full (1.0 MiB free)"),
+        (Cluster(changes={4: FULL, 5: FULL}), True, {4, 5}, "Only voters 4 or 5 may be stopped."),
+        (Cluster(changes={1: FULL, 4: FULL, 5: FULL}), False, set(), "only 2 voters can accept"),
+        (Cluster(changes={1: None, 2: None}), True, {1, 2}, "Stop none of the voters that run"),
+        (Cluster(changes={1: {"fixed": 9}, 2: {"fixed": 9}}), True, {1, 2}, "49,991 slots behind"),
+        (Cluster(3, cuts=((2, 3), (3, 2))), True, {2, 3}, "no contact with the leader"),
+        (Cluster(3, cuts=((2, 3),)), True, {2, 3}, "although the leader hears it"),
+        (Cluster(3, cuts=((3, 2),)), True, {2, 3}, "not been heard from by the leader for 60 s"),
+        (Cluster(3, cuts=((1, 2),)), True, {1, 2}, "hand leadership over (`trex"),
+        (Cluster(cuts=tuple((3, each) for each in (1, 2, 4))), False, set(), "only 2 voters can"),
+        (Cluster(changes={3: {"quorum_age_ms": 900}}), False, set(), "no majority has answered it"),
+    ],
+)  # fmt: skip
+def test_which_voter_may_be_stopped(cluster, writes, may_stop, words):
+    assert (cluster.judged.writes, cluster.judged.may_stop) == (writes, may_stop)
+    assert words in cluster.said, cluster.said
+    assert cluster.judged.serves is writes
+    assert ("Writes succeed." in cluster.said) is writes
+
+
+def test_a_status_that_has_few_syncs_shows_no_percentile_of_them():
+    cluster = Cluster(changes={1: {"fsync_p50_us": 4_335, "fsync_p99_us": 0}})
+    rows = status_report.status_rows(cluster.config, cluster.found, cluster.judged)
+    assert rows[0]["fsync p50/p99"] == "4335/- µs"
+
+
+def test_without_a_leader_it_says_why_and_that_nothing_is_lost():
+    few = Cluster(changes={1: None, 2: None, 3: None, 4: POLLS, 5: POLLS})
+    assert not few.judged.serves and not few.judged.may_stop
+    assert "Writes fail: only 2 voters answer, and 3 of 5 are needed." in few.said
+    assert "Nothing that was committed is lost." in few.said
+    one = Cluster(changes={1: None, 2: None, 3: None, 4: None, 5: POLLS})
+    assert "Writes fail: only 1 voter answers, and 3 of 5 are needed." in one.said
+    all_there = Cluster(changes=dict.fromkeys(range(1, 6), POLLS))
+    assert "Writes fail: no voter leads." in all_there.said and not all_there.judged.serves
+    nobody = Cluster(changes=dict.fromkeys(range(1, 6)))
+    assert nobody.judged.state == "unknown" and not nobody.judged.serves
+    assert nobody.said.count("cannot be reached: Connection refused") == 5
+
+
+@pytest.mark.parametrize(("voters", "few"), [(3, "none of the"), (5, "fewer than 2")])
+def test_a_voter_that_is_cut_off_is_said_to_hear_too_few(voters, few):
+    others = range(2, voters + 1)
+    changes = dict.fromkeys(range(1, voters + 1), POLLS | {"greets": True})
+    alone = Cluster(voters, changes, tuple((1, other) for other in others), leader=0)
+    assert f"Voter 1 hears from {few} other voters." in alone.said
+
+
+def test_a_leader_that_only_the_others_reach_is_named():
+    cluster = Cluster(changes={3: None}, leader=3)
+    for voter in (1, 2, 4, 5):
+        status = cluster.found[voter]
+        assert isinstance(status, Status)
+        peers = tuple(msgspec.structs.replace(each, heard_ms=30) for each in status.peers)
+        cluster.found[voter] = msgspec.structs.replace(status, peers=peers)
+    assert "voters 1, 2, 4 and 5 follow voter 3, which at host:1 cannot be reached" in cluster.said
+    assert cluster.judged.leader == 3 and not cluster.judged.serves
+    assert not cluster.judged.may_stop & {1, 2, 4, 5}, "whom the leader hears is not known"
+
+
+def test_a_voter_that_just_started_has_no_full_disk():
+    cluster = Cluster(changes={4: {"free_bytes": 0, "uptime_s": 0}})
+    assert "full" not in cluster.said and "has just started" in cluster.said
+    assert "full" in Cluster(changes={4: {"free_bytes": 0}}).said
+
+
+def test_certificates_that_end_are_named_and_those_that_ended_do_not_count():
+    soon = Cluster(changes={4: {"certificate_until_s": NOW_S + 20 * DAY_S}})
+    assert "The certificate of voter 4 ends in 20 d. Renew it with" in soon.said
+    assert soon.judged.state == "healthy" and soon.judged.may_stop == {1, 2, 3, 4, 5}
+    ended = {"certificate_until_s": NOW_S - 3 * DAY_S}
+    some = Cluster(changes={4: ended, 5: ended})
+    assert "ended 3 d ago, so no new client can connect" in some.said
+    assert some.judged.writes and some.judged.may_stop == {4, 5}
+    leads = Cluster(changes={3: ended})
+    assert leads.judged.writes is False and "Writes fail: the certificate of voter 3" in leads.said
+
+
+def test_the_row_of_a_voter_says_first_what_is_wrong_with_it():
+    cluster = Cluster(changes={2: None, 4: FULL}, cuts=((3, 5), (5, 3)))
+    rows = status_report.status_rows(cluster.config, cluster.found, cluster.judged)
+    assert [tuple(row)[:2] for row in rows] == [("voter", "problem")] * 5
+    problems = [row["problem"] for row in rows]
+    assert problems == [None, "silent", None, "disk full", "cut off from the leader"]
+    assert len({tuple(row) for row in rows}) == 1, "the same columns for all"
+    assert (
+        "problem"
+        not in status_report.status_rows(Cluster().config, Cluster().found, Cluster().judged)[0]
+    )
+
+
+def test_json_has_the_problems_and_all_keys_there_were():
+    cluster = Cluster(changes={2: None, 4: FULL})
+    rows = status_report.status_json(cluster.found, cluster.judged)
+    assert [row["problems"] for row in rows] == [[], ["voter_silent"], [], ["disk_full"], []]
+    assert {"leads", "may_stop", "role", "peers", "ballot", "free_bytes"} <= rows[0].keys()
+    assert rows[1]["role"] == "silent" and "Connection refused" in rows[1]["error"]
+    assert all(row["writes"] is True for row in rows)
+
+
+@pytest.mark.parametrize("columns", [70, 80, 130])
+def test_the_status_fits_its_terminal_and_breaks_no_word(columns):
+    for changes in ({}, {1: FULL}, {4: None}):
+        lines = Cluster(changes=changes).printed(columns).splitlines()
+        assert max(len(line.rstrip()) for line in lines) <= columns
+        assert sum("follower" in line for line in lines) == 4 - (4 in changes)
+        assert any("promised" in line and "fixed" in line for line in lines)
+        assert ("address" in "".join(lines)) == (columns == 130)
+
+
+@pytest.mark.parametrize(
+    ("changes", "leads", "can_replace"),
+    [
+        ({4: None, 5: None}, True, True),
+        ({4: None, 5: None, 3: POLLS, 2: POLLS, 1: POLLS}, False, True),  # an election
+        ({3: None, 4: None, 5: None, 1: POLLS, 2: POLLS}, False, False),
+        ({1: None, 2: None, 5: None, 3: {"quorum_age_ms": 5_000}}, True, False),
+        ({1: None, 2: FULL, 4: FULL, 5: FULL}, True, False),
+    ],
+)
+def test_replacing_a_voter_is_advised_only_while_a_majority_runs(changes, leads, can_replace):
+    cluster = Cluster(changes=changes)
+    eras = Eras(Era(0, 1, 0, tuple(Seat(each, each, b"", "", 0, 0, 0) for each in range(1, 6))))
+    for voter, status in cluster.found.items():
+        if isinstance(status, Status):
+            cluster.found[voter] = msgspec.structs.replace(
+                status, eras=eras, incarnation=voter, seat=eras.now.seats[voter - 1]
+            )
+    judged = cluster.judged
+    assert (judged.leader != 0) is leads
+    shown = " ".join(voters._words(cluster.found, judged))
+    for said in (cluster.said, shown, judged.if_lost(5)):
+        assert ("`trex voters replace" in said) is can_replace, said
+        assert ("Format no disk now" in said) is not can_replace
+    for said in (cluster.said, shown):
+        assert ("docs/recovery.md" in said) is not can_replace
+    assert ("writes fail already" in shown) is (judged.writes is False)
+    assert ("no other may fail" in shown) is (judged.writes is not False)

@@ -1,0 +1,203 @@
+"""Files of configuration keys: what is written reads as it was, in every format and editor."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from trex_paxos.core.metadata.commands import text_or_bytes
+from trex_paxos.dashboard.keyfiles import consul_etcd, formats
+from trex_paxos.dashboard.keyfiles.formats import FileFaultError
+
+EXPORTS = Path(__file__).parents[1] / "exports"
+"""What ``etcdctl get --prefix "" -w json`` wrote; its version is in the name of the file."""
+
+TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20) | st.text(
+    "ab'\"\\\n\t\r :#-~/.\x85\u2028\ufeff\x1b\0", max_size=20
+)
+
+
+def read(text, format_="toml"):
+    return formats.read(text, format_, "the file")
+
+
+@settings(max_examples=60, database=None, deadline=None, derandomize=True)
+@given(st.dictionaries(TEXTS.filter(bool), TEXTS | st.binary(max_size=9).map(text_or_bytes)))
+@example({"/": "", "a": "", "a/b": "no", "a.b": "0755", "a//b/": "null", " ": "1e3", "~": "~"})
+@example({"k" * 1024: b"\xff" * 5000, "a/value": b"\xff", "a/value_base64": "/w=="})
+@example({"k" * 1024: "line\nline\n", "x" * 2: "x: |\n  y", "'''": "a\n'''b", "é" * 512: "a\n\n"})
+def test_what_is_written_reads_as_it_was_however_it_is_saved(values):
+    for format_ in formats.FORMATS:
+        text = "".join(formats.written(values, format_))
+        windows = text.replace("\n", "\r\n")
+        for saved in (
+            text.encode(),
+            text.removesuffix("\n").encode(),
+            windows.encode("utf-8-sig"),
+            windows.encode("utf-16"),
+            b"\xfe\xff" + text.encode("utf-16-be"),
+        ):
+            assert read(formats.text_of(saved, "the file"), format_) == values, (format_, saved)
+
+
+def test_an_editor_that_removes_blanks_at_the_end_of_lines_changes_no_value():
+    values = {"a": "x \ny\n", "b": "x\n\n", "c": "x\ny", "d": "x\n \ny\n", "e": "x\t\ny"}
+    for format_ in formats.FORMATS:
+        text = "".join(formats.written(values, format_))
+        trimmed = "\n".join(line.rstrip() for line in text.rstrip().split("\n"))
+        assert read(trimmed, format_) == values
+
+
+def test_an_export_is_easy_to_read():
+    values = {"a/b": '{"x": 1}', "c": "one\n  two\n"}
+    toml = """"a/b" = '{"x": 1}'\n"c" = '''\none\n  two\n'''\n"""
+    yaml = """"a/b": '{"x": 1}'\n"c": |\n  one\n    two\n"""
+    assert "".join(formats.written(values, "toml")) == toml
+    assert "".join(formats.written(values, "yaml")) == yaml
+
+
+def test_what_steers_a_terminal_is_spelled_out():
+    for format_ in formats.FORMATS:
+        text = "".join(formats.written({"a\x1b[2J": "b\x9b\u202e\n\x07"}, format_))
+        assert text.replace("\n", "").isprintable()
+
+
+@pytest.mark.parametrize(
+    ("format_", "text"),
+    [
+        ("toml", 'a.b = 80\na."c.d" = 1.50\n[x.y]\non = true\n"/z/" = "no"\n'),
+        ("json", '{"a": {"b": 80, "c.d": 1.50}, "x/y": {"on": true, "/z/": "no"}}'),
+        ("yaml", "a: {b: 80, c.d: 1.50}\n---\nx:\n  y:\n    'on': true\n    /z/: no\n"),
+    ],
+)
+def test_tables_are_the_beginnings_of_keys_and_values_stay_as_they_are_spelled(format_, text):
+    wanted = {"a/b": "80", "a/c.d": "1.50", "x/y/on": "true", "x/y//z/": "no"}
+    assert read(text, format_) == wanted
+
+
+@pytest.mark.parametrize(
+    ("format_", "text"),
+    [
+        ("toml", 'a = { value = [], value_base64 = """\n/w\n==\n""" }\nb.value_base64 = "/w=="\n'),
+        ("json", '{"a": {"value_base64": "/w==", "value": null}, "b": {"value_base64": "/w=="}}'),
+        ("yaml", "a:\n  value:\n  value_base64: |\n    /w\n    ==\nb:\n  value_base64: /w==\n"),
+    ],
+)
+def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_keys(format_, text):
+    assert read(text, format_) == {"a": b"\xff", "b/value_base64": "/w=="}
+
+
+@pytest.mark.parametrize(
+    ("format_", "text", "words"),
+    [
+        ("json", '{"a": {"value": null, "value_base64": "?"}}', "value_base64 of 'a' is no base64"),
+        ("json", '{"a": {"value": null, "value_base64": {}}}', "value_base64 of 'a' is no base64"),
+        (
+            "json",
+            '{"a": {"value": null, "value_base64": "", "value": null}}',
+            "'a/value' has no value",
+        ),
+        ("json", '{"a": {"value": null}}', "'a/value' has no value"),
+        ("json", '{"a": {"b": 1, "b": 2}}', "'a/b' stands in it twice"),
+        ("json", '{"a": {"b": 1}, "a": {"c": 2}}', "'a' stands in it twice"),
+        ("yaml", "a: 1\nb: 2\na: 3\n", "'a' stands in it twice"),
+        ("toml", '"a/b" = 1\na.b = 2', "'a/b' stands in it twice"),
+        ("toml", "a = 1\na = 2\nb = 3", "a key stands in it twice (at line 2"),
+        ("yaml", "a:\nb: 1", "'a' has no value"),
+        ("json", '{"a": null}', "'a' has no value"),
+        ("toml", "a = [1, 2]", "'a' is a list"),
+        ("yaml", "a:\n  b: [1]", "'a/b' is a list"),
+        ("toml", "a = 2026-12-22", "'a' is a date"),
+        ("json", '{"": 1}', "a key in it is empty"),
+        ("json", '{"a": "\\ud800"}', "half a character"),
+        ("json", "[]", "trex config import"),
+        ("json", '{"header": {}, "kvs": []}', "trex config import"),
+        ("yaml", "just text", "one table"),
+        ("yaml", "a: &x 1\nb: *x", "line 2: *x repeats"),
+        ("yaml", "a: !!python/object:os.system 1", "line 1: the type"),
+        ("yaml", "a: 1\n? [b]\n: 2", "list or table"),
+        ("yaml", "a: 'b", "line 2"),
+        ("yaml", "a: \0", "the file: "),
+        ("json", '{"a":' * 100_000, "too deeply"),
+        ("yaml", "[" * 1500, "the file: "),
+    ],
+)
+def test_what_cannot_be_meant_is_refused_by_name(format_, text, words):
+    with pytest.raises(FileFaultError) as refused:
+        read(text, format_)
+    assert str(refused.value).startswith("the file: ") and words in str(refused.value)
+    assert "\n" not in str(refused.value)
+
+
+def test_text_in_another_encoding_is_refused_with_its_line():
+    with pytest.raises(FileFaultError, match="x, line 2: byte 0xe4 is not text in UTF-8"):
+        formats.text_of("a = 1\nb = 'ä'".encode("latin-1"), "x")
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "format_"),
+    [
+        ("a.YML", "", "yaml"),
+        ("a.json", "", "json"),
+        ("-", " {}", "json"),
+        ("a.conf", "a=1", "toml"),
+    ],
+)
+def test_the_format_is_known_by_the_name_or_the_first_brace(name, text, format_):
+    assert formats.format_of(name, text) == format_
+
+
+# --- what other systems exported ----------------------------------------------------------------
+
+
+def test_what_etcdctl_wrote():
+    exported = consul_etcd.read((EXPORTS / "etcdctl-3.4.23.json").read_text(), "etcd", "the file")
+    assert exported.values == {
+        "/app/binary": b"\xff\xfe\x00binary",
+        "/app/colour": "green",
+        "/app/empty": "",
+        "/app/file": "first line\nsecond line\n",
+        "/locks/worker-1": "held",
+        "grüße/ünï": "naïve 🙂",
+    }
+    assert exported.unnamed == ()
+    assert ["'/locks/worker-1'" in remark for remark in exported.remarks] == [True]
+
+
+def test_what_consul_writes():
+    """As documented for ``consul kv export``; a folder is a key that ends with a slash."""
+    text = """[
+	{"key": "app/", "flags": 0, "value": ""},
+	{"key": "app/colour", "flags": 42, "value": "Z3JlZW4="},
+	{"key": "app/key", "flags": 0, "value": "//4=", "namespace": "default"}
+]"""
+    exported = consul_etcd.read(text, "consul", "the file")
+    assert exported.values == {"app/": "", "app/colour": "green", "app/key": b"\xff\xfe"}
+    assert ["'app/colour'" in remark for remark in exported.remarks] == [True]
+
+
+def test_keys_that_are_not_text_are_named():
+    pairs = [{"key": "/w==", "value": "YQ=="}, {"key": "YQ==", "value": "/w=="}]
+    exported = consul_etcd.read(json.dumps({"header": {}, "kvs": pairs}), "etcd", "the file")
+    assert (exported.unnamed, exported.values) == (("\\xff",), {"a": b"\xff"})
+
+
+@pytest.mark.parametrize(
+    ("format_", "text", "words"),
+    [
+        ("consul", '{"header": {}, "kvs": []}', "`consul kv export` writes: expected `array`"),
+        ("consul", '[{"key": "a", "value": "?"}]', "base64"),
+        ("consul", '[{"key": "a", "value": ""}, {"key": "a", "value": ""}]', "'a' stands in it"),
+        ("etcd", "[]", "`etcdctl get --prefix -w json` writes"),
+        ("etcd", '{"header": {}, "kvs": [], "more": true}', "without --limit"),
+        ("etcd", "", "truncated"),
+    ],
+)
+def test_an_export_of_another_kind_is_refused(format_, text, words):
+    with pytest.raises(FileFaultError) as refused:
+        consul_etcd.read(text, format_, "the file")
+    assert words in str(refused.value)

@@ -1,0 +1,68 @@
+"""Every block of the README and of the API document does what it says.
+
+The two set-up commands: see tests/test_house.py, and `.ci/run`, which runs them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import trex_paxos
+from tests.e2e.harness import LocalCluster
+from tests.readme import API, blocks, run_block, shell_blocks
+
+VENV = Path(sys.executable).parent.parent
+ROOT = Path(__file__).parents[3]
+PROGRAMS = blocks("python", API)
+
+
+def test_no_block_is_left_out():
+    assert len(shell_blocks()) == 4
+    assert len(blocks("python")) == 1
+
+
+def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
+    """Typed in the order of the README."""
+    (tmp_path / ".venv").symlink_to(VENV)
+    (tmp_path / "engine.py").write_text(blocks("python")[0])
+    output = run_block("\n".join(shell_blocks()[2:]), tmp_path)
+    assert output.count("colour") >= 3
+    assert output.count("green") >= 3
+    assert "leads" in output
+    assert re.search(r"node-1 is the owner as of slot \d+\nSlotChanges\(.*'node-1'", output), output
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with LocalCluster(tmp_path_factory.mktemp("api") / "rex", 3) as here:
+        here.start_voters()
+        with trex_paxos.connect_blocking(here.config_path, here.credentials()) as client:
+            client.put("ready", "yes", deadline_s=60)  # the programs wait 10 s, not for an election
+        yield here
+
+
+def test_the_api_has_a_program_for_each_use():
+    used = {name for name in trex_paxos.__all__ for text in PROGRAMS if f"{name}(" in text}
+    assert used == set(trex_paxos.__all__) - {"read_cluster"}
+
+
+@pytest.mark.parametrize("number", range(len(PROGRAMS)))
+def test_each_program_of_the_api_runs_as_often_as_you_like(cluster, tmp_path, number):
+    script = tmp_path / "program.py"
+    script.write_text(PROGRAMS[number])
+    environment = {key: text for key, text in os.environ.items() if not key.startswith("TREX_")}
+    command = [sys.executable, "-W", "error", script]
+    if "open_voter(" not in PROGRAMS[number]:  # it makes a cluster of its own
+        environment |= cluster.environment
+    if "\nawait " in PROGRAMS[number]:
+        command.insert(3, ROOT / "tests" / "e2e" / "notebook.py")
+    for _ in range(2):
+        ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+        assert ran.stdout

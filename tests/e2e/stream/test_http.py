@@ -1,0 +1,79 @@
+"""A program in plain JavaScript follows a real cluster over HTTP, whatever is restarted."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+import trex_paxos
+from tests.e2e.harness import kill_all
+from trex_paxos.dashboard.local import Child, LocalCluster
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+NODE = shutil.which("node") or ""
+ROOT = Path(__file__).parents[3]
+DEADLINE_S = 60
+
+
+def printed(client: Child) -> list[dict]:
+    return [json.loads(line) for line in client.output.splitlines() if line.startswith("{")]
+
+
+@pytest.mark.skipif(not NODE, reason="needs Node.js")
+def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
+    with LocalCluster(tmp_path / "rex", 3) as here:
+        socket = tmp_path / "http"
+        here.start_voters()
+
+        def listen() -> None:
+            listener = here.start(
+                "web",
+                *("trex_paxos.listeners", "run", "--name", "web", "--dir", tmp_path / "web"),
+                *("--http", f"unix:{socket}"),
+            )
+            listener.wait_for_line("listener.http.ready", DEADLINE_S)
+
+        listen()
+        program = ROOT / "examples" / "http" / "follow.mjs"
+        node = Child("node", [NODE, program, f"unix:{socket}", "a key"], tmp_path / "node.log", {})
+        try:
+            with trex_paxos.connect_blocking(
+                here.config_path, here.credentials(), deadline_s=DEADLINE_S
+            ) as client:
+                slots: dict[int, str] = {}
+
+                def join(count: int) -> None:
+                    for _ in range(count):
+                        name = f"m{len(slots)}"
+                        slots[client.join(name).slot] = name
+
+                join(5)
+                node.wait_for_line('"m4"', DEADLINE_S)
+                here.children["web"].kill()
+                join(5)  # while nobody listens
+                listen()
+                join(5)
+                node.wait_for_line('"m14"', DEADLINE_S)
+                kill_all([here.voter(voter) for voter in here.voter_ids])
+                here.start_voters()
+                join(5)
+                client.leave("m0")
+                last = node.wait_for_line(r'"left":\["m0"\]|"reset".*"members":19', DEADLINE_S)
+                owner = client.owner("a key").replicas[0]
+        finally:
+            node.kill()
+    events = printed(node)
+    assert json.loads(last.string) == events[-1]
+    assert (events[-1]["members"], events[-1]["owner"]) == (len(slots) - 1, owner)
+    at = [event["slot"] for event in events]
+    resets = [event["slot"] for event in events if event["name"] == "reset"]
+    assert at == sorted(set(at)), "in order, and none twice"
+    for slot, name in slots.items():
+        told = [event for event in events if event["slot"] == slot]
+        whole = any(reset >= slot for reset in resets)
+        assert whole or [event["came"] for event in told] == [[name]], f"slot {slot} is missing"
+    assert re.search("connecting again", node.output), "it lost its connection meanwhile"

@@ -1,0 +1,385 @@
+"""The HTTP service: who may ask, how much at once, and the life of its process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import ssl
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+
+from tests.credentials import folder, issue, papers
+from tests.e2e.harness import wait_until_gone
+from tests.impatient import impatient
+from tests.listeners.backbone import Backbone, make_cluster
+from tests.listeners.test_main import _cluster_file, _process, credentials
+from tests.listeners.web import Web, listening
+from tests.listeners.workload import put
+from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
+from trex_paxos.listeners import open_listener
+from trex_paxos.listeners.http import events, launcher, service
+from trex_paxos.listeners.http.launcher import Setup
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http import auth, binding, connection
+from trex_paxos.runtime.http.binding import Options, Site
+from trex_paxos.runtime.http.credentials import Tls, Tokens
+
+pytestmark = pytest.mark.anyio
+DEADLINE_S = 60
+TOKEN = "t0ken-of-sixteen-characters"
+
+
+@pytest.fixture(scope="module")
+async def backbone():
+    made = Backbone(make_cluster())
+    made.append(put("a", "1"))
+    async with made.serving(heartbeat_s=0.03):
+        yield made
+    made.close()
+
+
+@pytest.fixture(scope="module")
+async def listener(backbone):
+    where = folder(backbone.cluster, "listener")
+    async with open_listener(backbone.cluster, where, name="web") as made:
+        await made.wait_applied(backbone.tip, DEADLINE_S)
+        yield made
+
+
+@pytest.fixture
+async def serving(backbone, listener, tmp_path):
+    """Serves on a port of 127.0.0.1."""
+
+    @asynccontextmanager
+    async def start(tokens=None, tls=None):
+        sock = listening()
+        port = sock.getsockname()[1]
+        where = folder(backbone.cluster, "listener")
+        setup = Setup(backbone.cluster, where, "web", tmp_path / "sql", Site(host="127.0.0.1"))
+        async with service.guarded(listener, setup, sock, tokens, tls):
+            yield Web(port)
+
+    return start
+
+
+def token_file(tmp_path, *tokens, mode=0o600):
+    file = tmp_path / "token"
+    file.write_text("\n".join(tokens))
+    file.chmod(mode)
+    return file
+
+
+async def fixed(backbone, listener, value):
+    last = backbone.append(value)
+    backbone.stream(last, last)
+    await listener.wait_applied(last, DEADLINE_S)
+
+
+# --- who may ask --------------------------------------------------------------------------------
+
+
+async def test_no_web_page_reads_what_is_on_loopback(serving):
+    async with serving() as web:
+        for host in (
+            "localhost",
+            f"localhost:{web.address}",
+            "127.0.0.1",
+            "127.8.8.8:1",
+            "[::1]:80",
+        ):
+            assert (await web.ask("/v1/ring", host=host)).status == 200, host
+            assert (await web.ask("/v1/ring", host=host, origin=f"http://{host}")).status == 200
+        for host in (
+            "evil.example",
+            "localhost.evil.example",
+            "10.0.0.1",
+            "",
+            "[",
+            "a@localhost.x",
+        ):
+            assert (await web.ask("/v1/ring", host=host)).error == (403, "foreign_host"), host
+        for origin in (
+            "http://evil.example",
+            "null",
+            "",
+            "https://localhost",
+            "http://localhost:1",
+        ):
+            answer = await web.ask("/v1/ring", origin=origin)
+            assert answer.error == (403, "foreign_origin"), origin
+            assert "access-control-allow-origin" not in answer.headers
+
+
+async def test_with_a_token_file_nobody_asks_without_a_token(serving, tmp_path):
+    file = token_file(tmp_path, TOKEN, "the-next-one-of-them")
+    async with serving(Tokens(file)) as web:
+        for sent in ("", TOKEN, f"Basic {TOKEN}", "Bearer", f"Bearer {TOKEN[:-1]}", "Bearer ä"):
+            refused = await web.ask("/v1/ring", authorization=sent)
+            assert refused.error == (401, "unauthorized"), sent
+            assert refused.headers["www-authenticate"] == "Bearer"
+        assert (await web.ask("/v1/ring", authorization=f"Bearer {TOKEN}")).status == 200
+        file.write_text("the-next-one-of-them\n")
+        assert (await web.ask("/v1/ring", authorization=f"Bearer {TOKEN}")).status == 401
+        new = "bearer the-next-one-of-them"
+        assert (await web.ask("/v1/ring", authorization=new)).status == 200
+        file.unlink()
+        assert (await web.ask("/v1/ring", authorization=new)).status == 401
+
+
+@pytest.mark.parametrize(
+    ("tokens", "mode", "says"),
+    [((TOKEN,), 0o644, "secret"), (("short",), 0o600, "16 characters"), ((), 0o600, "openssl")],
+)
+def test_a_token_file_that_protects_nothing_is_refused(tmp_path, tokens, mode, says):
+    with pytest.raises(ConfigError, match=says):
+        Tokens(token_file(tmp_path, *tokens, mode=mode))
+    with pytest.raises(ConfigError, match="No such file"):
+        Tokens(tmp_path / "none")
+
+
+async def test_elsewhere_a_certificate_of_the_cluster_is_needed(
+    backbone, listener, serving, monkeypatch
+):
+    monkeypatch.setattr(auth, "AGAIN_S", 0.05)
+    monkeypatch.setattr(events, "HEARTBEAT_S", 0.05)
+    cluster = backbone.cluster
+    reader = Credentials(issue(cluster, Grant("web-reader", "reader")), cluster.cluster_id_bytes)
+    async with serving(tls=Tls(papers(cluster, "listener"), None)) as web:
+        web.tls = reader.client
+        assert (await web.ask("/v1/config/a", host="any.example")).json["value"] == "1"
+        web.tls = ssl.create_default_context(cafile=reader.folder / AUTHORITY_FILE)
+        web.tls.check_hostname = False
+        assert (await web.ask("/v1/config/a")).error == (401, "unauthorized")
+        assert (await web.ask("/status")).status == 401
+        assert (await web.ask("/readyz")).status != 401, "probes have no certificate"
+        web.tls = reader.client
+        async with web.open("/v1/changes") as stream:
+            await fixed(backbone, listener, put(REVOKED_KEY, revoked_text({reader.holder.serial})))
+            assert (await web.ask("/v1/config/a")).error == (403, "forbidden")
+            await stream.reader.read()  # it ends
+
+
+async def test_elsewhere_a_token_does_too_and_a_certificate_can_be_ones_own(
+    backbone, serving, tmp_path
+):
+    own = tmp_path / "own.pem"
+    voter = folder(backbone.cluster, "voter-1")
+
+    def renew(name):
+        where = folder(backbone.cluster, name)
+        own.write_bytes(
+            (where / CERTIFICATE_FILE).read_bytes() + (where / PRIVATE_FILE).read_bytes()
+        )
+
+    renew("voter-1")
+    tls = Tls(papers(backbone.cluster, "listener"), own)
+    async with serving(Tokens(token_file(tmp_path, TOKEN)), tls) as web:
+        web.tls = ssl.create_default_context(cafile=voter / AUTHORITY_FILE)
+        web.tls.check_hostname = False
+        assert (await web.ask("/v1/ring")).error == (401, "unauthorized")
+        assert (await web.ask("/v1/ring", authorization=f"Bearer {TOKEN}")).status == 200
+
+        async def shown():
+            _, writer = await web.connect()
+            certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+            writer.close()
+            return ssl.DER_cert_to_PEM_cert(certificate)
+
+        assert await shown() in own.read_text()
+        renew("voter-2")
+        with anyio.fail_after(DEADLINE_S):
+            while await shown() not in own.read_text():
+                await anyio.sleep(0.1)
+
+
+# --- how much at once ---------------------------------------------------------------------------
+
+
+async def test_too_many_requests_are_refused_quickly_and_others_are_not(
+    backbone, serving, monkeypatch
+):
+    monkeypatch.setattr(auth, "REQUESTS_MAX", 3)
+    monkeypatch.setattr(auth, "CLIENT_REQUESTS_MAX", 2)
+    cluster = backbone.cluster
+    tls = Tls(papers(cluster, "listener"), None)
+    async with serving(tls=tls) as web, serving() as local:
+        web.tls = papers(cluster, "admin").client
+        async with web.open("/v1/changes"), web.open("/v1/changes"):
+            refused = await web.ask("/v1/ring")
+            assert refused.error == (429, "too_many_requests") and refused.headers["retry-after"]
+            web.tls = papers(cluster, "voter-1").client
+            assert (await web.ask("/v1/ring")).status == 200
+            async with web.open("/v1/changes"):
+                assert (await web.ask("/v1/ring")).error == (503, "busy")
+        async with local.open("/v1/changes"), local.open("/v1/changes"), local.open("/v1/changes"):
+            assert (await local.ask("/v1/ring")).error == (503, "busy")
+
+
+async def test_who_goes_away_leaves_its_place(backbone, serving, monkeypatch):
+    monkeypatch.setattr(auth, "REQUESTS_MAX", 1)
+    async with serving() as web:
+        _, writer = await web.connect()
+        ask = f"GET /v1/ring?after={backbone.tip}&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        writer.write(ask.encode())
+        while (await web.ask("/v1/ring")).status == 200:
+            await anyio.sleep(0.01)
+        writer.close()
+        with anyio.fail_after(DEADLINE_S):
+            while (await web.ask("/v1/ring")).status != 200:
+                await anyio.sleep(0.01)
+
+
+async def test_clients_that_go_or_talk_nonsense_are_no_errors(serving, caplog):
+    head = " HTTP/1.1\r\nHost: localhost\r\n"
+    async with serving() as web:
+        for sent in (
+            f"POST /v1/sql{head}Content-Length: 100\r\n\r\n{{",
+            f"GET /v1/ring?after=99{head}\r\n",
+            f"GET /v1/changes?since=0{head}\r\n",
+            f"GET /v1/config{head}\r\n" * 9,
+            f"GET /v1/changes{head}\r\nnonsense\r\n\r\n",
+            "nonsense\r\n\r\n",
+        ):
+            _, writer = await web.connect()
+            writer.write(sent.encode())
+            assert (await web.ask("/v1/ring")).status == 200  # it has come by then
+            writer.transport.abort()
+        assert (await web.ask("/v1/ring")).status == 200
+    assert [each for each in caplog.records if each.levelno >= logging.ERROR] == []
+
+
+async def test_who_is_too_slow_is_hung_up_on(backbone, listener, serving, monkeypatch):
+    await fixed(backbone, listener, put("large", "x" * 900_000))
+    monkeypatch.setattr(connection, "IDLE_S", 0.1)
+    monkeypatch.setattr(connection, "WRITE_S", 0.1)
+    async with serving() as web:
+        reader, writer = await web.connect()
+        writer.write(b"GET /v1/ring HTTP/1.1\r\nHo")  # and no more
+        assert await reader.read() == b""
+        writer.close()
+        reader, writer = await asyncio.open_connection("127.0.0.1", web.address, limit=1 << 10)
+        writer.write(b"GET /v1/config/large HTTP/1.1\r\nHost: localhost\r\n\r\n" * 20)
+        writer.transport.pause_reading()
+        with anyio.fail_after(DEADLINE_S):
+            while web_connections():
+                await anyio.sleep(0.01)
+        writer.close()
+
+
+def web_connections() -> int:
+    """How many connections of the service there are in this process."""
+    import gc
+
+    kept = [each for each in gc.get_objects() if isinstance(each, connection.Connection)]
+    return sum(not each.transport.is_closing() for each in kept)
+
+
+async def test_for_one_connection_too_many_the_longest_idle_one_goes(serving, monkeypatch):
+    monkeypatch.setattr(connection, "CONNECTIONS_MAX", 2)
+    async with serving() as web:
+        async with web.open("/v1/changes") as stream:
+            idle, first = await web.connect()
+            _, second = await web.connect()
+            with anyio.fail_after(DEADLINE_S):
+                assert await idle.read() == b""
+            assert (await web.ask("/v1/ring")).status == 200
+            assert "retry" in await stream.block()
+        first.close()
+        second.close()
+
+
+# --- its process --------------------------------------------------------------------------------
+
+
+async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, tmp_path):
+    path = tmp_path / "http"
+    web = Web(path)
+    async with _process(backbone, tmp_path, TREX_LISTENER_HTTP=f"unix:{path}") as (process, until):
+        ready = await until("listener.http.ready")
+        assert path.stat().st_mode & 0o777 == 0o600
+        answer = await web.sql(
+            "SELECT value FROM config WHERE key = 'a'", f"?at_least={backbone.tip}"
+        )
+        assert answer.json["rows"] == [["1"]]
+        os.kill(ready["pid"], signal.SIGKILL)
+        assert (await web.ask("/v1/config/a")).json["value"] == "1", "it waits for the next one"
+        ready = await until("listener.http.ready")
+        reports = len(backbone.reports)
+        await backbone.until(lambda: len(backbone.reports) > reports + 2)
+        heard = [each.instance for each in backbone.reports[reports:] if each.name == "p"]
+        assert len(set(heard)) == 1, "the service is no listener of its own"
+        process.kill()
+        await process.wait()
+        assert wait_until_gone([ready["pid"]], DEADLINE_S) == []
+    async with _process(backbone, tmp_path, TREX_LISTENER_HTTP=f"unix:{path}") as (process, until):
+        ready = await until("listener.http.ready")  # the socket that was left is no obstacle
+        process.terminate()
+        assert await process.wait() == 0
+        assert wait_until_gone([ready["pid"]], DEADLINE_S) == []
+        assert not path.exists()
+
+
+def test_what_is_wrong_with_its_address_or_files_is_an_error_at_once(tmp_path):
+    cluster = make_cluster()
+    setup = Setup(cluster, folder(cluster, "listener"), "x", tmp_path / "sql")
+    exposed = token_file(tmp_path, TOKEN, mode=0o644)
+    (tmp_path / "taken").write_text("a file")
+    with listening() as taken:
+        for options, says in (
+            (Options("8270"), "HOST:PORT"),
+            (Options("::1:8270"), "HOST:PORT"),
+            (Options("127.0.0.1:0"), "HOST:PORT"),
+            (Options("unix:"), "HOST:PORT"),
+            (Options(health="8270"), "--health 8270: write HOST:PORT"),
+            (Options(f"127.0.0.1:{taken.getsockname()[1]}"), "in use"),
+            (Options(f"unix:{tmp_path}/taken"), "in use"),
+            (Options("nowhere.invalid:80"), "nowhere.invalid"),
+            (Options(f"unix:{tmp_path}/new", token=exposed), "must be secret"),
+            (Options(f"unix:{tmp_path}/new", certificate=exposed), "other machines"),
+        ):
+            with pytest.raises(ConfigError, match=says), launcher.service(options, setup):
+                pass
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["taken", "token"]
+
+
+def test_only_what_this_machine_alone_reaches_does_without_tls():
+    cluster = make_cluster()
+    credentials = folder(cluster, "listener")
+    for address in ("127.0.0.1", "127.8.0.1", "::1"):
+        assert binding.proofs(Site(), Bound(address), cluster, credentials)[1] is None, address
+    for address in ("0.0.0.0", "::", "10.0.0.7", "fd00::7", "169.254.1.1"):
+        assert binding.proofs(Site(), Bound(address), cluster, credentials)[1] is not None, address
+
+
+class Bound:
+    """A socket that would listen on ``address``."""
+
+    family = socket.AF_INET
+
+    def __init__(self, address):
+        self.address = address
+
+    def getsockname(self):
+        return self.address, 8270
+
+
+async def test_a_port_that_is_taken_is_one_line(backbone, tmp_path):
+    file = _cluster_file(backbone, tmp_path)
+    with listening() as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        run = ("run", "--name", "x", "--dir", tmp_path / "x", "--http", address)
+        with anyio.fail_after(DEADLINE_S):
+            done = await anyio.run_process(
+                impatient("trex_paxos.listeners", *run),
+                env={**os.environ, "TREX_CONFIG": str(file), **credentials(backbone)},
+                check=False,
+            )
+    said = done.stderr.decode()
+    assert (done.returncode, "in use" in said, "Traceback" in said) == (1, True, False), said

@@ -1,0 +1,64 @@
+"""Runs of fixed slots, and the hash chain over them that every replica computes."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.wire.messages import (
+    CHAIN_BYTES,
+    Genesis,
+    Kind,
+    decode_value,
+    value_kind,
+)
+
+_EMPTY_DIGEST: Final = hashlib.blake2b(digest_size=CHAIN_BYTES)
+
+
+def chain_start(cluster_id: bytes) -> bytes:
+    """``chain[0]``: the 16-byte cluster id, zero-padded to 32 bytes."""
+    return cluster_id.ljust(CHAIN_BYTES, b"\0")
+
+
+def chain_next(before: bytes, slot: int, value: bytes) -> bytes:
+    """``chain[n] = BLAKE2b-256(chain[n-1], n as 8 bytes, kind as 1 byte, value)``."""
+    return chain_run(before, slot, (value,))[0]
+
+
+def chain_run(before: bytes, first: int, values: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """The chain at each slot of a run that starts at ``first``."""
+    chains = []
+    for slot, value in enumerate(values, first):
+        digest = _EMPTY_DIGEST.copy()  # quicker than to make one
+        digest.update(b"".join((before, slot.to_bytes(8, "big"), value[1:2], value)))
+        before = digest.digest()
+        chains.append(before)
+    return tuple(chains)
+
+
+class FixedRun(msgspec.Struct, frozen=True, gc=False):
+    """Newly fixed slots from ``first``, with the chain at each; to be applied in this order."""
+
+    first: int
+    chain_before: bytes
+    values: tuple[bytes, ...]
+    chains: tuple[bytes, ...]
+
+    @property
+    def last(self) -> int:
+        """The last slot of the run."""
+        return self.first + len(self.values) - 1
+
+
+# --- recovery -------------------------------------------------------------------------------
+
+
+def genesis_of(values: tuple[bytes, ...], known: Genesis | None) -> Genesis | None:
+    """The genesis after a run was fixed: decoded from its first value, if that is the first of the
+    cluster (in slot 1, or in the one after the seed of a restored cluster)."""
+    if known is None and values and value_kind(values[0]) == Kind.GENESIS:
+        return msgspec.msgpack.decode(decode_value(values[0]).command, type=Genesis)
+    return known

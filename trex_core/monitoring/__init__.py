@@ -1,0 +1,1 @@
+"""What a node reports of itself: readiness and metrics, as values."""

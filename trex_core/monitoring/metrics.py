@@ -1,0 +1,279 @@
+"""The metrics of voters and listeners: their names, what they mean, and how they are made.
+
+``docs/monitoring.md`` lists them in tables that are made from these.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
+
+from trex_paxos.core.monitoring.vitals import Durations, is_ready
+
+Value: TypeAlias = float | Mapping[str, float] | Durations | None
+"""A number, a number for each value of the label, or a histogram. None: there is none now."""
+
+
+class Metric(NamedTuple):
+    """One metric. ``of`` makes its value of the vitals and of now, by the monotonic clock. The name
+    of a counter ends with ``_total``."""
+
+    name: str
+    kind: Literal["gauge", "counter", "histogram"]
+    text: str
+    of: Callable[[Any, float], Value]
+    label: str = ""
+
+
+def _beginning(counters: Mapping[str, int], *prefixes: str) -> dict[str, float]:
+    """The counters whose names begin so, without that."""
+    found: dict[str, float] = {}
+    for name, value in counters.items():
+        for prefix in prefixes:
+            if name.startswith(prefix):
+                found[name.removeprefix(prefix)] = value
+    return found
+
+
+_FIRST: Final = (
+    Metric("trex_ready", "gauge", "1 if `/readyz` answers 200", is_ready),
+    Metric(
+        "trex_report_age_seconds",
+        "gauge",
+        "Age of these figures. They get old if the process is stopped or overloaded",
+        lambda v, now_s: max(0.0, now_s - v.at_s),
+    ),
+)
+
+VOTER: Final = (
+    *_FIRST,
+    Metric("trex_info", "gauge", "1", lambda v, _: {v.status.version: 1}, "version"),
+    Metric("trex_has_leader", "gauge", "1 if it knows a leader", lambda v, _: v.status.leader > 0),
+    Metric("trex_is_leader", "gauge", "1 if it leads", lambda v, _: v.status.role == "leader"),
+    Metric(
+        "trex_quorum_age_seconds",
+        "gauge",
+        "Time since a majority answered the leader, as far as it knows; -1: never",
+        lambda v, _: v.quorum_age_ms / 1000 if v.quorum_age_ms >= 0 else -1,
+    ),
+    Metric(
+        "trex_era",
+        "gauge",
+        "Era of its ballot: one more for each change of the voters",
+        lambda v, _: v.status.ballot.era,
+    ),
+    Metric("trex_ballot", "gauge", "Round of its ballot", lambda v, _: v.status.ballot.round),
+    Metric(
+        "trex_leader_changes_total",
+        "counter",
+        "Changes of the leader since it started",
+        lambda v, _: v.leader_changes,
+    ),
+    Metric(
+        "trex_feature_level",
+        "gauge",
+        "Feature level of the cluster",
+        lambda v, _: v.status.level,
+    ),
+    Metric(
+        "trex_committed_slot",
+        "gauge",
+        "Newest slot that it knows to be committed",
+        lambda v, _: v.status.fixed,
+    ),
+    Metric("trex_applied_slot", "gauge", "Newest slot in its state", lambda v, _: v.status.applied),
+    Metric(
+        "trex_stored_slot",
+        "gauge",
+        "Newest slot that it has accepted and written to its journal",
+        lambda v, _: v.status.last_accepted,
+    ),
+    Metric(
+        "trex_commit_seconds",
+        "histogram",
+        "Time from proposing a command to its commit, while it leads",
+        lambda v, _: v.commits,
+    ),
+    Metric(
+        "trex_journal_fsync_seconds",
+        "histogram",
+        "Time to write and sync a batch of the journal",
+        lambda v, _: v.syncs,
+    ),
+    Metric(
+        "trex_journal_bytes",
+        "gauge",
+        "Size of the journal",
+        lambda v, _: v.status.journal_bytes,
+    ),
+    Metric(
+        "trex_snapshot_slot",
+        "gauge",
+        "Slot of the newest snapshot",
+        lambda v, _: v.status.snapshot_slot,
+    ),
+    Metric(
+        "trex_snapshot_bytes",
+        "gauge",
+        "Size of the newest snapshot",
+        lambda v, _: v.snapshot_bytes,
+    ),
+    Metric(
+        "trex_snapshot_age_seconds",
+        "gauge",
+        "Age of the newest snapshot; missing if there is none",
+        lambda v, _: max(0.0, (v.status.time_ms - v.snapshot_ms) / 1000) if v.snapshot_ms else None,
+    ),
+    Metric(
+        "trex_disk_free_bytes",
+        "gauge",
+        "Free space on the disk of the journal",
+        lambda v, _: v.status.free_bytes,
+    ),
+    Metric(
+        "trex_disk_free_min_bytes",
+        "gauge",
+        "With less free space it accepts no writes",
+        lambda v, _: v.free_bytes_min,
+    ),
+    Metric("trex_clients", "gauge", "Connections of clients", lambda v, _: v.clients),
+    Metric(
+        "trex_sessions",
+        "gauge",
+        "Sessions of clients in the replicated state",
+        lambda v, _: v.sessions,
+    ),
+    Metric("trex_listeners", "gauge", "Listeners that report", lambda v, _: v.listeners),
+    Metric(
+        "trex_reject_total",
+        "counter",
+        "Requests and connections of clients that were refused",
+        lambda v, _: _beginning(v.status.counters, "refused.", "client."),
+        "reason",
+    ),
+    Metric(
+        "trex_repair_total",
+        "counter",
+        "Requests of listeners for missing slots, by what became of them",
+        lambda v, _: _beginning(v.status.counters, "repair."),
+        "outcome",
+    ),
+    Metric(
+        "trex_peer_heard_age_seconds",
+        "gauge",
+        "Time since it heard from another voter; if it never did, since it started",
+        lambda v, _: {
+            str(peer.voter): peer.heard_ms / 1000 if peer.heard_ms >= 0 else v.status.uptime_s
+            for peer in v.status.peers
+        },
+        "voter",
+    ),
+    Metric(
+        "trex_events_total",
+        "counter",
+        "All that it counts, by name",
+        lambda v, _: v.status.counters,
+        "event",
+    ),
+    Metric(
+        "trex_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When its certificate ends",
+        lambda v, _: v.status.certificate_until_s,
+    ),
+)
+
+LISTENER: Final = (
+    *_FIRST,
+    Metric("trex_info", "gauge", "1", lambda v, _: {v.version: 1}, "version"),
+    Metric(
+        "trex_committed_slot",
+        "gauge",
+        "Newest slot that it knows to be committed",
+        lambda v, _: v.tip,
+    ),
+    Metric("trex_applied_slot", "gauge", "Newest slot in its memory", lambda v, _: v.applied),
+    Metric(
+        "trex_stored_slot",
+        "gauge",
+        "Newest slot in its tables; -1: it keeps none",
+        lambda v, _: v.stored,
+    ),
+    Metric(
+        "trex_listener_lag_slots",
+        "gauge",
+        "Committed slots that it has not applied",
+        lambda v, _: v.tip - v.applied,
+    ),
+    Metric(
+        "trex_listener_lag_seconds",
+        "gauge",
+        "For how long it has lacked slots",
+        lambda v, _: v.behind_ms / 1000,
+    ),
+    Metric(
+        "trex_voter_heard_age_seconds",
+        "gauge",
+        "Time since it heard from a voter; missing: never",
+        lambda v, _: v.heard_ms / 1000 if v.heard_ms >= 0 else None,
+    ),
+    Metric(
+        "trex_stream",
+        "gauge",
+        "1 for the way by which the stream comes: `multicast`, `unicast` or `catch-up`",
+        lambda v, _: {
+            way: v.stream.startswith(way) for way in ("multicast", "unicast", "catch-up")
+        },
+        "way",
+    ),
+    Metric(
+        "trex_store_failed",
+        "gauge",
+        "1 if it cannot store now, for example because its disk is full",
+        lambda v, _: v.store_error is not None,
+    ),
+    Metric(
+        "trex_nack_sent_total",
+        "counter",
+        "Requests for missing slots that it sent",
+        lambda v, _: v.counters.get("repair_requested", 0),
+    ),
+    Metric(
+        "trex_nack_suppressed_total",
+        "counter",
+        "Requests that it did not send, because another listener had asked",
+        lambda v, _: v.counters.get("repair_suppressed", 0),
+    ),
+    Metric(
+        "trex_repair_total",
+        "counter",
+        "Gaps that were closed, by what closed them",
+        lambda v, _: _beginning(v.counters, "gap_closed_by_"),
+        "by",
+    ),
+    Metric(
+        "trex_events_total",
+        "counter",
+        "All that it counts, by name",
+        lambda v, _: v.counters,
+        "event",
+    ),
+    Metric(
+        "trex_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When its certificate ends",
+        lambda v, _: v.certificate_until_s,
+    ),
+)
+
+
+def tables() -> str:
+    """All metrics as Markdown."""
+    parts = []
+    for who, metrics in (("voter", VOTER), ("listener", LISTENER)):
+        rows = [f"| metric of a {who} | kind | meaning |", "| --- | --- | --- |"]
+        for each in metrics:
+            name = f"{each.name}{{{each.label}}}" if each.label else each.name
+            rows.append(f"| `{name}` | {each.kind} | {each.text} |")
+        parts.append("\n".join(rows))
+    return "\n\n".join(parts) + "\n"

@@ -1,0 +1,1446 @@
+"""The algorithm: ``step(config, state, event) -> (state, effects)``, and nothing else.
+
+This module alone decides what a voter does.  It is multi-Paxos with one Prepare for a suffix of
+slots.  The rules, each cited where it is followed:
+
+R1  A ballot is promised on disk before its Prepare leaves, so no ballot is used twice (I7).
+R2  A Prepare at or above the promise, for slots above ``fixed``, is promised and answered with the
+    (slot, ballot) pairs held; below the promise, or at or below ``fixed``, refused. PMS §2.2 1(b).
+R3  A candidate leads once a promise quorum answered *this* ballot for *every* slot from its first;
+    it re-proposes, slot by slot, the value of the highest ballot named, and only where nobody
+    named one is it free: a no-op below the last slot named, commands above. PMS §2.2 2(a), §3.
+R4  An Accept at or above the promise, for slots above ``fixed``, is accepted and is itself a
+    promise (I6); otherwise refused. PMS §2.2 2(b).
+R5  Votes (Prepare, Promise, Accepted) leave after the records before them are synced, one's own
+    too; Accepts need no local disk. PMS §2.5.
+R6  A slot is fixed when an accept quorum accepted one ballot there; a leader announces in slot
+    order and only what it counted at its own ballot (I8). PMS §2.3.
+R7  A follower learns a slot from an announcement only if it holds exactly that (slot, ballot), or
+    if the chain over what it holds equals the announced chain. Otherwise it catches up.
+R8  What is learned from a peer is fixed, never an accept; nothing reads a ballot from it.
+R9  Who hears no leader asks first whether others do (pre-vote); a leader that hears no accept
+    quorum for an election timeout steps down (check-quorum).
+R10 Messages of an older boot than one heard of count for nothing.
+R11 Whose leader has ended does not wait for an election timeout: the voters that follow it by their
+    ids ask first (R9), one after the other. If it still lives, its next heartbeat says so.
+
+Who votes changes with the log (``eras`` has E1 and E2):
+
+E3  Who stands takes the era in force as its ballot's. A leader proposes only in slots of that era,
+    at most WINDOW_SLOTS_MAX above ``fixed``. What it recovered beyond that it leaves alone: once
+    all before it is fixed it stands anew and finds the rest again.
+E4  A voter promises and accepts only ballots of the era in force at it; others it refuses, and
+    catches up. So whoever promised in an era holds everything before it.
+E5  Quorums are of the seats of the era in force. A vote counts only if its sender's disk has one.
+E6  A leader that knows of a coming era fills its own up with no-ops. When the last slot is fixed it
+    says so in a heartbeat, and stands at once, without a poll; without a seat it falls silent.
+E7  A voter without a seat learns, and does nothing else: with each election timeout it asks an
+    archive for what is new. So does who polls in vain, for it may have slept through its removal,
+    and who knows no first slot, whoever stands: they may all be new.
+E9  Until the first slot is fixed the voters are those of one's own cluster file, and all must
+    promise, each only to who begins with the same chain. That slot records their incarnations;
+    nothing new is proposed above it before it is fixed, so that no other disk's vote counts
+    there. Later the file only says where else to ask.
+
+A leader's ballot never changes: to raise it is to stand again with a fresh phase 1 (defect D1).
+"""
+
+from __future__ import annotations
+
+import bisect
+import functools
+import hashlib
+import itertools
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun, chain_run, genesis_of
+from trex_paxos.core.eras import eras_after
+from trex_paxos.core.paxos.state import (
+    AcceptRecord,
+    Ack,
+    Beat,
+    Candidate,
+    CatchUpFailed,
+    Chase,
+    Config,
+    DiskRoom,
+    Effects,
+    Ended,
+    Event,
+    FixedRecord,
+    Flight,
+    Follower,
+    Install,
+    InstallRecord,
+    Leader,
+    Learn,
+    LearnedRecord,
+    Part,
+    Polling,
+    PromiseRecord,
+    Propose,
+    Receive,
+    Record,
+    Run,
+    Send,
+    StartHandOver,
+    State,
+    Tick,
+    above,
+    contiguous,
+    overlay,
+    voters_now,
+)
+from trex_paxos.core.quorum import QuorumSystem, Tally
+from trex_paxos.core.wire.messages import (
+    CHAIN_CHECK_SLOTS,
+    NO_BALLOT,
+    PROMISE_PAIRS_MAX,
+    RUN_BYTES_MAX,
+    RUN_SLOTS_MAX,
+    WINDOW_BYTES_MAX,
+    WINDOW_SLOTS_MAX,
+    Accept,
+    Accepted,
+    Ballot,
+    CatchUp,
+    ChainReport,
+    Fenced,
+    Fetch,
+    Fetched,
+    Genesis,
+    HandOver,
+    Heartbeat,
+    HeartbeatAck,
+    Kind,
+    Pairs,
+    PeerMessage,
+    Poll,
+    PollAnswer,
+    Prepare,
+    Promise,
+    Refused,
+    Tip,
+    Value,
+    encode_value,
+)
+
+FLIGHTS_MAX: Final = 64
+"""Most runs proposed and not yet fixed: beyond it proposals gather into larger runs."""
+RESEND_FLIGHTS_MAX: Final = 8
+"""Most flights re-sent in one tick."""
+FILL_SLOTS: Final = 128
+"""Before another era begins, so many no-ops are proposed at once."""
+SUCCESSOR_TICKS: Final = 3
+"""After the leader has ended one voter after the other asks to succeed it, so many ticks apart:
+time for the others to notice too, and for an election."""
+CHASE_PATIENCE_TICKS: Final = 2
+"""How long a follower waits for accepts still under way before it catches up over TCP."""
+CHASE_ROUNDS_MAX: Final = 20
+"""A catch-up that reports nothing for this many longest election timeouts is asked elsewhere."""
+BACKOFF_DOUBLINGS_MAX: Final = 3
+CHAIN_MARKS_MAX: Final = 4
+
+_ANSWERS: Final = (Promise, Accepted, PollAnswer, HeartbeatAck)
+"""What is counted."""
+
+_replace = msgspec.structs.replace
+
+
+def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
+    """Take one event: return the next state and what the shell must do (see ``Effects``).
+
+    Pure and total: any event in any state is allowed; what is stale or foreign changes nothing.
+    """
+    if state.halted:
+        return state, Effects()
+    turn = _Turn(config, state)
+    match event:
+        case Receive():
+            if turn.admit(event):
+                turn.on_message(event.sender, event.incarnation, event.message)
+        case Propose():
+            turn.on_propose(event.values)
+        case Tick():
+            turn.on_tick(event.is_busy)
+        case Beat():
+            turn.on_beat()
+        case Learn():
+            turn.on_learn(event)
+        case CatchUpFailed(voter=voter):
+            turn.on_catch_up_failed(voter)
+        case Install():
+            turn.on_install(event)
+        case StartHandOver(to=to):
+            turn.on_start_hand_over(to)
+        case DiskRoom(has_room=has_room):
+            turn.on_disk_room(has_room)
+        case Ended(voter=voter):  # pragma: no branch - there is no other event
+            turn.on_ended(voter)
+    return turn.state, Effects(tuple(turn.records), tuple(turn.sends), tuple(turn.fixed))
+
+
+def room(state: State) -> tuple[int, int]:
+    """How many slots and bytes of values a Propose may carry now; (0, 0) unless leading, not
+    draining, and with window and slots of its era to spare."""
+    role = state.role
+    if (
+        not isinstance(role, Leader)
+        or role.handover is not None
+        or len(role.flights) >= FLIGHTS_MAX
+    ):
+        return 0, 0
+    end = state.fixed + WINDOW_SLOTS_MAX + 1
+    if state.eras is not None and state.eras.coming is not None:
+        end = min(end, state.eras.coming.first)  # E3
+    if state.eras is None or role.barrier >= role.next_slot:
+        end = role.next_slot  # E9: one slot, then its voters; E3: what is there was recovered
+    slots = end - role.next_slot
+    size = WINDOW_BYTES_MAX
+    for flight in role.flights:
+        size -= flight.size_bytes
+    return (slots, size) if slots > 0 and size > 0 else (0, 0)
+
+
+def backoff_ticks(config: Config, attempt: int) -> int:
+    """An election timeout: drawn from ``election_ticks_min``..``max`` by a pure hash of (seed,
+    voter, attempt); the spread doubles with each failed attempt up to BACKOFF_DOUBLINGS_MAX."""
+    low, high = config.election_ticks_min, config.election_ticks_max
+    return _backoff_ticks(config.seed, config.voter, attempt, low, high)
+
+
+@functools.lru_cache(maxsize=64)
+def _backoff_ticks(seed: int, voter: int, attempt: int, low: int, high: int) -> int:
+    spread = (high - low) << min(attempt, BACKOFF_DOUBLINGS_MAX)
+    return low + _draw(seed, voter, attempt) % (spread + 1)
+
+
+def draw(config: Config, attempt: int) -> int:
+    """64 pseudo-random bits: a pure hash of (seed, voter, attempt)."""
+    return _draw(config.seed, config.voter, attempt)
+
+
+def _draw(seed: int, voter: int, attempt: int) -> int:
+    text = f"{seed}:{voter}:{attempt}".encode()
+    return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big")
+
+
+class _Turn:
+    """One step under way: the state so far and the effects so far. Dies with the step."""
+
+    __slots__ = ("config", "fixed", "records", "sends", "state")
+
+    def __init__(self, config: Config, state: State) -> None:
+        self.config = config
+        self.state = state
+        self.records: list[Record] = []
+        self.sends: list[Send] = []
+        self.fixed: list[FixedRun] = []
+
+    # --- small verbs ------------------------------------------------------------------------
+
+    def set(self, **changes: Any) -> None:  # noqa: ANN401 - fields of the state
+        """Transitions that run for each commit use ``_replace`` itself, which is quicker."""
+        self.state = _replace(self.state, **changes)
+
+    def send(self, to: int, message: PeerMessage) -> None:
+        self.sends.append(Send(to, message))
+
+    @property
+    def era(self) -> int:
+        """The number of the era in force (E1)."""
+        eras = self.state.eras
+        return 0 if eras is None else eras.now.number
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        return voters_now(self.config, self.state)
+
+    @property
+    def quorums(self) -> QuorumSystem:
+        """How they are counted (E5)."""
+        return self.config.quorums(self.voters)
+
+    def has_seat(self, voter: int, incarnation: int) -> bool:
+        """Whether this disk of ``voter`` votes on the next slot (E5)."""
+        eras = self.state.eras
+        return voter in self.config.voters if eras is None else eras.now.has(voter, incarnation)
+
+    def is_seated(self) -> bool:
+        """Whether this voter itself does (E7)."""
+        return self.has_seat(self.config.voter, self.config.incarnation)
+
+    def tell_peers(self, message: PeerMessage) -> None:
+        for voter in self.voters:
+            if voter != self.config.voter:
+                self.sends.append(Send(voter, message))
+
+    def refuse(self, to: int, ballot: Ballot) -> None:
+        self.send(to, Refused(ballot, self.state.promised, self.state.fixed))
+
+    def follow(self, attempt: int) -> None:
+        """Give up any role; stand or poll again after an election timeout."""
+        self.set(
+            role=Follower(),
+            attempt=attempt,
+            deadline=self.state.tick + backoff_ticks(self.config, attempt),
+        )
+
+    def hear(self, ballot: Ballot, age_ticks: int) -> None:
+        """A leader under ``ballot`` lives: its last quorum answer is ``age_ticks`` old."""
+        state = self.state
+        deadline = state.tick - age_ticks + backoff_ticks(self.config, 0)
+        if (
+            state.heard_tick == state.tick - age_ticks
+            and state.leader == ballot
+            and state.deadline >= deadline
+            and not state.attempt
+            and type(state.role) is Follower
+        ):
+            return  # heard in this tick already
+        role = Follower() if type(state.role) is Polling else state.role
+        self.state = _replace(
+            self.state,
+            leader=ballot,
+            heard_tick=state.tick - age_ticks,
+            attempt=0,
+            role=role,
+            deadline=max(state.deadline, deadline) if type(role) is Follower else state.deadline,
+        )
+
+    def yield_to(self, ballot: Ballot) -> None:
+        """Whoever led or stood below ``ballot`` follows."""
+        role = self.state.role
+        if (type(role) is Leader or type(role) is Candidate) and role.ballot < ballot:
+            self.follow(self.state.attempt)
+
+    def promise(self, ballot: Ballot) -> None:
+        """A higher ballot than any before is promised, in memory and on disk."""
+        self.set(promised=ballot)
+        self.records.append(PromiseRecord(ballot))
+
+    def hears_leader(self) -> bool:
+        state = self.state
+        if isinstance(state.role, Leader):
+            return True
+        fresh = state.tick - state.heard_tick < self.config.election_ticks_min
+        return state.leader != NO_BALLOT and fresh
+
+    # --- admission (R10, E5) ----------------------------------------------------------------
+
+    def admit(self, event: Receive) -> bool:
+        """Is this a disk with a seat, now or soon, under its newest boot? If not, nothing happens;
+        but a disk that was rolled back is told so."""
+        sender, incarnation = event.sender, event.incarnation
+        config, eras = self.config, self.state.eras
+        if sender == config.voter:
+            return incarnation == config.incarnation and event.boot == config.boot
+        if not self.has_seat(sender, incarnation) and (
+            eras is None or eras.coming is None or not eras.coming.has(sender, incarnation)
+        ):
+            return False
+        if (sender, incarnation, event.boot) in self.state.boots:
+            return True
+        known = 0
+        for _, disk, boot in self.state.boots:
+            if disk == incarnation:
+                known = boot
+        if event.boot < known:
+            self.send(sender, Fenced(2, known, incarnation))
+            return False
+        if event.boot > known:
+            kept = tuple(heard for heard in self.state.boots if heard[1] != incarnation)
+            self.set(boots=tuple(sorted((*kept, (sender, incarnation, event.boot)))))
+        return True
+
+    def on_message(self, sender: int, incarnation: int, message: PeerMessage) -> None:
+        if type(message) in _ANSWERS and not self.has_seat(sender, incarnation):
+            return  # E5
+        match message:
+            case Accept():
+                self.on_accept(sender, message)
+            case Accepted():
+                self.on_accepted(sender, message)
+            case Heartbeat():
+                self.on_heartbeat(sender, message)
+            case HeartbeatAck():
+                self.on_heartbeat_ack(sender, message)
+            case Poll():
+                self.send(
+                    sender,
+                    PollAnswer(
+                        message.attempt,
+                        self.hears_leader(),
+                        self.state.promised,
+                        self.state.fixed,
+                    ),
+                )
+            case PollAnswer():
+                self.on_poll_answer(sender, message)
+            case Prepare():
+                self.on_prepare(sender, message)
+            case Promise():
+                self.on_promise(sender, incarnation, message)
+            case Refused():
+                self.on_refused(sender, incarnation, message)
+            case Fetch():
+                self.on_fetch(sender, message)
+            case Fetched():
+                self.on_fetched(message)
+            case HandOver():
+                self.on_hand_over(sender, message)
+            case ChainReport():
+                self.on_chain_report(sender, message)
+            case Fenced():
+                self.on_fenced(message)
+            case CatchUp():  # pragma: no branch - there is no other message
+                pass  # an instruction to one's own shell; from outside it means nothing
+
+    def on_fenced(self, message: Fenced) -> None:
+        config = self.config
+        if (
+            message.reason == 2
+            and message.expected > config.boot
+            and message.incarnation in (0, config.incarnation)
+        ):
+            self.set(
+                halted=f"the cluster knows boot {message.expected} of this voter, but its journal "
+                f"says {config.boot}: the disk was rolled back"
+            )
+
+    # --- time -------------------------------------------------------------------------------
+
+    def on_tick(self, is_busy: bool) -> None:
+        self.set(tick=self.state.tick + 1)
+        if self.state.genesis is None and self.state.tick % self.config.election_ticks_max == 0:
+            self.learn_news()  # E7
+        state = self.state
+        match state.role:
+            case Follower():
+                if state.deadline == 0:  # just started: spread the first polls
+                    spread = self.config.election_ticks_max - self.config.election_ticks_min
+                    self.set(deadline=state.tick + draw(self.config, 0) % (spread + 1))
+                elif state.tick >= state.deadline + self.room_wait():
+                    self.poll()
+            case Polling():
+                if state.tick >= state.deadline:
+                    self.learn_news()
+                    self.poll()
+            case Candidate():
+                self.tick_candidate(state.role)
+            case Leader():  # pragma: no branch - there is no other role
+                self.tick_leader(state.role, is_busy)
+        self.tick_chase()
+
+    def tick_candidate(self, role: Candidate) -> None:
+        """Ask again what is missing; give up after an election timeout, with more back-off.
+
+        An election is two syncs and a round trip. Patience grows with the attempts as the back-off
+        does, or disks slower than half an election timeout would never elect anybody."""
+        tick = self.state.tick
+        doublings = min(self.state.attempt, BACKOFF_DOUBLINGS_MAX)
+        if tick - role.since_tick >= self.config.election_ticks_min << doublings:
+            self.follow(self.state.attempt + 1)
+        elif (tick - role.since_tick) % self.config.retry_ticks == 0:
+            if role.plan is not None and tick - role.fetch_tick >= 2 * self.config.retry_ticks:
+                self.drop_silent_holders(role)
+            role_now = self.state.role
+            if isinstance(role_now, Candidate) and role_now.plan is None:
+                for voter in self.voters:
+                    missing = first_missing(role_now, voter)
+                    if missing is not None:
+                        self.prepare(voter, role_now.ballot, missing)
+
+    def tick_leader(self, role: Leader, is_busy: bool) -> None:
+        config, tick = self.config, self.state.tick
+        if tick - role.quorum_tick > config.election_ticks_min:
+            self.set(leader=NO_BALLOT)
+            self.follow(self.state.attempt)  # R9: check-quorum; falls silent
+            return
+        if role.handover is not None and tick >= role.handover[1]:
+            role = _replace(role, handover=None)
+            self.set(role=role)
+        if not self.state.has_room and tick % (4 * config.election_ticks_max) == 0:
+            self.on_start_hand_over(0)
+        self.resend(self.leading())
+        self.fill_era()
+        role = self.leading()
+        newest = role.beat_ticks[-1][1] if role.beat_ticks else -config.heartbeat_ticks
+        # R6. While something is under way or expected, the next Accept tells what is fixed.
+        is_news = self.state.fixed > role.announced and not (role.flights or is_busy)
+        if is_news or tick - newest >= config.heartbeat_ticks:
+            self.on_beat()
+        self.try_hand_over()
+
+    def room_wait(self) -> int:
+        """Who has no room on its disk lets the others poll first; if none has room somebody must
+        lead all the same: reads need a leader, and proposals are refused by the shell."""
+        return 0 if self.state.has_room else self.config.election_ticks_max
+
+    def on_disk_room(self, has_room: bool) -> None:
+        self.set(has_room=has_room)
+        if not has_room:
+            self.on_start_hand_over(0)  # its own proposals would fill its disk to the end
+
+    def leading(self) -> Leader:
+        role = self.state.role
+        assert isinstance(role, Leader)
+        return role
+
+    def resend(self, role: Leader) -> None:
+        """Send again what is not accepted by all yet, oldest first: loss costs time, not safety."""
+        tick, due = self.state.tick, self.config.retry_ticks
+        again = [f for f in role.flights if tick - f.sent_tick >= due][:RESEND_FLIGHTS_MAX]
+        if not again:
+            return
+        flights = tuple(_replace(f, sent_tick=tick) if f in again else f for f in role.flights)
+        self.set(role=_replace(role, flights=flights))
+        for flight in again:
+            values = contiguous(self.state.accepted, flight.first, flight.last, role.ballot)
+            message = Accept(role.ballot, flight.first, values, self.tip())
+            for voter in self.voters:
+                if voter in flight.votes:
+                    continue
+                if voter == self.config.voter:
+                    self.send(voter, Accepted(role.ballot, flight.first, flight.last))
+                else:
+                    self.send(voter, message)
+
+    def on_ended(self, voter: int) -> None:
+        """R11."""
+        state, voters, me = self.state, self.voters, self.config.voter
+        if voter != state.leader.voter or voter not in voters or not self.is_seated():
+            return
+        if isinstance(state.role, Follower):
+            place = (voters.index(me) - voters.index(voter)) % len(voters)
+            self.set(
+                heard_tick=min(state.heard_tick, state.tick - self.config.election_ticks_min),
+                deadline=min(state.deadline, state.tick + SUCCESSOR_TICKS * place - 1),
+            )
+
+    # --- pre-vote (R9) ----------------------------------------------------------------------
+
+    def poll(self) -> None:
+        if not self.is_seated():  # E7
+            self.learn_news()
+            self.set(leader=NO_BALLOT)
+            self.follow(0)
+            return
+        state, config = self.state, self.config
+        wait = config.election_ticks_min // 2 + draw(config, state.tick) % config.election_ticks_min
+        self.set(
+            role=Polling(state.tick, ((config.voter, False),), state.promised),
+            deadline=state.tick + wait,
+            leader=NO_BALLOT,
+        )
+        self.tell_peers(Poll(state.tick, state.fixed))
+        self.count_poll()
+
+    def on_poll_answer(self, sender: int, message: PollAnswer) -> None:
+        role = self.state.role
+        if message.fixed > self.state.fixed:
+            self.chase(message.fixed, sender)
+        if not isinstance(role, Polling) or message.attempt != role.attempt:
+            return
+        if message.fixed > self.state.fixed:
+            return  # behind: catch up first; to stand now would only be refused
+        answers = tuple(pair for pair in role.answers if pair[0] != sender)
+        self.set(
+            role=_replace(
+                role,
+                answers=tuple(sorted((*answers, (sender, message.hears)))),
+                highest=max(role.highest, message.promised),
+            )
+        )
+        self.count_poll()
+
+    def count_poll(self) -> None:
+        role = self.state.role
+        assert isinstance(role, Polling)
+        silent = [voter for voter, hears in role.answers if not hears]
+        if self.quorums.promise(silent) is Tally.WIN:
+            self.stand(role.highest)
+
+    # --- phase 1 ----------------------------------------------------------------------------
+
+    def stand(self, highest: Ballot) -> None:
+        """R1, E3: a fresh ballot of the era in force, above all promises heard of, promised on disk
+        before it is used."""
+        state, config = self.state, self.config
+        top = max(state.promised, highest)
+        if not self.is_seated() or top.era > self.era:
+            return  # E7; or somebody is over the border already: catch up first
+        ballot = Ballot(self.era, top.round + 1 if top.era == self.era else 1, config.voter)
+        self.promise(ballot)
+        self.set(
+            role=Candidate(
+                ballot=ballot,
+                first=state.fixed + 1,
+                since_tick=state.tick,
+                parts=(),
+                silent=(),
+                plan=None,
+                fetched=(),
+                fetch_tick=state.tick,
+            ),
+            leader=NO_BALLOT,
+        )
+        for voter in self.voters:  # oneself too: the own promise is a vote like any other (R5)
+            self.prepare(voter, ballot, state.fixed + 1)
+
+    def prepare(self, voter: int, ballot: Ballot, first: int) -> None:
+        """Ask ``voter`` for a promise."""
+        state = self.state
+        chain = state.chain if state.genesis is None and first == state.fixed + 1 else b""
+        self.send(voter, Prepare(ballot, first, chain))
+
+    def on_prepare(self, sender: int, message: Prepare) -> None:
+        """R2, E4."""
+        ballot, first = message.ballot, message.first
+        if ballot.voter != sender or not self.is_seated():
+            return
+        state = self.state
+        if ballot < state.promised or state.fixed >= first or ballot.era != self.era:
+            self.refuse(sender, ballot)
+            if ballot.era > self.era:
+                self.chase(first - 1, sender)  # a candidate has fixed all before its first slot
+            return
+        if state.genesis is None and message.chain:  # E9
+            self.chase(first - 1, sender)
+            if message.chain != state.chain:
+                return
+        if ballot > state.promised:
+            self.promise(ballot)
+            self.yield_to(ballot)
+            if isinstance(self.state.role, Polling):
+                self.follow(self.state.attempt)
+            self.set(leader=NO_BALLOT)
+            wait = backoff_ticks(self.config, self.state.attempt)
+            self.set(deadline=max(self.state.deadline, self.state.tick + wait))
+        self.sends.extend(
+            Send(sender, part) for part in promise_parts(ballot, first, self.state.accepted)
+        )
+
+    def on_promise(self, sender: int, incarnation: int, message: Promise) -> None:
+        """R3: only of this very ballot (defect D2), merged by the slots it covers."""
+        role = self.state.role
+        if not isinstance(role, Candidate) or message.ballot != role.ballot:
+            return
+        last = message.last or None
+        runs = tuple((pair.first, pair.last, pair.ballot) for pair in message.accepted)
+        if any(a > b or a < message.first or (last and b > last) for a, b, _ in runs):
+            return
+        held = next((p for p in role.parts if p.voter == sender), None)
+        if held is None or held.incarnation != incarnation:
+            held = Part(sender, incarnation, (), ())
+        part = merge_part(held, message.first, message.last, runs)
+        others = tuple(p for p in role.parts if p.voter != sender)
+        parts = tuple(sorted((*others, part), key=lambda p: p.voter))
+        silent = tuple(v for v in role.silent if v != sender)
+        self.set(role=_replace(role, parts=parts, silent=silent))
+        self.count_promises()
+
+    def count_promises(self) -> None:
+        """R3, E9: a quorum complete? Then make the plan, and fetch the values that lack."""
+        role = self.state.role
+        assert isinstance(role, Candidate)
+        first = max(role.first, self.state.fixed + 1)
+        done = [
+            part
+            for part in role.parts
+            if part.voter not in role.silent and covers(part.covered, first)
+        ]
+        voters = [part.voter for part in done]
+        if self.state.genesis is None:
+            complete = set(voters) == set(self.config.voters)
+        else:
+            complete = self.quorums.promise(voters) is Tally.WIN
+        if not complete:
+            if role.plan is not None:
+                self.set(role=_replace(role, plan=None))
+            return
+        plan = highest_named(done, first)
+        if role.plan != plan:
+            role = _replace(role, plan=plan, fetch_tick=self.state.tick)
+            self.set(role=role)
+            self.fetch(role, done)
+        self.try_to_lead()
+
+    def lacking(self, role: Candidate) -> tuple[tuple[int, int, Ballot], ...]:
+        """The pairs of the plan, as far as it is to be proposed, whose values are neither held nor
+        fetched."""
+        lack: list[tuple[int, int, Ballot]] = []
+        end = self.state.fixed + WINDOW_SLOTS_MAX  # E3
+        for first, planned, ballot in role.plan or ():
+            slot, last = max(first, self.state.fixed + 1), min(planned, end)
+            while slot <= last:
+                held = contiguous(self.state.accepted, slot, last, ballot)
+                if not held:
+                    held = contiguous(role.fetched, slot, last, ballot)
+                if held:
+                    slot += len(held)
+                elif lack and lack[-1][1] == slot - 1 and lack[-1][2] == ballot:
+                    lack[-1] = (lack[-1][0], slot, ballot)
+                    slot += 1
+                else:
+                    lack.append((slot, slot, ballot))
+                    slot += 1
+        return tuple(lack)
+
+    def fetch(self, role: Candidate, done: Iterable[Part]) -> None:
+        """Ask, for each pair that lacks, the first voter that named exactly it."""
+        asked: dict[int, list[Pairs]] = {}
+        for first, last, ballot in self.lacking(role):
+            slot = first
+            while slot <= last:
+                end, holder = last, 0
+                for part in done:
+                    for a, b, held in part.runs:
+                        if held == ballot and a <= slot <= b and part.voter != self.config.voter:
+                            holder, end = part.voter, min(last, b)
+                            break
+                    if holder:
+                        break
+                if holder:
+                    asked.setdefault(holder, []).append(Pairs(slot, end, ballot))
+                    slot = end
+                slot += 1
+        for voter, wanted in sorted(asked.items()):
+            self.send(voter, Fetch(role.ballot, tuple(wanted)))
+
+    def drop_silent_holders(self, role: Candidate) -> None:
+        """Who named what lacks and does not answer: its promise is dropped; another quorum will do.
+        A later promise of it (each retry asks for one) brings it back."""
+        lack = self.lacking(role)
+        holders = {
+            part.voter
+            for part in role.parts
+            if part.voter != self.config.voter
+            and any(
+                ballot == held and a <= last and first <= b
+                for first, last, ballot in lack
+                for a, b, held in part.runs
+            )
+        }
+        parts = tuple(p for p in role.parts if p.voter not in holders)
+        silent = tuple(sorted({*role.silent, *holders}))
+        self.set(role=_replace(role, silent=silent, parts=parts, plan=None))
+        self.count_promises()
+
+    def on_fetch(self, sender: int, message: Fetch) -> None:
+        """Answer with exactly the pairs asked for, or say why not: promised higher, or fixed."""
+        state = self.state
+        if message.ballot.voter != sender:
+            return
+        if message.ballot != state.promised:
+            self.refuse(sender, message.ballot)
+            return
+        for pair in message.wanted:
+            slot = pair.first
+            if slot <= state.fixed:
+                self.refuse(sender, message.ballot)
+                return
+            while slot <= pair.last:
+                values = clip(contiguous(state.accepted, slot, pair.last, pair.ballot))
+                if not values:
+                    break
+                self.send(sender, Fetched(message.ballot, slot, pair.ballot, values))
+                slot += len(values)
+
+    def on_fetched(self, message: Fetched) -> None:
+        role = self.state.role
+        if not isinstance(role, Candidate) or message.ballot != role.ballot or not message.values:
+            return
+        run = Run(message.first, message.accepted_at, message.values)
+        named = any(
+            ballot == run.ballot and first <= run.last and run.first <= last
+            for first, last, ballot in role.plan or ()
+        )
+        if named:
+            self.set(
+                role=_replace(role, fetched=overlay(role.fetched, run), fetch_tick=self.state.tick)
+            )
+            self.try_to_lead()
+
+    def try_to_lead(self) -> None:
+        """R3: with every value of the plan at hand, lead and re-propose it, as far as the window
+        reaches (E3)."""
+        role = self.state.role
+        if not isinstance(role, Candidate) or role.plan is None or self.lacking(role):
+            return
+        state = self.state
+        assert state.promised == role.ballot, "a candidate yields to any higher promise"
+        first = state.fixed + 1
+        barrier = role.plan[-1][1] if role.plan else state.fixed
+        last = min(barrier, state.fixed + WINDOW_SLOTS_MAX)
+        values: list[bytes] = []
+        for a, planned, ballot in role.plan:
+            slot, b = max(a, first), min(planned, last)
+            while len(values) < min(slot, last + 1) - first:
+                values.append(self.filler(first + len(values), role))
+            while slot <= b:
+                held = contiguous(state.accepted, slot, b, ballot) or contiguous(
+                    role.fetched, slot, b, ballot
+                )
+                values.extend(held)
+                slot += len(held)
+        assert len(values) == max(0, last - state.fixed), "the plan covers every slot once"
+        if state.genesis is None and not values:
+            values.append(self.filler(first, role))
+        self.set(
+            role=Leader(
+                ballot=role.ballot,
+                first=first,
+                next_slot=first,
+                counted=first,
+                flights=(),
+                beat=0,
+                beat_ticks=(),
+                acks=(),
+                beat_acked=0,
+                quorum_tick=state.tick,
+                since_tick=state.tick,
+                announced=state.fixed,
+                barrier=barrier,
+            ),
+            leader=role.ballot,
+            heard_tick=state.tick,
+            attempt=0,
+        )
+        self.propose(values)
+        self.on_beat()
+
+    def filler(self, slot: int, role: Candidate) -> bytes:
+        """What a free slot of the plan gets: a no-op; the first slot all incarnations (E9)."""
+        if self.state.genesis is None and slot == self.state.fixed + 1:
+            genesis = Genesis(self.config.voters, self.incarnations())
+            command = msgspec.msgpack.encode(genesis)
+            level = self.config.level
+            return encode_value(Value(Kind.GENESIS, role.ballot, sequence=level, command=command))
+        return encode_value(Value(Kind.NOOP, role.ballot))
+
+    def incarnations(self) -> tuple[int, ...]:
+        """Of all voters, in order: as their promises said."""
+        role = self.state.role
+        assert isinstance(role, Candidate)
+        told = {part.voter: part.incarnation for part in role.parts}
+        return tuple(told[voter] for voter in self.config.voters)
+
+    # --- phase 2 ----------------------------------------------------------------------------
+
+    def on_propose(self, values: tuple[bytes, ...]) -> None:
+        slots, size = room(self.state)
+        if values and len(values) <= slots and size > 0:
+            self.propose(values)
+
+    def propose(self, values: Iterable[bytes]) -> None:
+        """Send Accepts for the next slots, in runs; they need no sync of one's own (R5)."""
+        rest = tuple(values)
+        while rest:
+            run = clip(rest)
+            rest = rest[len(run) :]
+            role = self.leading()
+            first, last = role.next_slot, role.next_slot + len(run) - 1
+            self.records.append(AcceptRecord(role.ballot, first, run))
+            flight = Flight(first, last, (), self.state.tick, sum(map(len, run)))
+            self.state = _replace(
+                self.state,
+                accepted=overlay(self.state.accepted, Run(first, role.ballot, run)),
+                role=_replace(role, next_slot=last + 1, flights=(*role.flights, flight)),
+            )
+            self.tell_peers(Accept(role.ballot, first, run, self.tip()))
+            self.send(self.config.voter, Accepted(role.ballot, first, last))
+
+    def on_accept(self, sender: int, message: Accept) -> None:
+        """R4, E4."""
+        ballot = message.ballot
+        if ballot.voter != sender or not message.values:
+            return
+        if ballot < self.state.promised:
+            self.refuse(sender, ballot)
+            return
+        self.yield_to(ballot)
+        self.hear(ballot, 0)
+        self.learn_tip(sender, ballot, message.tip)
+        if not self.state.has_room or not self.is_seated():
+            return
+        if ballot.era != self.era:
+            self.refuse(sender, ballot)
+            return
+        if ballot > self.state.promised:
+            self.promise(ballot)
+        state = self.state
+        first, values = message.first, message.values
+        if first <= state.fixed:
+            self.refuse(sender, ballot)
+            values = values[state.fixed + 1 - first :]
+            first = state.fixed + 1
+        if not values:
+            return
+        last = first + len(values) - 1
+        if len(contiguous(state.accepted, first, last, ballot)) < len(values):
+            self.records.append(AcceptRecord(ballot, first, values))
+            self.state = _replace(
+                self.state, accepted=overlay(state.accepted, Run(first, ballot, values))
+            )
+            self.learn_tip(sender, ballot, message.tip)
+        self.send(sender, Accepted(ballot, first, last))
+
+    def on_accepted(self, sender: int, message: Accepted) -> None:
+        """R6: count, and fix in slot order."""
+        role = self.state.role
+        if not isinstance(role, Leader) or message.ballot != role.ballot:
+            return
+        flights = count_votes(role.flights, message.first, message.last, sender)
+        if flights == role.flights:
+            return
+        self.state = _replace(self.state, role=_replace(role, flights=flights))
+        self.fix_counted()
+
+    def fix_counted(self) -> None:
+        role, seated = self.leading(), voters_now(self.config, self.state)
+        won = 0
+        for flight in role.flights:
+            if self.config.quorums(seated).accept(flight.votes) is not Tally.WIN:
+                break
+            won += 1
+        if won:
+            first, last = self.state.fixed + 1, role.flights[won - 1].last
+            values = contiguous(self.state.accepted, first, last, role.ballot)
+            assert len(values) == last - first + 1, "a leader holds what it proposed (I7)"
+            self.state = _replace(self.state, role=_replace(role, flights=role.flights[won:]))
+            self.fix(values, chain_run(self.state.chain, first, values))
+            role = self.leading()
+        elif role.flights:
+            return
+        if role.ballot.era != self.era or (not role.flights and role.barrier >= role.next_slot):
+            self.stand_anew(seated)
+        else:
+            self.fill_era()
+
+    def stand_anew(self, seated: tuple[int, ...]) -> None:
+        """E6, and E3 for what was left of a recovered plan: the others hear what is fixed, also
+        those that were ``seated`` until now, and this voter stands under a fresh ballot, without a
+        poll, for no other leader can be there."""
+        self.on_beat(seated)
+        self.set(leader=NO_BALLOT)
+        self.follow(self.state.attempt)
+        if self.state.has_room:
+            self.stand(self.state.promised)
+
+    def fill_era(self) -> None:
+        """E6: no-ops up to the border, if an era is coming; a few at a time, so that commands go in
+        between and wait for the election only."""
+        eras, flying = self.state.eras, self.leading().next_slot - self.state.fixed
+        if eras is not None and eras.coming is not None and flying <= FILL_SLOTS:
+            self.propose_noops(min(room(self.state)[0], FILL_SLOTS))
+
+    # --- fixing -----------------------------------------------------------------------------
+
+    def tip(self) -> Tip:
+        return Tip(self.state.fixed, self.state.chain, self.leading().counted)
+
+    def fix(self, values: tuple[bytes, ...], chains: tuple[bytes, ...]) -> None:
+        """The slots after ``fixed`` are fixed with what is held there."""
+        last = self.state.fixed + len(values)
+        self.records.append(FixedRecord(last, chains[-1]))
+        self.advance(values, chains)
+
+    def advance(self, values: tuple[bytes, ...], chains: tuple[bytes, ...]) -> None:
+        state = self.state
+        first, last = state.fixed + 1, state.fixed + len(values)
+        self.fixed.append(FixedRun(first, state.chain, values, chains))
+        marks = state.chain_marks
+        slot = first + -first % CHAIN_CHECK_SLOTS
+        while slot <= last:
+            chain = chains[slot - first]
+            marks = (*marks, (slot, chain))[-CHAIN_MARKS_MAX:]
+            self.tell_peers(ChainReport(slot, chain))
+            slot += CHAIN_CHECK_SLOTS
+        genesis = genesis_of(values, state.genesis)
+        self.state = _replace(
+            self.state,
+            fixed=last,
+            chain=chains[-1],
+            accepted=above(state.accepted, last),
+            genesis=genesis,
+            eras=eras_after(state.eras, genesis, first, values),
+            chain_marks=marks,
+        )
+        self.after_fixed()
+        if marks is not state.chain_marks:
+            self.compare_chains()
+
+    def after_fixed(self) -> None:
+        """What follows from a higher ``fixed``, however it came about."""
+        state = self.state
+        if state.chase is not None and state.fixed >= state.chase.goal:
+            self.set(chase=None)
+
+    def learn_tip(self, sender: int, ballot: Ballot, tip: Tip) -> None:
+        """R7: from an announcement of the leader of ``ballot``."""
+        state = self.state
+        if tip.fixed <= state.fixed:
+            return
+        first = state.fixed + 1
+        values = contiguous(state.accepted, first, tip.fixed)
+        if len(values) == tip.fixed - state.fixed:
+            chains = chain_run(state.chain, first, values)
+            if chains[-1] == tip.chain:
+                self.fix(values, chains)
+                return
+        if tip.counted <= first:
+            exact = contiguous(state.accepted, first, tip.fixed, ballot)
+            if exact and len(exact) < tip.fixed - state.fixed:
+                self.fix(exact, chain_run(state.chain, first, exact))
+        self.chase(tip.fixed, sender)
+
+    # --- leader and followers ---------------------------------------------------------------
+
+    def on_beat(self, seated: tuple[int, ...] = ()) -> None:
+        """Start a heartbeat round. A lone voter is its own quorum. Who was ``seated`` hears it
+        too."""
+        role = self.state.role
+        if not isinstance(role, Leader):
+            return
+        tick = self.state.tick
+        role = _replace(
+            role,
+            beat=role.beat + 1,
+            beat_ticks=(*role.beat_ticks, (role.beat + 1, tick)),
+            announced=self.state.fixed,
+        )
+        self.set(role=role)
+        message = Heartbeat(role.ballot, role.beat, self.tip(), tick - role.quorum_tick)
+        self.tell_peers(message)
+        eras = self.state.eras
+        if eras is not None and eras.coming is not None:  # E6: they are to be there in time
+            seated = eras.coming.voters
+        for voter in seated:
+            if voter not in self.voters and voter != self.config.voter:
+                self.send(voter, message)
+        self.count_acks()
+
+    def count_acks(self) -> None:
+        """Date the newest heartbeat round that an accept quorum acknowledged (R9)."""
+        role = self.leading()
+        beats = sorted({role.beat, *(ack.beat for ack in role.acks)}, reverse=True)
+        for beat in beats:
+            if beat <= role.beat_acked:
+                return
+            voters = [self.config.voter, *(ack.voter for ack in role.acks if ack.beat >= beat)]
+            if self.quorums.accept(voters) is Tally.WIN:
+                sent = next(tick for number, tick in role.beat_ticks if number == beat)
+                kept = tuple(pair for pair in role.beat_ticks if pair[0] >= beat)
+                self.set(role=_replace(role, beat_acked=beat, quorum_tick=sent, beat_ticks=kept))
+                return
+
+    def on_heartbeat(self, sender: int, message: Heartbeat) -> None:
+        ballot = message.ballot
+        if ballot.voter != sender:
+            return
+        if ballot < self.state.promised:
+            self.refuse(sender, ballot)
+            return
+        self.yield_to(ballot)
+        if message.quorum_age_ticks < self.config.election_ticks_min:
+            self.hear(ballot, message.quorum_age_ticks)
+        self.learn_tip(sender, ballot, message.tip)
+        if not self.is_seated():
+            return
+        if ballot.era != self.era:  # E4
+            self.refuse(sender, ballot)
+            return
+        state = self.state
+        self.send(
+            sender,
+            HeartbeatAck(
+                ballot, message.beat, state.fixed, state.last_accepted, state.has_room, True
+            ),
+        )
+
+    def on_heartbeat_ack(self, sender: int, message: HeartbeatAck) -> None:
+        role = self.state.role
+        if not isinstance(role, Leader) or message.ballot != role.ballot:
+            return
+        if message.beat > role.beat:
+            return
+        held = next((ack for ack in role.acks if ack.voter == sender), None)
+        if held is not None and held.beat > message.beat:
+            return
+        ack = Ack(
+            sender,
+            message.beat,
+            message.fixed,
+            message.last_accepted,
+            message.has_room,
+            self.state.tick,
+            message.knows_eras,
+        )
+        others = (a for a in role.acks if a.voter != sender)
+        acks = tuple(sorted((*others, ack), key=lambda a: a.voter))
+        self.set(role=_replace(role, acks=acks))
+        self.count_acks()
+        self.chase(message.fixed, sender)
+        self.fill_up(message.last_accepted)
+        self.try_hand_over()
+
+    def fill_up(self, last_accepted: int) -> None:
+        """Somebody holds an accept above one's last slot: fix all up to there, with no-ops."""
+        role = self.leading()
+        slots, _ = room(self.state)
+        self.propose_noops(min(last_accepted - role.next_slot + 1, slots, RUN_SLOTS_MAX))
+
+    def propose_noops(self, count: int) -> None:
+        if count > 0:
+            self.propose((encode_value(Value(Kind.NOOP, self.leading().ballot)),) * count)
+
+    def on_refused(self, sender: int, incarnation: int, message: Refused) -> None:
+        role = self.state.role
+        if not isinstance(role, Leader | Candidate) or message.ballot != role.ballot:
+            return
+        self.chase(message.fixed, sender)
+        if message.promised <= role.ballot:
+            return
+        if not self.has_seat(sender, incarnation):  # E5
+            return
+        # Somebody promised higher. The ballot is never raised in place (defect D1): stand anew.
+        if isinstance(role, Leader):
+            # At once, if it led for long and is heard: a peer that stood in vain must be won
+            # back, and nobody else passes the poll. A fresh leader waits: no duels.
+            tick, config = self.state.tick, self.config
+            heard = tick - role.quorum_tick <= 2 * config.heartbeat_ticks
+            settled = tick - role.since_tick >= config.election_ticks_min
+            self.set(leader=NO_BALLOT)
+            self.follow(self.state.attempt)
+            if heard and settled and role.handover is None and self.state.has_room:
+                self.stand(message.promised)
+        else:
+            self.follow(self.state.attempt + 1)
+
+    # --- handover ---------------------------------------------------------------------------
+
+    def on_start_hand_over(self, to: int) -> None:
+        role = self.state.role
+        if not isinstance(role, Leader) or role.handover is not None:
+            return
+        if to == 0:
+            fresh = [
+                ack
+                for ack in role.acks
+                if self.state.tick - ack.tick <= 2 * self.config.heartbeat_ticks and ack.has_room
+            ]
+            if not fresh:
+                return
+            to = max(fresh, key=lambda ack: (ack.last_accepted, ack.fixed, -ack.voter)).voter
+        if to == self.config.voter or to not in self.voters:
+            return
+        until = self.state.tick + self.config.election_ticks_max
+        self.set(role=_replace(role, handover=(to, until)))
+        self.try_hand_over()
+
+    def try_hand_over(self) -> None:
+        """Drained and the heir up to date? Then tell it to stand; it skips the poll."""
+        role = self.state.role
+        if not isinstance(role, Leader) or role.handover is None or role.flights:
+            return
+        to = role.handover[0]
+        if any(ack.voter == to and ack.fixed >= self.state.fixed for ack in role.acks):
+            self.send(to, HandOver(role.ballot))
+        elif role.announced < self.state.fixed:
+            self.on_beat()
+
+    def on_hand_over(self, sender: int, message: HandOver) -> None:
+        ballot = message.ballot
+        if ballot.voter != sender or ballot < self.state.promised or not self.state.has_room:
+            return
+        if isinstance(self.state.role, Follower | Polling):
+            self.stand(ballot)
+
+    # --- catch-up (R8) ----------------------------------------------------------------------
+
+    def chase(self, goal: int, hint: int) -> None:
+        """Slot ``goal`` is fixed, ``hint`` says so; get there, if it is not reached."""
+        chase = self.state.chase
+        if goal <= self.state.fixed:
+            return
+        if chase is None:
+            due = self.state.tick + CHASE_PATIENCE_TICKS
+            self.set(chase=Chase(0, hint, goal, 0, due))
+        elif goal > chase.goal:
+            self.set(chase=_replace(chase, goal=goal))
+
+    def learn_news(self) -> None:
+        """E7: ask an archive whether there is something newer."""
+        if self.state.chase is None:
+            self.set(chase=Chase(0, 0, self.state.fixed + 1, 0, self.state.tick))
+
+    def tick_chase(self) -> None:
+        chase = self.state.chase
+        if chase is not None and self.state.tick >= chase.until_tick:
+            self.ask(chase)
+
+    def ask(self, chase: Chase) -> None:
+        """Ask the next voter in turn: first who told, then the others. A follower without room on
+        its disk waits for room: what it learned would be journalled as what it accepts is."""
+        if not self.state.has_room and not isinstance(self.state.role, Leader):
+            self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick))
+            return
+        known, eras = list(self.voters), self.state.eras
+        if eras is not None and eras.coming is not None:  # the leader that it hears may be of these
+            known.extend(eras.coming.voters)
+        if not self.hears_leader():  # E9: everybody it knows of may be gone
+            known.extend(self.config.voters)
+        peers = [voter for voter in dict.fromkeys(known) if voter != self.config.voter]
+        if not peers:
+            return
+        start = peers.index(chase.hint) if chase.hint in peers else 0
+        voter = peers[(start + chase.attempt) % len(peers)]
+        until = self.state.tick + CHASE_ROUNDS_MAX * self.config.election_ticks_max
+        self.set(chase=_replace(chase, asked=voter, attempt=chase.attempt + 1, until_tick=until))
+        self.send(voter, CatchUp(self.state.fixed + 1))
+
+    def on_catch_up_failed(self, voter: int) -> None:
+        chase = self.state.chase
+        if chase is not None and chase.asked == voter:
+            wait = self.config.retry_ticks << min(chase.attempt, BACKOFF_DOUBLINGS_MAX)
+            self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick + wait))
+
+    def on_learn(self, event: Learn) -> None:
+        """R8: entries that are fixed elsewhere; taken only if they continue one's own chain."""
+        state = self.state
+        skip = state.fixed + 1 - event.first
+        if skip < 0 or not event.values or event.first < 1:
+            self.on_catch_up_failed(event.voter)
+            return
+        if skip >= len(event.values):
+            self.ask_more(event.voter)
+            return
+        chains = chain_run(event.chain_before, event.first, event.values)
+        if (chains[skip - 1] if skip else event.chain_before) != state.chain:
+            self.on_catch_up_failed(event.voter)
+            return
+        values, chains = event.values[skip:], chains[skip:]
+        if state.chase is not None and event.tip_slot > state.chase.goal:
+            self.set(chase=_replace(state.chase, goal=event.tip_slot))
+        self.records.append(LearnedRecord(state.fixed + 1, values, chains[-1]))
+        self.advance(values, chains)
+        self.jump()
+        self.ask_more(event.voter)
+
+    def ask_more(self, voter: int) -> None:
+        chase = self.state.chase
+        if chase is not None and chase.asked == voter:
+            self.ask(_replace(chase, hint=voter, attempt=0))
+
+    def on_install(self, event: Install) -> None:
+        """A snapshot replaces all slots up to its own."""
+        state = self.state
+        if event.slot <= state.fixed:  # overtaken while it came: what is missing still is
+            if state.chase is not None:
+                self.ask_more(state.chase.asked)
+            return
+        self.records.append(InstallRecord(event.slot, event.chain, event.genesis))
+        self.set(
+            fixed=event.slot,
+            chain=event.chain,
+            genesis=event.genesis,
+            eras=event.eras,
+            accepted=above(state.accepted, event.slot),
+            chain_marks=(),
+        )
+        self.after_fixed()
+        self.jump()
+        if state.chase is not None:
+            self.ask_more(state.chase.asked)
+
+    def jump(self) -> None:
+        """``fixed`` moved by learning: a leader counted none of it (R6); a candidate whose first
+        slot is fixed stands again under the same ballot, under which it proposed nothing. Whoever
+        is in another era by that follows (E3): others led it there."""
+        state = self.state
+        role = state.role
+        if isinstance(role, Leader | Candidate) and (
+            role.ballot.era != self.era or not self.is_seated()
+        ):
+            self.set(leader=NO_BALLOT)
+            self.follow(state.attempt)
+        elif isinstance(role, Leader):
+            flights = tuple(
+                _replace(f, first=max(f.first, state.fixed + 1))
+                for f in role.flights
+                if f.last > state.fixed
+            )
+            self.set(
+                role=_replace(
+                    role,
+                    counted=state.fixed + 1,
+                    next_slot=max(role.next_slot, state.fixed + 1),
+                    flights=flights,
+                )
+            )
+            self.fix_counted()
+        elif isinstance(role, Candidate) and state.fixed >= role.first:
+            # E5: while it stood for the first slot it could not tell which disks have a seat.
+            parts = tuple(p for p in role.parts if self.has_seat(p.voter, p.incarnation))
+            self.set(
+                role=_replace(
+                    role,
+                    first=state.fixed + 1,
+                    parts=parts,
+                    plan=None,
+                    since_tick=state.tick,
+                    silent=(),
+                )
+            )
+            for voter in self.voters:
+                self.prepare(voter, role.ballot, state.fixed + 1)
+
+    # --- chain check ------------------------------------------------------------------------
+
+    def on_chain_report(self, sender: int, message: ChainReport) -> None:
+        others = tuple(r for r in self.state.chain_reports if r[0] != sender)
+        report = (sender, message.slot, message.chain)
+        self.set(chain_reports=tuple(sorted((*others, report))))
+        self.compare_chains()
+
+    def compare_chains(self) -> None:
+        """Who differs from a majority at a slot stops (DESIGN §4); without one: only an alarm."""
+        for slot, chain in self.state.chain_marks:
+            told: dict[bytes, set[int]] = {}
+            for voter, at, other in self.state.chain_reports:
+                if at == slot and other != chain and voter in self.voters:  # E5
+                    told.setdefault(other, set()).add(voter)
+            for voters in told.values():
+                if len(voters) > len(self.voters) // 2:
+                    self.set(
+                        halted=f"the chain at slot {slot} differs from that of voters "
+                        f"{sorted(voters)}: this journal or memory is damaged"
+                    )
+
+
+# --- values of runs -------------------------------------------------------------------------
+
+
+def clip(values: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """The longest prefix that fits one run: RUN_SLOTS_MAX slots, RUN_BYTES_MAX bytes; at least one
+    value if there is any."""
+    values = values[:RUN_SLOTS_MAX]
+    if sum(map(len, values)) <= RUN_BYTES_MAX:
+        return values
+    fitting = bisect.bisect(list(itertools.accumulate(map(len, values))), RUN_BYTES_MAX)
+    return values[: fitting or 1]
+
+
+# --- promises -------------------------------------------------------------------------------
+
+
+def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tuple[Promise, ...]:
+    """The answer to a Prepare: what is held from ``first``, in parts of PROMISE_PAIRS_MAX runs.
+    Each part names the range it covers; the last covers every slot above its first."""
+    pairs: list[Pairs] = []
+    for run in accepted:
+        if run.last < first:
+            continue
+        start = max(run.first, first)
+        if pairs and pairs[-1].last == start - 1 and pairs[-1].ballot == run.ballot:
+            pairs[-1] = Pairs(pairs[-1].first, run.last, run.ballot)
+        else:
+            pairs.append(Pairs(start, run.last, run.ballot))
+    parts = []
+    while len(pairs) > PROMISE_PAIRS_MAX:
+        part, pairs = pairs[:PROMISE_PAIRS_MAX], pairs[PROMISE_PAIRS_MAX:]
+        parts.append(Promise(ballot, first, part[-1].last, tuple(part)))
+        first = part[-1].last + 1
+    parts.append(Promise(ballot, first, 0, tuple(pairs)))
+    return tuple(parts)
+
+
+def merge_part(
+    part: Part, first: int, last: int, runs: tuple[tuple[int, int, Ballot], ...]
+) -> Part:
+    """``part`` with one more promise of the same voter and ballot. What the two say of the same
+    slot is the same (a promise under one ballot is stable until that ballot proposes)."""
+    ranges = sorted((*part.covered, (first, last)))
+    covered: list[tuple[int, int]] = []
+    for a, b in ranges:
+        if covered and (covered[-1][1] == 0 or a <= covered[-1][1] + 1):
+            top = covered[-1][1]
+            covered[-1] = (covered[-1][0], 0 if top == 0 or b == 0 else max(top, b))
+        else:
+            covered.append((a, b))
+    return _replace(part, covered=tuple(covered), runs=tuple(sorted({*part.runs, *runs})))
+
+
+def covers(covered: tuple[tuple[int, int], ...], first: int) -> bool:
+    """Are all slots from ``first`` covered?"""
+    return any(a <= first and b == 0 for a, b in covered)
+
+
+def first_missing(role: Candidate, voter: int) -> int | None:
+    """The first slot from which ``voter`` has not answered the candidate; None if it has."""
+    for part in role.parts:
+        if part.voter == voter:
+            slot = role.first
+            for a, b in part.covered:
+                if a <= slot:
+                    if b == 0:
+                        return None
+                    slot = max(slot, b + 1)
+            return slot
+    return role.first
+
+
+def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ballot], ...]:
+    """Slot by slot from ``first`` the highest ballot that any part names, as disjoint runs.
+
+    Source: PMS §2.2 phase 2(a): the value of the highest-numbered proposal among the responses.
+    """
+    runs = [
+        (max(a, first), b, ballot) for part in parts for a, b, ballot in part.runs if b >= first
+    ]
+    edges = sorted({edge for a, b, _ in runs for edge in (a, b + 1)})
+    plan: list[tuple[int, int, Ballot]] = []
+    for start, end in itertools.pairwise(edges):
+        named = [ballot for a, b, ballot in runs if a <= start <= b]
+        if not named:
+            continue
+        ballot = max(named)
+        if plan and plan[-1][1] == start - 1 and plan[-1][2] == ballot:
+            plan[-1] = (plan[-1][0], end - 1, ballot)
+        else:
+            plan.append((start, end - 1, ballot))
+    return tuple(plan)
+
+
+# --- votes ----------------------------------------------------------------------------------
+
+
+def count_votes(
+    flights: tuple[Flight, ...], first: int, last: int, voter: int
+) -> tuple[Flight, ...]:
+    """``flights`` with one voter's Accepted for ``first``..``last``; a flight that it covers only
+    in part is split, so that votes are always for all slots of a flight."""
+    if not flights or last < flights[0].first or first > last or first > flights[-1].last:
+        return flights
+    out: list[Flight] = []
+    for flight in flights:
+        if flight.last < first or flight.first > last or voter in flight.votes:
+            out.append(flight)
+            continue
+        votes = tuple(sorted((*flight.votes, voter)))
+        if first <= flight.first and flight.last <= last:
+            out.append(_replace(flight, votes=votes))
+            continue
+        low, high = max(flight.first, first), min(flight.last, last)
+        size = flight.size_bytes  # of a split flight: all at its first piece, until that is fixed
+        if flight.first < low:
+            out.append(_replace(flight, last=low - 1))
+            size = 0
+        out.append(_replace(flight, first=low, last=high, votes=votes, size_bytes=size))
+        if high < flight.last:
+            out.append(_replace(flight, first=high + 1, size_bytes=0))
+    return tuple(out)

@@ -1,0 +1,117 @@
+"""Delivering slot after slot, without a new value of the sessions for each.
+
+:func:`sessions.deliver` is the definition. A replica rarely looks at its sessions, and nearly every
+slot holds the next command of an open session, far from any limit. Such a command changes a working
+copy of its session in place. Everything else goes to the definition, and so does the result of a
+command that comes near a limit. tests/core/test_sessions_fastpath.py compares the two.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from typing import Final
+
+from trex_paxos.core import sessions as rules
+from trex_paxos.core.sessions import Apply, Delivered, Result, Session, Sessions
+from trex_paxos.core.wire.messages import SESSION_RESULTS_MAX, Kind, Value
+
+_COMMAND: Final = Kind.COMMAND
+
+
+@dataclass(slots=True)
+class _Totals:
+    """What is kept for all sessions of one owner."""
+
+    results: int
+    result_bytes: int
+
+
+@dataclass(slots=True)
+class _Working:
+    """A :class:`Session` that is changed in place, which is slower with a Struct."""
+
+    next: int
+    unanswered: int
+    results: deque[Result]
+    used_slot: int
+    result_bytes: int
+    owner: bytes
+    totals: _Totals
+
+
+class Delivery:
+    """The sessions of one replica, from ``sessions`` on; commands go to ``apply``."""
+
+    def __init__(self, sessions: Sessions, apply: Apply) -> None:
+        self._sessions = sessions
+        self._apply = apply
+        self._working: dict[int, _Working] = {}
+        self._totals: dict[bytes, _Totals] = {}
+
+    @property
+    def sessions(self) -> Sessions:
+        """The sessions now, as a value that never changes."""
+        for name, each in self._working.items():
+            results = tuple(each.results)
+            session = Session(
+                each.next, each.unanswered, results, each.used_slot, each.result_bytes, each.owner
+            )
+            self._sessions = rules.replaced(self._sessions, name, session)
+        self._working.clear()
+        self._totals.clear()
+        return self._sessions
+
+    def why_not_owner(self, session: int, owner: bytes) -> str:
+        """As :func:`sessions.why_not_owner`. No command changes who owns a session."""
+        return rules.why_not_owner(self._sessions, session, owner)
+
+    def deliver(self, slot: int, value: Value) -> Delivered | None:
+        """As :func:`sessions.deliver`."""
+        session = self._working.get(value.session) or self._work_on(value.session)
+        sequence = value.sequence
+        if session is None or sequence != session.next or value.kind != _COMMAND:
+            return self._by_definition(slot, value, self._apply)
+        status, body = self._apply(slot, value.command)
+        results, totals, grown = session.results, session.totals, len(body)
+        kept = len(results)
+        if (
+            kept >= SESSION_RESULTS_MAX
+            or totals.results >= rules.OWNER_RESULTS_MAX
+            or session.result_bytes + grown > rules.SESSION_RESULT_BYTES_MAX
+            or totals.result_bytes + grown > rules.OWNER_RESULT_BYTES_MAX
+        ):
+            return self._by_definition(slot, value, _applied_already(status, body))
+        unanswered = value.unanswered
+        if unanswered > session.unanswered:
+            session.unanswered = unanswered if unanswered < sequence else sequence  # noqa: FURB136 - quicker
+            while len(results) > sequence - session.unanswered:
+                grown -= len(results.popleft()[2])
+        results.append((slot, status, body))
+        session.next = sequence + 1
+        session.used_slot = slot
+        if grown or len(results) != kept:  # mostly one result takes the place of another
+            session.result_bytes += grown
+            totals.result_bytes += grown
+            totals.results += len(results) - kept
+        return Delivered(slot, status, body)
+
+    def _by_definition(self, slot: int, value: Value, apply: Apply) -> Delivered | None:
+        self._sessions, delivered = rules.deliver(self.sessions, slot, value, apply)
+        return delivered
+
+    def _work_on(self, name: int) -> _Working | None:
+        found = self._sessions.open.get(name)
+        if found is None:
+            return None
+        owned = self._sessions.owners[found.owner]
+        totals = self._totals.setdefault(found.owner, _Totals(owned.results, owned.result_bytes))
+        self._working[name] = working = _Working(
+            found.next, found.unanswered, deque(found.results), found.used_slot,
+            found.result_bytes, found.owner, totals,
+        )  # fmt: skip
+        return working
+
+
+def _applied_already(status: int, body: bytes) -> Apply:
+    return lambda _slot, _command: (status, body)

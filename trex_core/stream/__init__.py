@@ -1,0 +1,1 @@
+"""The stream of fixed slots, without sockets: order, proof, repair, and who listens."""

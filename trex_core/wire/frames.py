@@ -1,0 +1,435 @@
+"""Bytes to values and back: the one frame of UDP, TCP and journal.
+
+This module alone knows the frame.  Decoding is total: from any bytes it returns a frame or raises
+:class:`FrameError` with a reason that is counted; nothing else ever escapes.
+
+Frame, big endian (HEADER_BYTES = 80 bytes, then the body)::
+
+    offset size field
+    0      2    magic "Tx"
+    2      1    format version (1)
+    3      1    channel: 1 voters, 2 stream, 3 client, 4 catch-up, 5 journal
+    4      16   cluster id
+    20     2    sender (voter id, 0 = not a voter)
+    22     2    key epoch (of sealed datagrams; 0: the frame is not sealed)
+    24     8    incarnation of the sender
+    32     8    boot number of the sender
+    40     4    salt     (journal: segment number; sealed datagrams: drawn at each start)
+    44     8    counter  (journal: offset of the frame in its segment; datagrams: number of the
+                          datagram, so that part p of a message is number n + p)
+    52     1    part     (0 ..)
+    53     1    parts    (1 ..; above 1 only in datagrams)
+    54     2    receiver (of sealed datagrams: the voter it is for, 0: whoever hears it)
+    56     4    length of the body in bytes
+    60     4    CRC-32 of the header with this field 0, then the body; in sealed frames of the
+                stream the sender's address mark, see ``address_marks`` (0: it names none)
+    64     16   tag      (of sealed datagrams, see ``crypto``: it covers bytes 0 to 63 and the body)
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias, TypeVar
+
+import msgspec
+
+from trex_paxos.core.wire.messages import (
+    DATAGRAM_BYTES_MAX,
+    PEER_DATAGRAMS_MAX,
+    TCP_BODY_BYTES_MAX,
+    CatchupMessage,
+    ClientReply,
+    ClientRequest,
+    PeerMessage,
+    SealTold,
+    StreamMessage,
+)
+
+MAGIC: Final = b"Tx"
+FORMAT_VERSION: Final = 1
+_HEADER: Final = struct.Struct(">2sBB16sHHQQIQBBHII16s")
+_PREFIX: Final = struct.Struct(">2sBB16sHHQQI")
+_NUMBERS: Final = struct.Struct(">QBBHII")
+"""The two parts of the header, without the tag, which covers them: the first is the same in all
+that one sender seals under one key."""
+HEADER_BYTES: Final = _HEADER.size
+CLUSTER_ID_BYTES: Final = 16
+DATAGRAM_BODY_BYTES_MAX: Final = DATAGRAM_BYTES_MAX - HEADER_BYTES
+PEER_UDP_BODY_BYTES_MAX: Final = DATAGRAM_BODY_BYTES_MAX * PEER_DATAGRAMS_MAX
+_REST: Final = struct.Struct(">II16x")
+"""The end of a header without a tag: length and checksum."""
+_LENGTH_AT: Final = HEADER_BYTES - _REST.size
+_FOLLOWING: Final = struct.Struct(f">{_LENGTH_AT}sII16s")
+"""A header as: what all frames of one connection share, length, checksum, tag."""
+_NO_TAG: Final = bytes(16)
+_ZERO_CRC: Final = bytes(4)
+TAG_BYTES: Final = 16
+NONCE_BYTES: Final = 12
+"""96 bits, the number of the datagram: never twice under one sub-key."""
+_TAG_AT: Final = HEADER_BYTES - TAG_BYTES
+
+Cipher: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
+"""(nonce of NONCE_BYTES, data, associated data) to data, with its tag of TAG_BYTES appended when it
+is sealed: AES-GCM, as ``seal`` has it."""
+
+assert HEADER_BYTES == 80, "the frame's layout is documented above"
+
+
+class Channel:
+    """Numbers of the frame's channel field."""
+
+    PEER: Final = 1
+    STREAM: Final = 2
+    CLIENT: Final = 3
+    CATCHUP: Final = 4
+    JOURNAL: Final = 5
+
+
+class FrameError(ValueError):
+    """Bytes that are not a frame for us. ``reason`` is one of: short, magic, version, cluster,
+    channel, length, checksum, body, sender, part; of sealed frames: sealed (or not, where the other
+    is due), epoch (no key of that epoch here), tag, replay, receiver (it is for another), copy (a
+    copy of this cluster sent it)."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+
+class Frame(msgspec.Struct, frozen=True, gc=False):
+    """A frame whose checksum or tag was right. ``body`` is still encoded."""
+
+    channel: int
+    sender: int
+    incarnation: int
+    boot: int
+    salt: int
+    counter: int
+    part: int
+    parts: int
+    body: bytes
+    epoch: int = 0
+    receiver: int = 0
+    mark: int = 0
+
+
+class Identity(msgspec.Struct, frozen=True):
+    """Who frames: cluster id (16 bytes), voter id (0 for others), incarnation, boot number."""
+
+    cluster_id: bytes
+    sender: int = 0
+    incarnation: int = 0
+    boot: int = 0
+
+
+T = TypeVar("T")
+
+_replace = msgspec.structs.replace
+_encoder = msgspec.msgpack.Encoder()
+_peer: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(PeerMessage)
+_link: msgspec.msgpack.Decoder[PeerMessage | SealTold] = msgspec.msgpack.Decoder(
+    PeerMessage | SealTold
+)
+_stream: msgspec.msgpack.Decoder[StreamMessage] = msgspec.msgpack.Decoder(StreamMessage)
+_request: msgspec.msgpack.Decoder[ClientRequest] = msgspec.msgpack.Decoder(ClientRequest)
+_reply: msgspec.msgpack.Decoder[ClientReply] = msgspec.msgpack.Decoder(ClientReply)
+_catchup: msgspec.msgpack.Decoder[CatchupMessage] = msgspec.msgpack.Decoder(CatchupMessage)
+
+
+def encode_body(message: object) -> bytes:
+    """Encode any message or tuple of records."""
+    return _encoder.encode(message)
+
+
+def frame(
+    identity: Identity,
+    channel: int,
+    body: bytes,
+    *,
+    salt: int = 0,
+    counter: int = 0,
+    part: int = 0,
+    parts: int = 1,
+) -> bytes:
+    """Frame ``body``."""
+    head = _HEADER.pack(
+        MAGIC, FORMAT_VERSION, channel, identity.cluster_id, identity.sender, 0,
+        identity.incarnation, identity.boot, salt, counter, part, parts, 0, len(body), 0, _NO_TAG,
+    )  # fmt: skip
+    crc = zlib.crc32(body, zlib.crc32(head))
+    return b"".join((head[:60], crc.to_bytes(4, "big"), _NO_TAG, body))
+
+
+class Framer:
+    """Encodes and frames the messages of one sender on one channel of TCP, as :func:`frame` does.
+    Their headers differ in length and checksum only, so the rest is made once."""
+
+    def __init__(self, identity: Identity, channel: int) -> None:
+        self._start = frame(identity, channel, b"")[:_LENGTH_AT]
+        self._crc = zlib.crc32(self._start)
+
+    def frame(self, message: object) -> bytes:
+        """The frame of ``message``."""
+        body = _encoder.encode(message)
+        crc = zlib.crc32(body, zlib.crc32(_REST.pack(len(body), 0), self._crc))
+        return self._start + _REST.pack(len(body), crc) + body
+
+
+def body_bytes(header: bytes, cluster_id: bytes, bytes_max: int = TCP_BODY_BYTES_MAX) -> int:
+    """Length of the body that follows ``header`` (its first HEADER_BYTES bytes) in a byte stream.
+    Raises :class:`FrameError`: short, magic, version, cluster or length."""
+    length: int = _fields(header, cluster_id, bytes_max)[13]
+    return length
+
+
+def _fields(
+    data: bytes | bytearray, cluster_id: bytes, bytes_max: int, at: int = 0
+) -> tuple[Any, ...]:
+    """All fields of the header that is ``at`` this byte of ``data``. Raises as
+    :func:`body_bytes`."""
+    if len(data) - at < HEADER_BYTES:
+        raise FrameError("short")
+    fields = _HEADER.unpack_from(data, at)
+    if fields[0] != MAGIC:
+        raise FrameError("magic")
+    if fields[1] != FORMAT_VERSION:
+        raise FrameError("version")
+    if fields[3] != cluster_id:
+        raise FrameError("cluster")
+    if fields[13] > bytes_max:
+        raise FrameError("length")
+    return fields
+
+
+def unframe(data: bytes, cluster_id: bytes, channel: int) -> Frame:
+    """Check one whole frame. Raises :class:`FrameError` and nothing else."""
+    fields = _fields(data, cluster_id, TCP_BODY_BYTES_MAX)
+    if len(data) != HEADER_BYTES + fields[13]:
+        raise FrameError("length")
+    return _unframed(data, fields, channel)
+
+
+def _unframed(data: bytes, fields: tuple[Any, ...], channel: int) -> Frame:
+    """The frame that is ``data``, whose header has these ``fields``."""
+    body = data[HEADER_BYTES:]
+    crc = zlib.crc32(data[64:], zlib.crc32(data[:60] + _ZERO_CRC))
+    if crc != fields[14]:
+        raise FrameError("checksum")
+    if fields[2] != channel:
+        raise FrameError("channel")
+    if fields[5]:
+        raise FrameError("sealed")
+    part, parts = fields[10], fields[11]
+    if not part < parts:
+        raise FrameError("part")
+    return Frame(channel, fields[4], fields[6], fields[7], fields[8], fields[9], part, parts, body)
+
+
+def sealed_prefix(identity: Identity, channel: int, epoch: int, salt: int) -> bytes:
+    """What all sealed frames of one sender under one key begin with; ``epoch`` is 1 to 65,535."""
+    return _PREFIX.pack(
+        MAGIC, FORMAT_VERSION, channel, identity.cluster_id, identity.sender, epoch,
+        identity.incarnation, identity.boot, salt,
+    )  # fmt: skip
+
+
+def sealed_frame(
+    prefix: bytes,
+    counter: int,
+    part: int,
+    parts: int,
+    receiver: int,
+    body: bytes,
+    encrypt: Cipher,
+    mark: int = 0,
+) -> bytes:
+    """Frame ``body`` sealed by ``encrypt``; ``prefix`` is of :func:`sealed_prefix`."""
+    head = prefix + _NUMBERS.pack(counter, part, parts, receiver, len(body), mark)
+    sealed = encrypt(counter.to_bytes(NONCE_BYTES, "big"), body, head)
+    return b"".join((head, sealed[-TAG_BYTES:], sealed[:-TAG_BYTES]))
+
+
+def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
+    """What a sealed frame says of itself, with its body still sealed, then its tag: *nothing of it
+    is known to be true* before :func:`unsealed`. Raises :class:`FrameError` and nothing else."""
+    (
+        _, _, of, _, sender, epoch, incarnation, boot, salt, counter, part, parts, receiver, length,
+        mark, tag,
+    ) = _fields(data, cluster_id, DATAGRAM_BODY_BYTES_MAX)  # fmt: skip
+    if len(data) != HEADER_BYTES + length:
+        raise FrameError("length")
+    if of != channel:
+        raise FrameError("channel")
+    if not epoch:
+        raise FrameError("sealed")
+    if not part < parts:
+        raise FrameError("part")
+    sealed = data[HEADER_BYTES:] + tag
+    return Frame(
+        channel,
+        sender,
+        incarnation,
+        boot,
+        salt,
+        counter,
+        part,
+        parts,
+        sealed,
+        epoch,
+        receiver,
+        mark,
+    )
+
+
+def unsealed(data: bytes, head: Frame, decrypt: Cipher) -> Frame:
+    """The sealed frame ``data`` whose :func:`sealed_head` is ``head``. Raises what ``decrypt``
+    raises when header, body or tag are not what was sealed."""
+    counter = head.counter
+    body = decrypt(counter.to_bytes(NONCE_BYTES, "big"), head.body, data[:_TAG_AT])
+    return Frame(
+        head.channel, head.sender, head.incarnation, head.boot, head.salt, counter, head.part,
+        head.parts, body, head.epoch, head.receiver, head.mark,
+    )  # fmt: skip
+
+
+def _decoded(decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
+    try:
+        return decoder.decode(body)
+    except (ValueError, RecursionError, OverflowError) as error:
+        raise FrameError("body") from error
+
+
+def decode_peer(body: bytes) -> PeerMessage:
+    """Decode a voter-to-voter message. Raises :class:`FrameError` ("body")."""
+    return _decoded(_peer, body)
+
+
+def decode_link(body: bytes) -> PeerMessage | SealTold:
+    """Decode what comes over a voter's TLS link. Raises :class:`FrameError` ("body")."""
+    return _decoded(_link, body)
+
+
+def decode_stream(body: bytes) -> StreamMessage:
+    """Decode a stream message. Raises :class:`FrameError` ("body")."""
+    return _decoded(_stream, body)
+
+
+def decode_request(body: bytes) -> ClientRequest:
+    """Decode a client's request. Raises :class:`FrameError` ("body")."""
+    return _decoded(_request, body)
+
+
+def decode_reply(body: bytes) -> ClientReply:
+    """Decode a reply to a client. Raises :class:`FrameError` ("body")."""
+    return _decoded(_reply, body)
+
+
+def decode_catchup(body: bytes) -> CatchupMessage:
+    """Decode a catch-up message. Raises :class:`FrameError` ("body")."""
+    return _decoded(_catchup, body)
+
+
+def fragments(identity: Identity, channel: int, body: bytes, counter: int) -> list[bytes]:
+    """Frame ``body`` as datagrams of at most DATAGRAM_BYTES_MAX bytes, numbered from ``counter``.
+    Requires that it needs at most 255 of them."""
+    if len(body) <= DATAGRAM_BODY_BYTES_MAX:
+        return [frame(identity, channel, body, counter=counter)]
+    size = DATAGRAM_BODY_BYTES_MAX
+    parts = (len(body) + size - 1) // size
+    return [
+        frame(
+            identity,
+            channel,
+            body[part * size : (part + 1) * size],
+            counter=counter + part,
+            part=part,
+            parts=parts,
+        )
+        for part in range(parts)
+    ]
+
+
+class Reassembler:
+    """Puts the parts of datagram messages together again. Bounded: at most ``messages_max``
+    unfinished messages are kept, the oldest goes first. A lost part loses its message."""
+
+    def __init__(self, messages_max: int = 64) -> None:
+        self._messages_max = messages_max
+        self._open: dict[tuple[int, int, int, int, int], dict[int, bytes]] = {}
+
+    def add(self, part: Frame) -> bytes | None:
+        """Take one frame; return the whole body when it was the last part missing."""
+        if part.parts == 1:
+            return part.body
+        if part.parts > PEER_DATAGRAMS_MAX:
+            raise FrameError("part")
+        run = (part.sender, part.incarnation, part.boot)
+        key = (*run, part.counter - part.part, part.parts)
+        held = self._open.setdefault(key, {})
+        held[part.part] = part.body
+        if len(held) == part.parts:
+            del self._open[key]
+            return b"".join(held[index] for index in range(part.parts))
+        if len(self._open) > self._messages_max:
+            del self._open[next(iter(self._open))]
+        return None
+
+
+class FrameBuffer:
+    """Cuts a TCP byte stream into frames, without I/O: ``feed`` bytes, get whole frames.
+
+    Holds at most one unfinished frame; a header that is wrong raises :class:`FrameError` at once,
+    so a stranger cannot make it buffer."""
+
+    def __init__(
+        self, cluster_id: bytes, channel: int, body_bytes_max: int = TCP_BODY_BYTES_MAX
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._channel = channel
+        self._body_bytes_max = body_bytes_max
+        self._data = bytearray()
+        self.unfinished = 0
+        """Bytes held of a frame that is not whole yet."""
+        self._start, self._crc = b"", 0
+        self._checked: Frame
+        """The start of the newest header that was checked in full, its checksum, and its fields.
+        Mostly the next header starts the same way, so only length and checksum are left."""
+
+    def feed(self, data: bytes) -> list[Frame]:
+        """Take bytes; return the frames completed by them. Raises :class:`FrameError`: the
+        connection is to be closed, since the stream cannot be cut any more."""
+        held = self._data
+        if held:
+            held += data
+            self.unfinished = len(held)
+            if len(held) < HEADER_BYTES:
+                return []
+            if len(held) < HEADER_BYTES + _fields(held, self._cluster_id, self._body_bytes_max)[13]:
+                return []
+            data = bytes(held)
+            held.clear()
+        frames = []
+        at, size = 0, len(data)
+        while size - at >= HEADER_BYTES:
+            start, length, crc, tag = _FOLLOWING.unpack_from(data, at)
+            end = at + HEADER_BYTES + length
+            is_known = start == self._start and tag == _NO_TAG
+            if is_known and length <= self._body_bytes_max and end <= size:
+                body = data[at + HEADER_BYTES : end]
+                if zlib.crc32(body, zlib.crc32(_REST.pack(length, 0), self._crc)) != crc:
+                    raise FrameError("checksum")
+                frames.append(_replace(self._checked, body=body))
+            else:
+                fields = _fields(data, self._cluster_id, self._body_bytes_max, at)
+                if end > size:
+                    break
+                frames.append(_unframed(data[at:end], fields, self._channel))
+                self._start, self._crc = start, zlib.crc32(start)
+                self._checked = _replace(frames[-1], body=b"")
+            at = end
+        if at < size:
+            held += data[at:]
+        self.unfinished = size - at
+        return frames

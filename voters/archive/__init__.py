@@ -1,0 +1,1 @@
+"""The archive: a process beside each voter that serves catch-up from the voter's files."""

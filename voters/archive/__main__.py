@@ -1,0 +1,174 @@
+"""The archive process of a voter: it answers catch-up, so that no follower slows the voting loop.
+
+It only *reads* the voter's journal and snapshot files, and serves over TCP (channel CATCHUP) the
+slots that they say are fixed: at each request it looks for what the voter has written since. Every
+request is answered: with entries, with a snapshot offer, with a chunk of a snapshot, or with "ask
+another". Who asks to follow is carried the stream from then on (``stream_relay``).
+
+How a slot is found is in ``storage.reader``. Its cursor is kept with the connection, so that the
+next chunk goes on where the last one ended.
+
+Limits: CONNECTIONS_MAX connections beside followers, one request and one answer of each in memory,
+CURSORS_MAX cursors, IDLE_S until the next request, WRITE_S for receiving an answer. A connection
+that sends garbage is closed and counted. ``rate_limit`` says how fast listeners are answered.
+
+Run as ``python -m trex_paxos.voters.archive --config cluster.toml --id N``. It prints ``ready`` and
+ends when its standard input ends, so it ends with the voter that started it.
+"""
+
+from __future__ import annotations
+
+import gc
+
+if __name__ == "__main__":
+    gc.disable()  # nothing that is imported is garbage
+
+import argparse
+import asyncio
+import logging
+import os
+import signal
+import sys
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from trex_paxos.core.access import voter_name
+from trex_paxos.core.cluster import ClusterConfig, ConfigError, address_mark
+from trex_paxos.core.monitoring.vitals import VITALS
+from trex_paxos.core.wire.crypto import Signer
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.cluster_file import credentials_folder, read_cluster
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.binding import Site
+from trex_paxos.runtime.logs import log_to_stderr
+from trex_paxos.runtime.supervisor import say_ready, watch_owner
+from trex_paxos.voters.archive.answers import Archive
+from trex_paxos.voters.archive.server import ArchiveServer
+from trex_paxos.voters.config import StartError, VoterPaths, decode_setup, voter_paths
+from trex_paxos.voters.logs import LOG, log
+from trex_paxos.voters.net.archive_channel import decode_told
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.archive.monitoring import Monitoring
+REFRESH_S: Final = 1.0
+"""Seconds between two checks whether the credentials have changed."""
+NICE: Final = 5
+"""How much it steps back when processors are scarce: voters go first."""
+
+
+# --- the process ----------------------------------------------------------------------------
+
+
+async def _take_up(credentials: Credentials, voter_id: int) -> None:
+    """Read the credentials again whenever they have changed, until cancelled."""
+    while True:
+        await asyncio.sleep(REFRESH_S)
+        try:
+            if credentials.refresh():
+                log(logging.INFO, "archive.credentials.read", voter=voter_id)
+        except ConfigError as error:
+            log(logging.ERROR, "archive.credentials.refused", voter=voter_id, why=str(error))
+
+
+async def _run(
+    cluster: ClusterConfig,
+    voter_id: int,
+    paths: VoterPaths,
+    credentials: Credentials,
+    pair: int,
+    site: Site,
+) -> None:
+    entry = cluster.voter(voter_id)
+    cluster_id = cluster.cluster_id_bytes
+    signer = Signer(credentials.keys.signing, cluster_id, voter_id, address_mark(cluster))
+    server = ArchiveServer(Archive(paths, cluster_id, signer), cluster_id, credentials, pair)
+    loop = asyncio.get_running_loop()
+    over = asyncio.Event()
+
+    monitoring: Monitoring | None = None
+
+    def take(line: bytes) -> None:
+        with suppress(RuntimeError, ConfigError):
+            if not line.startswith(VITALS):
+                loop.call_soon_threadsafe(server.take, decode_told(line))
+            elif monitoring is not None:
+                monitoring.take(line)
+
+    def stop() -> None:
+        with suppress(RuntimeError):  # the loop ended meanwhile
+            loop.call_soon_threadsafe(over.set)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, over.set)
+    async with AsyncExitStack() as stack:
+        if site.fds:
+            from trex_paxos.voters.archive.monitoring import Monitoring
+
+            monitoring = Monitoring(cluster, credentials.folder, site, server.revoked, paths)
+            await stack.enter_async_context(monitoring.serving())
+        watch_owner(stop, take)  # first: the voter may have ended already
+        await server.listen(entry.bind_host, entry.archive_port)
+        say_ready()
+        async with asyncio.TaskGroup() as group:
+            beside = (_take_up(credentials, voter_id), server.carrier.run())
+            tasks = [group.create_task(each) for each in beside]
+            os.nice(NICE)
+            await over.wait()
+            for task in tasks:
+                task.cancel()
+    await server.aclose()
+    log(logging.INFO, "archive.process.ended", **server.counters)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the archive of one voter until standard input ends. Returns the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="python -m trex_paxos.voters.archive", description=__doc__
+    )
+    parser.add_argument("--config", type=Path, default=None, help="cluster.toml")
+    parser.add_argument("--id", type=int, default=0, help="id of the voter whose files it reads")
+    parser.add_argument(
+        "--credentials", type=Path, default=None, help="folder of the voter's credentials"
+    )
+    parser.add_argument(
+        "--setup", default="", help="config.Setup as JSON, instead of the other options"
+    )
+    parser.add_argument("--pair", type=int, default=-1, help="file descriptor of voters.pair")
+    options = parser.parse_args(arguments)
+    log_to_stderr(LOG)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the voter does: `systemctl kill -s HUP`
+    try:
+        if options.setup:
+            setup = decode_setup(options.setup)
+            cluster, voter_id, paths = setup.cluster, setup.voter, setup.paths
+            folder, site = Path(setup.credentials), setup.site
+        else:
+            cluster, base = read_cluster(options.config)
+            voter_id, paths = options.id, voter_paths(cluster, options.id, base)
+            folder = credentials_folder(base, options.credentials, voter_name(voter_id))
+            site = Site()
+        if not paths.journal.is_dir():
+            raise StartError(f"{paths.journal}: there is no journal here. Start the voter first")
+        credentials = Credentials(folder, cluster.cluster_id_bytes)
+        anyio.run(
+            _run,
+            cluster,
+            voter_id,
+            paths,
+            credentials,
+            options.pair,
+            site,
+            backend_options=loop_options(),
+        )
+    except (ConfigError, StartError) as error:
+        print(f"trex-voter archive: {error}", file=sys.stderr)  # noqa: T201 - for a person
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    gc.enable()
+    sys.exit(main())

@@ -1,0 +1,279 @@
+"""Answers to catch-up requests, read from the journal and the snapshots of one voter."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.core.snapshot import DIGEST_BYTES, SnapshotError, decode_snapshot
+from trex_paxos.core.wire.crypto import Signer
+from trex_paxos.core.wire.frames import FrameError, Identity
+from trex_paxos.core.wire.messages import (
+    RUN_BYTES_MAX,
+    RUN_SLOTS_MAX,
+    SNAPSHOT_SLOTS,
+    AcceptedRequest,
+    AcceptedSlot,
+    AskOther,
+    CatchupEntries,
+    CatchupMessage,
+    CatchupRequest,
+    SnapshotChunk,
+    SnapshotOffer,
+    SnapshotRequest,
+)
+from trex_paxos.voters.archive.chunk_cache import Chunk, Chunks
+from trex_paxos.voters.archive.downloads import Downloads
+from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.storage.reader import BASE_SLOTS, Cursor, DamagedError, Files
+from trex_paxos.voters.storage.snapshots import snapshot_name
+
+OFFER_S: Final = 3.0
+"""Seconds that a follower waits while a whole snapshot is read for the first time. Then it is sent
+to another archive. Followers wait longer than this for an answer."""
+SNAPSHOT_CHUNK_BYTES: Final = 1 << 18
+"""Bytes of one SnapshotChunk."""
+FAR_BEHIND_SLOTS: Final = 64 * SNAPSHOT_SLOTS
+"""A follower that lacks more slots than this is offered a snapshot though the log reaches back:
+replaying would take it minutes."""
+PAST_REST: Final = 2.0
+"""After an answer for somebody's history no other such answer begins for so many times as long as
+it took: together they take a third of this process at most."""
+PAST_WAITING_MAX: Final = 8
+"""Most followers that wait for a part of their history; others are sent to another archive."""
+SLICE_ENTRIES: Final = 64
+"""Journal entries read before other connections get a turn."""
+LOG_S: Final = 1.0
+"""Dropped connections are logged at most once in this many seconds, with their counts; so is each
+disk error, because followers may repeat a request at once."""
+
+assert BASE_SLOTS <= SNAPSHOT_SLOTS < FAR_BEHIND_SLOTS, "bases are finer than snapshots"
+
+
+class Archive:
+    """Answers requests from the files of one voter. What it says of fixed slots and snapshots, it
+    signs as that voter."""
+
+    def __init__(
+        self,
+        paths: VoterPaths,
+        cluster_id: bytes,
+        signer: Signer,
+        *,
+        far_behind_slots: int = FAR_BEHIND_SLOTS,
+    ) -> None:
+        self._signer = signer
+        self.files = Files(paths, cluster_id)
+        self._tip_cursor: Cursor | None = None
+        self._far_behind_slots = far_behind_slots
+        self._tip_lock = asyncio.Lock()
+        self._logged_s: dict[str, float] = {}
+        self._offers: dict[int, asyncio.Task[SnapshotOffer | None]] = {}
+        self._chunks = Chunks()
+        self.downloads: Final = Downloads()
+        self._past_turn = asyncio.Lock()
+        self._past_waiting = 0
+        self._past_due_s = 0.0
+
+    @property
+    def identity(self) -> Identity:
+        """Whose journal it is, at its newest boot."""
+        if self.files.heads:
+            return self.files.heads[-1].identity
+        return Identity(self.files.cluster_id)
+
+    async def tip(self) -> tuple[int, bytes]:
+        """The newest fixed slot in the journal now, and the chain there."""
+        return (await self._at_the_end()).tip
+
+    async def _at_the_end(self) -> Cursor:
+        """A cursor that has read all that the voter has written by now."""
+        async with self._tip_lock:
+            self.files.refresh()
+            for _ in range(2):
+                cursor = self._tip_cursor
+                if cursor is None:
+                    base = self.files.base_below(1 << 63)
+                    if base is None:
+                        raise DamagedError("no segment of the journal can be read")
+                    cursor = Cursor(self.files, base)
+                    cursor.keeps_runs = False
+                try:
+                    await _read_until(cursor, _to_the_end)
+                except FileNotFoundError:
+                    self._tip_cursor = None  # its segment was deleted: begin again
+                    self.files.refresh()
+                    continue
+                self._tip_cursor = cursor
+                return cursor
+            raise DamagedError("the journal is deleted faster than it is read")
+
+    def log_error(self, event: str, why: str) -> None:
+        """Log an error, at most once in LOG_S seconds for each event."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._logged_s.get(event, 0.0):
+            self._logged_s[event] = now_s + LOG_S
+            log(logging.ERROR, event, why=why)
+
+    async def answer(
+        self, message: CatchupMessage, cursor: Cursor | None
+    ) -> tuple[CatchupMessage, Cursor | None]:
+        """The answer to a request; ``cursor`` is that of the connection, and the one to keep."""
+        for _ in range(2):
+            try:
+                match message:
+                    case CatchupRequest(past=True):
+                        return await self._past(message, cursor)
+                    case CatchupRequest():
+                        return await self._entries(message, cursor)
+                    case SnapshotRequest(slot=slot, offset=offset):
+                        return self._chunk(slot, offset), cursor
+                    case AcceptedRequest():
+                        # A voter writes what it accepts into the journal before it votes for it.
+                        return AcceptedSlot((await self._at_the_end()).last_accepted), cursor
+                    case _:
+                        raise FrameError("body")
+            except DamagedError as error:
+                self.log_error("archive.journal.damaged", str(error))
+                return AskOther(0, f"the journal of this voter cannot be read: {error}"), None
+            except TimeoutError:
+                return AskOther(0, "this archive is still reading its snapshot"), None
+            except FileNotFoundError:
+                cursor = None  # the voter deleted a segment while it was read: look again
+        return AskOther(0, "the slots were deleted here during the request. Ask again"), None
+
+    async def _past(
+        self, request: CatchupRequest, cursor: Cursor | None
+    ) -> tuple[CatchupMessage, Cursor | None]:
+        """An answer for the history of a follower: one at a time, with rests."""
+        if self._past_waiting >= PAST_WAITING_MAX:
+            return AskOther(0, "many others fill their history from this archive now"), cursor
+        self._past_waiting += 1
+        try:
+            async with self._past_turn:
+                now_s = asyncio.get_running_loop().time
+                await asyncio.sleep(self._past_due_s - now_s())
+                began_s = now_s()
+                try:
+                    return await self._entries(request, cursor)
+                finally:
+                    self._past_due_s = now_s() + PAST_REST * (now_s() - began_s)
+        finally:
+            self._past_waiting -= 1
+
+    async def _entries(
+        self, request: CatchupRequest, cursor: Cursor | None
+    ) -> tuple[CatchupMessage, Cursor | None]:
+        first = max(1, request.first)
+        tip_slot, tip_chain = await self.tip()
+        if first > tip_slot:
+            tip = self._signer.signed_tip(tip_slot, tip_chain)
+            return CatchupEntries(first, tip_chain, (), tip, tip), cursor
+        far_behind = not request.past and tip_slot - first >= self._far_behind_slots
+        if request.state or far_behind:
+            offer = await self._offer(max(first, tip_slot - self._far_behind_slots))
+            if offer is not None:
+                return offer, None
+        if cursor is None or cursor.next_slot != first:
+            base = self.files.base_below(first)
+            cursor = Cursor(self.files, base) if base is not None else None
+        if cursor is not None:
+            bytes_max = min(max(1, request.bytes_max), RUN_BYTES_MAX)
+            read = partial(_take, cursor, first, bytes_max)
+            taken = await (read() if request.past else self._chunks.get((first, bytes_max), read))
+            if taken is not None:
+                chain_before, values, chain = taken
+                end = self._signer.signed_tip(first + len(values) - 1, chain)
+                tip = end
+                if tip_slot > end.slot:
+                    tip = self._signer.signed_tip(tip_slot, tip_chain)
+                return CatchupEntries(first, chain_before, values, end, tip), cursor
+        offer = await self._offer(first, oldest=request.past)
+        if offer is not None:
+            return offer, None
+        return AskOther(0, f"neither journal nor snapshot here reaches slot {first}"), None
+
+    async def _offer(self, first: int, *, oldest: bool = False) -> SnapshotOffer | None:
+        """The newest intact snapshot at or above slot ``first``, or the ``oldest`` one. Raises
+        ``TimeoutError``."""
+        slots = [slot for slot, _ in self.files.snapshots]
+        for slot in set(self._offers) - set(slots):
+            del self._offers[slot]
+        for slot in slots if oldest else reversed(slots):
+            if slot < first:
+                continue
+            reading = self._offers.get(slot)
+            if reading is None or (reading.done() and reading.exception() is not None):
+                reading = self._offers[slot] = asyncio.create_task(self._examined(slot))
+            async with asyncio.timeout(OFFER_S):
+                # Read once, whoever asks meanwhile and however soon they give up.
+                offer = await asyncio.shield(reading)
+            if offer is not None:
+                return offer
+        return None
+
+    async def _examined(self, slot: int) -> SnapshotOffer | None:
+        path = self.files.paths.snapshots / snapshot_name(slot)
+        found = await asyncio.to_thread(_examine, path, slot)
+        return self._signer.offer(found) if found is not None else None
+
+    def _chunk(self, slot: int, offset: int) -> CatchupMessage:
+        if slot < 1 or offset < 0:
+            raise FrameError("body")
+        path = self.files.paths.snapshots / snapshot_name(slot)
+        try:
+            data = self.downloads.read(path, min(offset, 1 << 62), SNAPSHOT_CHUNK_BYTES)
+        except FileNotFoundError:
+            return AskOther(0, f"the snapshot at slot {slot} is not here")
+        return SnapshotChunk(slot, offset, data)
+
+
+def _examine(path: Path, slot: int) -> SnapshotOffer | None:
+    """Read a whole snapshot; its offer, or None when it is damaged or gone."""
+    try:
+        data = path.read_bytes()
+        snapshot = decode_snapshot(data)
+    except FileNotFoundError:
+        return None
+    except SnapshotError as error:
+        log(logging.ERROR, "archive.snapshot.damaged", path=str(path), why=str(error))
+        return None
+    digest = hashlib.blake2b(data, digest_size=DIGEST_BYTES).digest()
+    return SnapshotOffer(slot, snapshot.chain, len(data), digest)
+
+
+def _to_the_end() -> bool:
+    return False
+
+
+async def _read_until(cursor: Cursor, done: Callable[[], bool]) -> None:
+    """Advance until ``done`` or there is nothing more, a slice at a time."""
+    while True:
+        for _ in range(SLICE_ENTRIES):
+            if done() or not cursor.advance():
+                return
+        await asyncio.sleep(0)  # other connections' turn
+
+
+async def _take(cursor: Cursor, first: int, bytes_max: int) -> Chunk | None:
+    """The chunk that begins with slot ``first``; None when the cursor cannot give it."""
+
+    def enough() -> bool:
+        cursor.skip_below(first)
+        return cursor.ready_slots >= RUN_SLOTS_MAX or cursor.ready_bytes >= bytes_max
+
+    try:
+        await _read_until(cursor, enough)
+    except (DamagedError, FileNotFoundError):
+        if cursor.next_slot != first or not cursor.ready_slots:
+            raise  # else what was read before it is good
+    if cursor.next_slot != first:
+        return None
+    taken = cursor.take(bytes_max)
+    return taken[1:] if taken is not None else None

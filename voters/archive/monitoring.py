@@ -1,0 +1,76 @@
+"""Metrics and health of a voter, served by its archive: so a scrape never holds up a vote."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.monitoring.vitals import VoterVitals, decode_vitals
+from trex_paxos.runtime.http.auth import Guard
+from trex_paxos.runtime.http.binding import Site, proofs
+from trex_paxos.runtime.http.monitor import Monitor, open_to_all
+from trex_paxos.runtime.http.server import serving
+from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.storage.snapshots import snapshot_name
+
+
+class Monitoring:
+    """Serves at ``site`` what the voter reports. ``credentials`` is the folder of its own;
+    ``revoked`` are the serials of certificates that are no longer good."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        credentials: Path,
+        site: Site,
+        revoked: Callable[[], Awaitable[frozenset[str]]],
+        paths: VoterPaths,
+    ) -> None:
+        self._cluster = cluster
+        self._credentials = credentials
+        self._site = site
+        self._revoked = revoked
+        self._snapshots = paths.snapshots
+        self._monitor = Monitor()
+
+    def take(self, line: bytes) -> None:
+        """The voter reports. Any thread may call this."""
+        with suppress(ValueError):  # of a voter that began to run before this version came
+            vitals = decode_vitals(line)
+            assert isinstance(vitals, VoterVitals)
+            with suppress(OSError):
+                newest = self._snapshots / snapshot_name(vitals.status.snapshot_slot)
+                found = newest.stat()
+                vitals = msgspec.structs.replace(
+                    vitals,
+                    snapshot_bytes=found.st_size,
+                    snapshot_ms=found.st_mtime_ns // 1_000_000,
+                )
+            self._monitor.vitals = vitals
+
+    @asynccontextmanager
+    async def serving(self) -> AsyncIterator[None]:
+        """Answer until the block ends. Raises :class:`ConfigError`."""
+        site, cluster = self._site, self._cluster
+        async with AsyncExitStack() as stack:
+            if site.health >= 0:
+                app = open_to_all(self._monitor.application(status=False))
+                await stack.enter_async_context(serving(app, socket.socket(fileno=site.health)))
+            if site.fd >= 0:
+                sock = socket.socket(fileno=site.fd)
+                tokens, tls = proofs(site, sock, cluster, self._credentials)
+                guard = Guard(
+                    self._monitor.application(status=True),
+                    cluster.cluster_id_bytes,
+                    site.host,
+                    self._revoked,
+                    tokens,
+                    is_local=tls is None,
+                )
+                await stack.enter_async_context(serving(guard, sock, tls))
+            yield

@@ -1,0 +1,247 @@
+"""The archive as a fan-out: it carries what voters say to followers, and what these say to voters.
+
+Its own voter hands over what it says (``net.archive_channel``). While somebody follows, this
+archive follows those of all other voters: so a follower hears every voter through one archive, and
+loses nothing when another voter or its archive dies. What followers send goes to this voter and to
+the other archives, each of which hands it to its own.
+
+Nothing is opened on the way but the reports of listeners: they say who relays, for followers that
+find no room here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from trex_paxos.core.access import Holder, why_not_voter
+from trex_paxos.core.stream.roster import Roster, sane
+from trex_paxos.core.wire.crypto import KeyRing, StreamOpener
+from trex_paxos.core.wire.frames import FrameError, Identity, decode_stream
+from trex_paxos.core.wire.messages import Follow, ListenerReport
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.fanout import Allowance, Fanout, Feed, open_feed
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, waiting
+
+FOLLOWERS_MAX: Final = 64
+"""Most followers of one archive, other archives aside. Each costs this machine some 20 µs of
+processor time for every datagram; listeners that relay carry to the others."""
+NAMED_MAX: Final = 4
+"""Most listeners named to one for whom there is no room."""
+UP_PER_S_MAX: Final = 200
+"""Most datagrams of all followers together that the voter gets in a second; each wakes its loop."""
+BURST_MAX: Final = 256
+"""Most datagrams of the voter that are carried at once."""
+LINGER_S: Final = 10.0
+"""The other archives are followed for so many seconds after the last follower left."""
+AGAIN_S_MIN: Final = 0.1
+AGAIN_S_MAX: Final = 2.0
+"""Pauses between two tries to follow another archive, in seconds."""
+
+
+class Carrier:
+    """Of ``voter``, whose end of the pair is the file descriptor ``inherited`` (-1: there is none,
+    and nobody can follow). ``count`` counts what is lost or refused."""
+
+    def __init__(
+        self,
+        voter: int,
+        cluster_id: bytes,
+        credentials: Credentials,
+        inherited: int,
+        count: Callable[[str], None],
+    ) -> None:
+        self._voter = voter
+        self._identity = Identity(cluster_id, voter)
+        self._credentials = credentials
+        self._count = count
+        self._loop = asyncio.get_running_loop()
+        self._pair = socket.socket(fileno=inherited) if inherited >= 0 else None
+        self.fanout: Final = Fanout(
+            self._identity,
+            count,
+            followers_max=FOLLOWERS_MAX,
+            path=lambda: (voter,) if self._pair is not None else None,
+            up=self._take_up,
+            others=self.relays,
+            changed=self._changed,
+        )
+        self._renewal: asyncio.TimerHandle | None = None
+        """Set while anybody follows."""
+        self._followed = asyncio.Event()
+        """Set while a follower that is no archive is there."""
+        self._left_s = -LINGER_S
+        """When the last of them left."""
+        self._archives: Mapping[int, Places] = {}
+        self._moved = asyncio.Event()
+        self._feeds: dict[int, tuple[Feed, Holder]] = {}
+        self._revoked: frozenset[str] = frozenset()
+        self._up = Allowance(UP_PER_S_MAX, self._loop.time())
+        self._roster = Roster()
+        self._keys: KeyRing | None = None
+        self._opener: StreamOpener | None = None
+
+    def use(self, archives: Mapping[int, Places]) -> None:
+        """Where the archives of the other voters are."""
+        self._archives = archives
+        self._moved.set()
+
+    def revoke(self, serials: frozenset[str]) -> None:
+        """Do not follow who holds one of these certificates."""
+        self._revoked = serials
+        for feed, holder in self._feeds.values():
+            if holder.serial in serials:
+                feed.leave()
+
+    async def run(self) -> None:
+        """Carry until cancelled."""
+        if self._pair is None:
+            return
+        self._pair.setblocking(False)
+        self._loop.add_reader(self._pair, self._carry_own)
+        running: dict[tuple[int, Places], asyncio.Task[None]] = {}
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    wanted = set(self._archives.items())
+                    for place in running.keys() - wanted:
+                        running.pop(place).cancel()
+                    for place in wanted - running.keys():
+                        running[place] = group.create_task(self._follow(*place))
+                    self._moved.clear()
+                    await self._moved.wait()
+        finally:
+            self._loop.remove_reader(self._pair)
+            self._pair.close()
+
+    # --- down -------------------------------------------------------------------------------
+
+    def _carry_own(self) -> None:
+        """Carry what the voter says."""
+        assert self._pair is not None
+        self.fanout.carry(list(waiting(self._pair, BURST_MAX)), own=True)
+
+    async def _follow(self, voter: int, places: Places) -> None:
+        """Carry what ``voter`` says, while somebody is there to hear it."""
+        pause_s, said = AGAIN_S_MIN, ""
+        while True:
+            await self._followed.wait()
+            try:
+                feed, holder = await self._open(voter, places)
+                self._feeds[voter] = feed, holder
+                try:
+                    while self._followed.is_set() or self._loop.time() < self._left_s + LINGER_S:
+                        self.fanout.carry(await feed.receive(), own=False)
+                        pause_s, said = AGAIN_S_MIN, ""
+                finally:
+                    del self._feeds[voter]
+                    feed.leave()
+            except ConnectionError as error:
+                if said != str(error):
+                    said = str(error)
+                    log(
+                        logging.WARNING,
+                        "archive.stream.interrupted",
+                        voter=self._voter,
+                        peer=voter,
+                        why=said,
+                    )
+                await asyncio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads tries
+                pause_s = min(AGAIN_S_MAX, 2 * pause_s)
+
+    async def _open(self, voter: int, places: Places) -> tuple[Feed, Holder]:
+        shown: list[Holder] = []
+
+        def why_not(holder: Holder) -> str:
+            shown.append(holder)
+            if holder.serial in self._revoked:
+                return f"the certificate of {holder.grant.name!r} was revoked"
+            return why_not_voter(holder.grant, voter)
+
+        follow = Follow(f"archive of voter {self._voter}", self._voter, own=True)
+        failed = ConnectionError("its address is not known")
+        for host, port in places:
+            try:
+                feed = await open_feed(
+                    host, port, self._credentials.client, why_not, self._identity, follow
+                )
+            except ConnectionError as error:
+                failed = error
+            else:
+                return feed, shown[-1]
+        raise failed
+
+    # --- up ---------------------------------------------------------------------------------
+
+    def _changed(self) -> None:
+        """A follower came or left."""
+        if self.fanout.followers:
+            self._followed.set()
+        elif self._followed.is_set():
+            self._followed.clear()
+            self._left_s = self._loop.time()
+        if self._renewal is None:
+            self._renew()
+
+    def _renew(self) -> None:
+        """Tell the voter, now and again, that somebody follows, as long as that is so."""
+        self._renewal = None
+        if self.fanout.followers or self.fanout.archives:
+            self._hand_up(RENEWAL)
+            self._renewal = self._loop.call_later(RENEWED_S, self._renew)
+
+    def _take_up(self, datagrams: Sequence[bytes], archive: bool) -> None:
+        """Hand to the voter what a follower sends, and pass it on to other archives, unless it
+        comes from one of them."""
+        taken = datagrams[: self._up.take(len(datagrams), self._loop.time())]
+        if len(taken) < len(datagrams):
+            self._count("up.too_many")
+        if not archive:
+            for feed, _ in self._feeds.values():
+                feed.send(taken)
+        for datagram in taken:
+            self._hand_up(datagram)
+            self._note(datagram)
+
+    def _hand_up(self, data: bytes) -> None:
+        assert self._pair is not None
+        try:
+            self._pair.send(data)
+        except BlockingIOError:
+            self._count("up.lost")
+        except OSError:
+            pass  # the voter has ended, and so will this process
+
+    def _note(self, datagram: bytes) -> None:
+        """Remember who reports."""
+        keys = self._credentials.keys.stream
+        if keys is not None and keys is not self._keys:
+            self._keys = keys
+            self._opener = StreamOpener(self._identity.cluster_id, keys)
+        if self._opener is None:
+            return
+        with suppress(FrameError):
+            report = decode_stream(self._opener.open(datagram).body)
+            if isinstance(report, ListenerReport) and sane(report):
+                self._roster.heard(report, self._now_ms)
+
+    @property
+    def _now_ms(self) -> int:
+        return int(self._loop.time() * 1000)
+
+    def relays(self) -> tuple[str, ...]:
+        """Some listeners that can carry the stream to others."""
+        age_ms_max = self._roster.heard_all_ms(self._now_ms)
+        able = [
+            each.report.helps
+            for each in self._roster.entries(self._now_ms)
+            if each.age_ms <= age_ms_max and each.report.ready and not each.report.behind_ms
+        ]
+        able = [address for address in able if address]
+        return tuple(random.sample(able, min(NAMED_MAX, len(able))))

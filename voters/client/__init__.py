@@ -1,0 +1,44 @@
+"""The client of the metadata service: keys, members, leases, locks and plans."""
+
+from trex_paxos.voters.client.api import Client, Rows, connect
+from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
+from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.driver.connection_state import ConnectionState
+from trex_paxos.voters.driver.driver import Driver, Ticket, open_driver
+from trex_paxos.voters.driver.errors import (
+    Compacted,
+    Failed,
+    Fenced,
+    NoQuorum,
+    NotGranted,
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
+
+__all__ = [
+    "BlockingClient",
+    "Client",
+    "Compacted",
+    "ConnectionState",
+    "Driver",
+    "Failed",
+    "Fenced",
+    "HeldLease",
+    "NoQuorum",
+    "NotGranted",
+    "OutcomeUnknown",
+    "Rejected",
+    "Rows",
+    "Ticket",
+    "TooLarge",
+    "TrexError",
+    "Unauthorized",
+    "Unavailable",
+    "connect",
+    "connect_blocking",
+    "open_driver",
+]

@@ -1,0 +1,262 @@
+"""The client for programs with threads: the same methods, on an event loop in its own thread."""
+
+from __future__ import annotations
+
+import functools
+import os
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from pathlib import Path
+from types import TracebackType
+from typing import (
+    TYPE_CHECKING,
+    Concatenate,
+    Final,
+    ParamSpec,
+    Self,
+)
+
+import anyio
+
+from trex_paxos.runtime.aio.green_threads import check_threads
+from trex_paxos.runtime.aio.loop_thread import LoopEndedError, LoopThread
+from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.client.locks import TTL_MS
+from trex_paxos.voters.client.recipes import BlockingBarrier, BlockingCounter
+from trex_paxos.voters.driver.connection_state import ConnectionState, States
+from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
+from trex_paxos.voters.driver.errors import (
+    TrexError,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.plans import BlockingPlans
+from trex_paxos.voters.client.api import Client, T, connect
+
+MAIN_ENDED_S: Final = 0.2
+"""Within so many seconds after the end of the main thread, iterations over states end."""
+
+P = ParamSpec("P")
+
+
+def _blocking_block(
+    method: Callable[Concatenate[Client, P], AbstractAsyncContextManager[T]],
+) -> Callable[Concatenate[BlockingClient, P], AbstractContextManager[T]]:
+    @functools.wraps(method)
+    def call(
+        self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs
+    ) -> AbstractContextManager[T]:
+        thread = self._thread()
+        return thread.within(method(thread.value, *args, **kwargs))
+
+    return call
+
+
+def _blocking(
+    method: Callable[Concatenate[Client, P], Awaitable[T]],
+) -> Callable[Concatenate[BlockingClient, P], T]:
+    @functools.wraps(method)
+    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self.run(functools.partial(method, self.client, *args, **kwargs))
+
+    return call
+
+
+class BlockingClient:
+    """The methods of :class:`Client` for programs with threads. Made by :func:`connect_blocking`.
+
+    Any thread may call them. In a process that was forked after the client was made, it opens a
+    connection and a session of that process's own when it is first used there.
+    """
+
+    def __init__(self, opener: Callable[[], AbstractAsyncContextManager[Client]]) -> None:
+        self._opener = opener
+        self._closed = False
+        self._threads = {os.getpid(): self._open()}
+
+    def _open(self) -> LoopThread[Client]:
+        check_threads()
+        thread = LoopThread("client", self._opener)
+        weakref.finalize(self, thread.stop).atexit = False  # at exit it is closed, not only stopped
+        return thread
+
+    def _thread(self) -> LoopThread[Client]:
+        """The event loop of this process."""
+        if self._closed:
+            raise Unavailable("This client is closed. Open a new one.")
+        thread = self._threads.get(os.getpid())
+        if thread is None:
+            opened = self._open()
+            thread = self._threads.setdefault(os.getpid(), opened)
+            if thread is not opened:  # another thread was faster
+                opened.close()
+        return thread
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection. A second call does nothing. It is called when the program ends."""
+        self._closed = True
+        thread = self._threads.get(os.getpid())
+        if thread is not None:
+            thread.close()
+
+    @property
+    def client(self) -> Client:
+        """The asynchronous client. Use it in :meth:`run` only."""
+        return self._thread().value
+
+    def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run ``work`` on the client's event loop and wait for its result."""
+        try:
+            return self._thread().run(work)
+        except LoopEndedError as error:
+            raise (TrexError if error.begun else Unavailable)(str(error)) from error
+
+    @property
+    def slot(self) -> int:
+        """As :attr:`Client.slot`."""
+        return self.client.slot
+
+    @property
+    def state(self) -> ConnectionState:
+        """As :attr:`Client.state`. LOST when the client is closed."""
+
+        async def ask() -> ConnectionState:
+            return self.client.state
+
+        try:
+            return self.run(ask)
+        except TrexError:
+            if self._closed:
+                return ConnectionState.LOST
+            raise
+
+    def states(self) -> Iterator[ConnectionState]:
+        """As :meth:`Client.states`, for a thread of the program. It also ends when the main thread
+        has ended, so that it keeps no program alive."""
+        return iter(()) if self._closed else _states(self._thread())
+
+    put = _blocking(Client.put)
+    get = _blocking(Client.get)
+    delete = _blocking(Client.delete)
+    cas = _blocking(Client.cas)
+    list = _blocking(Client.list)
+    wait_changed = _blocking(Client.wait_changed)
+    join = _blocking(Client.join)
+    update = _blocking(Client.update)
+    leave = _blocking(Client.leave)
+    member = _blocking(Client.member)
+    members = _blocking(Client.members)
+    owner = _blocking(Client.owner)
+    wait_applied = _blocking(Client.wait_applied)
+    grant = _blocking(Client.grant)
+    revoke = _blocking(Client.revoke)
+    renew = _blocking(Client.renew)
+    lease_info = _blocking(Client.lease_info)
+    leases = _blocking(Client.leases)
+    txn = _blocking(Client.txn)
+    execute = _blocking(Client.execute)
+    resolve = _blocking(Client.resolve)
+    status = _blocking(Client.status)
+    hand_over = _blocking(Client.hand_over)
+    raise_level = _blocking(Client.raise_level)
+    change_voters = _blocking(Client.change_voters)
+    locks = _blocking(Client.locks)
+    elections = _blocking(Client.elections)
+
+    # The thread that holds one of these is not interrupted when it is lost: it asks ``ensure()``,
+    # and the end of its block raises Fenced.
+    lock = _blocking_block(Client.lock)
+    write_lock = lock
+    read_lock = _blocking_block(Client.read_lock)
+    semaphore = _blocking_block(Client.semaphore)
+    election = _blocking_block(Client.election)
+
+    @property
+    def plans(self) -> BlockingPlans:
+        """As :attr:`Client.plans`."""
+        from trex_paxos.voters.client.plans import BlockingPlans
+
+        return BlockingPlans(self)
+
+    def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> BlockingBarrier:
+        """As :meth:`Client.barrier`."""
+        return BlockingBarrier(self, name, ttl_ms)
+
+    def counter(self, name: str) -> BlockingCounter:
+        """As :meth:`Client.counter`."""
+        return BlockingCounter(self, name)
+
+    def lease(
+        self, ttl_ms: int, *, deadline_s: float | None = None
+    ) -> AbstractContextManager[HeldLease]:
+        """As :meth:`Client.lease`. Ask ``held`` or ``ensure()`` of what it gives."""
+        thread = self._thread()
+        return thread.within(thread.value.lease(ttl_ms, deadline_s=deadline_s))
+
+    def keep_alive(self, lease: int, ttl_ms: int) -> AbstractContextManager[HeldLease]:
+        """As :meth:`Client.keep_alive`."""
+        thread = self._thread()
+        return thread.within(thread.value.keep_alive(lease, ttl_ms))
+
+
+def _states(thread: LoopThread[Client]) -> Iterator[ConnectionState]:
+    """The states of the client in ``thread``. Nothing here keeps its :class:`BlockingClient`, which
+    is closed when nobody uses it any more."""
+    states: States | None = None
+
+    async def newer() -> ConnectionState | None:
+        nonlocal states
+        states = states or thread.value.states()
+        while threading.main_thread().is_alive():
+            with anyio.move_on_after(MAIN_ENDED_S):
+                return await anext(states, None)
+        return None
+
+    while True:
+        try:
+            state = thread.run(newer)
+        except LoopEndedError as error:
+            if thread.inherited:
+                raise Unavailable(str(error)) from error
+            return
+        if state is None:
+            return
+        yield state
+
+
+def connect_blocking(
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    *,
+    deadline_s: float = DEADLINE_S,
+    in_flight_max: int = IN_FLIGHT_MAX,
+) -> BlockingClient:
+    """As :func:`connect`, for programs with threads: its event loop runs in a thread of its own.
+
+    Use it in a ``with`` statement, or call ``close()`` when you no longer need it.
+    """
+    cluster, folder = find_cluster(cluster, credentials, ADMIN)
+    return BlockingClient(
+        functools.partial(
+            connect,
+            cluster,
+            folder.absolute(),
+            deadline_s=deadline_s,
+            in_flight_max=in_flight_max,
+        )
+    )

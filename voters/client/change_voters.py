@@ -1,0 +1,225 @@
+"""Changing who votes, from the client's side: all that comes before the leader is asked.
+
+A new voter says itself who it is. The change is proposed once it has copied the log, so that the
+cluster never counts on a voter that still has to catch up. Ended before that, nothing has happened;
+given again, what is done is not done twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import anyio
+import msgspec
+
+from trex_paxos.core.addresses import split_port, why_no_host, with_port
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.eras import ERA_SLOTS
+from trex_paxos.core.wire.messages import Eras, Seat, Status
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
+
+CHANGE_S: Final = 30.0
+"""Default for how long a change may go without any progress, in seconds."""
+ANSWER_S: Final = 2.0
+"""How long one question to a new voter may take."""
+LOOK_S: Final = 0.2
+"""Between two looks at how far it is."""
+SAY_S: Final = 1.0
+"""After so long it is said for whom a change waits."""
+
+
+class Copied(msgspec.Struct, frozen=True):
+    """How far a new voter is: it has the slots up to ``slot``, and the leader those up to
+    ``of``. ``is_known``: its id had a seat before, on another disk."""
+
+    voter: int
+    slot: int
+    of: int
+    is_known: bool
+
+
+def address_of(text: str) -> tuple[str, int]:
+    """Host and port of ``HOST:PORT``. Raises :class:`ConfigError`."""
+    place = split_port(text)
+    if place is None:
+        raise ConfigError(
+            f"{text!r} is no address of a voter. Write HOST:PORT, with the client_port of its "
+            "cluster file, and an IPv6 address in brackets"
+        )
+    if why := why_no_host(place[0]):
+        raise ConfigError(f"{place[0]!r} {why}")
+    return place
+
+
+async def change_voters(
+    driver: Driver,
+    add: Iterable[str] = (),
+    remove: Iterable[int] = (),
+    copied: Callable[[Copied], None] | None = None,
+    deadline_s: float = CHANGE_S,
+    waits: Callable[[str], None] | None = None,
+) -> Eras:
+    """Have the voters at ``add`` (``HOST:PORT``, their client ports) come and those of ``remove``
+    go, all at once. A voter whose id is in both gets another disk or machine. ``copied`` is called
+    with how far each new voter is, ``waits`` with why one that does not answer yet cannot be
+    reached. Returns who votes, once the new voters have fixed a slot.
+
+    ``deadline_s`` is how long it may go without progress. Raises ConfigError, Rejected with what to
+    do first, Unavailable, NoQuorum, and OutcomeUnknown if the change may still come."""
+    places = [address_of(each) for each in add]
+    gone = tuple(dict.fromkeys(remove))
+    leader = await driver.find_leader(deadline_s)
+    if leader.eras is None:
+        raise _refused(
+            f"Voter {leader.voter} leads and runs an older version, in which the voters cannot be "
+            "changed. Upgrade all voters first"
+        )
+    era = leader.eras.now
+    new: dict[int, Status] = {}
+    for place in places:
+        met = await _met(driver, place, deadline_s, waits)
+        if met.voter in new:
+            raise _refused(f"Two of the new voters are voter {met.voter}. Start one of them only")
+        new[met.voter] = met
+    vote = [voter for voter, met in new.items() if era.has(voter, met.incarnation)]
+    if len(vote) == len(new) and not {*gone} - {*vote} & {*era.voters}:
+        return leader.eras
+    if vote:  # a change is made as a whole, so this is no earlier one that is repeated
+        raise _refused(
+            f"Voter {vote[0]}, which is to come, votes already. Check its address, or leave it out"
+        )
+    for voter, met in new.items():
+        if voter in era.voters and voter not in gone:
+            raise _refused(
+                f"The voter at {_place(met)} has the id {voter}, as one of the voters has. To put "
+                f"it in the place of that one: `trex voters replace {voter} --by {_place(met)}`. "
+                "To have both, format it with another id"
+            )
+    if unknown := [voter for voter in gone if voter not in era.voters]:
+        known = ", ".join(map(str, era.voters))
+        raise _refused(f"There is no voter {unknown[0]}. The voters are {known}")
+    seats = await _learned(driver, new, set(era.voters), copied, deadline_s)
+    while True:
+        try:
+            return await driver.change_seats(seats, gone, era.slot, deadline_s)
+        except Rejected:
+            eras = (await driver.find_leader(deadline_s)).eras
+            if eras is None or eras.now.slot == era.slot or eras.now.number != era.number:
+                raise
+            era = eras.now  # the leader wrote addresses into the log meanwhile, nothing else
+
+
+def _refused(why: str) -> Rejected:
+    return Rejected("refused", why)
+
+
+def _seat(status: Status) -> Seat:
+    assert status.seat is not None, "whoever has none was refused"
+    return status.seat
+
+
+def _place(status: Status) -> str:
+    return with_port(_seat(status).host, _seat(status).client_port)
+
+
+async def _met(
+    driver: Driver,
+    place: tuple[str, int],
+    deadline_s: float,
+    waits: Callable[[str], None] | None,
+) -> Status:
+    """What the new voter at ``place`` says of itself, once it answers."""
+    met = await _status(driver, place, deadline_s, waits)
+    if met.seat is None:
+        raise _refused(
+            f"Voter {met.voter} at {with_port(*place)} runs an older version. Upgrade it first"
+        )
+    its = (met.seat.host, met.seat.client_port)
+    if its != place:
+        try:
+            there = await _status(driver, its, min(deadline_s, ANSWER_S))
+        except TrexError:
+            there = None
+        if there is None or there.incarnation != met.incarnation:
+            raise _refused(
+                f"Voter {met.voter} answers at {with_port(*place)}, but not at "
+                f"{with_port(*its)}, where the others would look for it. Correct `host` and "
+                "`client_port` in its own cluster file, and start it again"
+            )
+    return met
+
+
+async def _status(
+    driver: Driver,
+    place: tuple[str, int],
+    deadline_s: float,
+    waits: Callable[[str], None] | None = None,
+) -> Status:
+    """What the voter at ``place`` reports, as soon as it does."""
+    ends = anyio.current_time() + deadline_s
+    say_at = anyio.current_time() + SAY_S
+    while True:
+        left_s = ends - anyio.current_time()
+        try:
+            return await driver.status_at(*place, min(max(left_s, LOOK_S), ANSWER_S))
+        except Unavailable as error:
+            if left_s <= LOOK_S:
+                raise
+            if waits is not None and anyio.current_time() >= say_at:
+                waits(str(error))
+                waits = None
+            await anyio.sleep(LOOK_S)
+
+
+async def _learned(
+    driver: Driver,
+    new: dict[int, Status],
+    known: set[int],
+    copied: Callable[[Copied], None] | None,
+    deadline_s: float,
+) -> list[tuple[Seat, int]]:
+    """Wait until each of ``new`` has copied the log, but for the newest ERA_SLOTS. Returns their
+    seats, and the newest slot of each."""
+    first, latest = new, dict(new)
+    moved = dict.fromkeys(new, anyio.current_time())
+    while True:
+        leader = await driver.find_leader(deadline_s)
+        for voter, before in latest.items():
+            seat = _seat(before)
+            try:
+                status = await driver.status_at(seat.host, seat.client_port, ANSWER_S)
+            except Unavailable as error:
+                status, trouble = before, str(error)
+            else:
+                trouble = f"voter {voter} has copied no slot for {deadline_s:g} s"
+            if status.incarnation != before.incarnation:
+                raise _refused(f"Voter {voter} was formatted again meanwhile. Repeat the command")
+            if status.fixed == leader.fixed and status.chain != leader.chain:
+                raise _refused(
+                    f"Voter {voter} has the data of another cluster. Stop it, delete its "
+                    f"directory, format it anew (`trex-voter format --id {voter}`) and start it"
+                )
+            now = anyio.current_time()
+            if status.fixed > before.fixed:
+                moved[voter] = now
+            latest[voter] = status
+            if copied is not None:
+                of = max(leader.fixed, status.fixed)
+                copied(Copied(voter, status.fixed, of, voter in known))
+            if not _is_ready(first[voter], status, leader) and now - moved[voter] >= deadline_s:
+                raise Unavailable(
+                    f"{trouble}. It has {status.fixed} of {leader.fixed} slots. Its log says why. "
+                    "The voters are as before"
+                )
+        if all(_is_ready(first[voter], status, leader) for voter, status in latest.items()):
+            return [(_seat(status), status.fixed) for status in latest.values()]
+        await anyio.sleep(LOOK_S)
+
+
+def _is_ready(first: Status, now: Status, leader: Status) -> bool:
+    """Whether a new voter is near enough to the leader, and surely holds the same log: it took more
+    of it since it was seen first, or it ends as the leader's does."""
+    same = now.fixed > first.fixed or now.fixed == leader.fixed
+    return same and leader.fixed - now.fixed <= ERA_SLOTS

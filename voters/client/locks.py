@@ -1,0 +1,227 @@
+"""Locks, read and write locks, semaphores and elections.
+
+A lock or an election is a *claim* on a lease of its own. The voters grant the claims of one name in
+the order in which they came, and the slot of the grant is the fencing token. Whatever ends the
+lease ends the claim, so nothing is left of a client that died, gave up, or never heard whether its
+claim arrived. Who waits sends nothing but the renewal of the leases of its client.
+
+The block is cancelled as soon as the client cannot be sure of its lock any more. A process that
+stood still finds out late: so whatever the lock protects should check the token, see
+:class:`TokenGuard`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from trex_paxos.core.metadata.commands import Claimed, ClaimEnd, ClaimPut, Reason
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.errors import (
+    Fenced,
+    NotGranted,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unauthorized,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+TTL_MS: Final = 10_000
+"""By default, a lock is free again so long after its holder died, in milliseconds."""
+RELEASE_S: Final = 1.0
+"""A block that is cancelled gives its release so many seconds; else the lease ends it."""
+
+
+class HeldClaim:
+    """A lock that this client holds, or an election that it has won. ``token`` is the slot of the
+    grant: larger than that of each holder before. ``lost`` is set as soon as the client cannot be
+    sure of it any more."""
+
+    def __init__(self, name: str, token: int, lease: HeldLease) -> None:
+        self.name: Final = name
+        self.token: Final = token
+        self.lost: Final = lease.lost
+        self._lease = lease
+        self._released = False
+
+    @property
+    def held(self) -> bool:
+        """Whether this client surely holds it now."""
+        return self._lease.held and not self._released
+
+    def release(self) -> None:
+        """The block has ended: from now on it is not held, before anybody else can have it."""
+        self._released = True
+
+    def ensure(self) -> int:
+        """The fencing token, if :attr:`held`. Raises :class:`Fenced`."""
+        if not self.held:
+            raise _fenced(self.name)
+        return self.token
+
+
+def _fenced(name: str) -> Fenced:
+    return Fenced(
+        f"{name!r} may belong to another client now: it was released, or its lease ended, or was "
+        "not renewed in time. Stop what it protects, then ask for it again"
+    )
+
+
+class TokenGuard:
+    """Refuses who is no longer the holder: the resource that a lock protects remembers the highest
+    token it has seen. Keep ``highest`` with the resource if it outlives this process. Check and
+    write must not be separated: do both while no other write can come between."""
+
+    def __init__(self, highest: int = 0) -> None:
+        self.highest = highest
+        self._lock = threading.Lock()
+
+    def check(self, token: int) -> None:
+        """Let the holder with ``token`` pass. Raises :class:`Fenced` if a newer one was here."""
+        with self._lock:
+            if token < self.highest:
+                raise Fenced(
+                    f"token {token} is out of date: a holder with token {self.highest} was here. "
+                    "Stop, then ask for the lock again"
+                )
+            self.highest = token
+
+
+@in_own_task
+async def hold(
+    client: Client,
+    keeper: LeaseKeeper,
+    kind: str,
+    name: str,
+    *,
+    shared: bool = False,
+    permits: int = 1,
+    value: str = "",
+    ttl_ms: int = TTL_MS,
+    deadline_s: float | None = None,
+) -> AsyncIterator[HeldClaim]:
+    """Wait for a claim, and hold it for the block. The block is cancelled if it is lost, and ends
+    with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
+    keeper.check_ttl(ttl_ms)
+    since = anyio.current_time()
+    ends = since + deadline_s if deadline_s else float("inf")
+
+    def call_s() -> float:
+        """The deadline of one command: at most that of the client, or nobody would notice that no
+        voter answers."""
+        return min(client.driver.deadline_s, ends - anyio.current_time())
+
+    while True:
+        if anyio.current_time() >= ends:
+            raise _not_granted(name, since)
+        sent_s = clock_s()
+        try:
+            lease = (await client.grant(ttl_ms, deadline_s=call_s())).slot
+        except OutcomeUnknown as error:  # a lease that nobody renews ends by itself
+            if anyio.current_time() >= ends:
+                raise _not_granted(name, since) from error
+            raise
+        claim = 0
+        patience_s, shield = RELEASE_S, True
+        try:
+            async with keeper.keep(lease, ttl_ms, sent_s) as kept:
+                put = ClaimPut(kind, name, lease, shared, permits, value)
+                try:
+                    claimed = await client.execute(put, deadline_s=call_s())
+                except Rejected as error:
+                    if error.reason == Reason.LEASE_NOT_FOUND:
+                        continue
+                    raise
+                except OutcomeUnknown as error:  # whatever came of it ends with the lease
+                    if anyio.current_time() >= ends:
+                        raise _not_granted(name, since) from error
+                    raise
+                assert isinstance(claimed, Claimed), f"a claim was expected, not {claimed}"
+                claim, token = claimed.slot, claimed.token
+                if not token:
+                    left_s = ends - anyio.current_time() if deadline_s != 0 else 0.0
+                    token = await _granted(client, claim, kept, left_s)
+                    if token == claim:
+                        raise _not_granted(name, since)
+                if token:
+                    async with anyio.create_task_group() as group:
+                        group.start_soon(_watch, client, keeper, name, claim, token, kept)
+                        held = HeldClaim(name, token, kept)
+                        try:
+                            yield held
+                        finally:
+                            held.release()
+                        is_lost = kept.lost.is_set()
+                        group.cancel_scope.cancel()
+                    if is_lost:  # and the watch was cancelled before it could raise
+                        raise _fenced(name)
+                    patience_s, shield = client.driver.deadline_s, False
+                    return
+        finally:
+            with anyio.CancelScope(shield=shield):
+                await _release(client, name, lease, claim, patience_s)
+        # The lease ended before the claim came, or while it waited: queue again.
+
+
+def _not_granted(name: str, since: float) -> NotGranted:
+    return NotGranted(
+        f"{name!r} was not free within {anyio.current_time() - since:.1f} s. "
+        "`trex locks` shows who holds it and who waits"
+    )
+
+
+async def _granted(client: Client, claim: int, lease: HeldLease, deadline_s: float) -> int:
+    """Wait until ``claim`` is granted, and return its token; ``claim`` at the deadline, 0 if it
+    ended with its lease."""
+    if deadline_s <= 0:
+        return claim
+    token = 0
+    async with anyio.create_task_group() as group:
+
+        async def give_up() -> None:
+            await lease.lost.wait()
+            group.cancel_scope.cancel()
+
+        group.start_soon(give_up)
+        token = await client.driver.changed("claim", str(claim), claim, deadline_s)
+        group.cancel_scope.cancel()
+    return token
+
+
+async def _watch(
+    client: Client, keeper: LeaseKeeper, name: str, claim: int, token: int, lease: HeldLease
+) -> None:
+    """Raise :class:`Fenced` as soon as the lease is lost, or somebody else has ended it."""
+    async with anyio.create_task_group() as group:
+
+        async def see_end() -> None:
+            await client.driver.changed("claim", str(claim), token, float("inf"))
+            keeper.lose(lease)
+
+        group.start_soon(see_end)
+        await lease.lost.wait()
+        group.cancel_scope.cancel()
+    raise _fenced(name)
+
+
+async def _release(client: Client, name: str, lease: int, claim: int, deadline_s: float) -> None:
+    """End the lease, and with it the claim, whether that has arrived or not. Without an answer, or
+    the right to do so, it expires."""
+    try:
+        await client.revoke(lease, deadline_s=deadline_s)
+    except Unauthorized:  # of a writer with prefixes
+        if claim:
+            try:
+                await client.execute(ClaimEnd(claim, name), deadline_s=deadline_s)
+            except TrexError:
+                return
+    except TrexError:
+        return

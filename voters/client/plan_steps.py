@@ -1,0 +1,409 @@
+"""What each step of a plan writes, worked out from the ring and the plans as they are.
+
+Every function that makes an :data:`Edit` refuses what would be too early or wrong, with what has to
+come first. ``plans`` carries the edits out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.maps import Map
+from trex_paxos.core.metadata.commands import (
+    TXN_COMPARES_MAX,
+    TXN_ROWS_MAX,
+    Change,
+    Compare,
+    ConfigEntry,
+    Member,
+    MemberJoin,
+    MemberUpdate,
+    Operation,
+)
+from trex_paxos.core.metadata.plans import (
+    FETCHED_PREFIX,
+    PLAN_BYTES_MAX,
+    PLAN_PREFIX,
+    Plan,
+    PlanError,
+    fetched_key,
+    fetched_prefix,
+    member_after,
+    plan_of,
+    plan_text,
+)
+from trex_paxos.core.metadata.ring import (
+    REPLICATION_FACTOR_KEY,
+    REPLICATION_FACTOR_MAX,
+    SETTING_PREFIX,
+    SPREAD_KEY,
+    TOKENS_PER_WEIGHT_KEY,
+    Effect,
+    Ring,
+    settings_of,
+)
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client.wait_applied import named
+from trex_paxos.voters.driver.errors import Rejected
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+NEAR_MAX: Final = TXN_COMPARES_MAX - 8
+"""Most members of which one plan makes sure that they are still there when it is finished."""
+ALL_MAX: Final = 256
+"""In a cluster of so many members, these are all."""
+NEAR: Final = 3
+"""In a larger one, these are the members that hold a range, so many next to them, and those of
+zones with no more members than that: so it notices if so many leave at that very moment."""
+MEMBERS_MAX: Final = TXN_ROWS_MAX - 2500
+"""Most members of a cluster with plans: whoever finishes one compares them all."""
+
+Edit: TypeAlias = tuple[Plan, list[Compare], list[Operation]]
+"""The plan after a step, what the step depends on, and what it writes."""
+
+
+class NotYetError(Rejected):
+    """Earlier steps of the plan come first, perhaps again."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__("refused", why)
+
+
+class InTheWayError(Rejected):
+    """The plan ``other`` has to end first."""
+
+    def __init__(self, member: str, other: Plan) -> None:
+        super().__init__(
+            "refused",
+            f"{member} has to wait: the plan for {other.member} ({other.change}) changes the same "
+            "part of the ring. Finish or cancel that one first",
+        )
+        self.other = other
+
+
+# --- what there is -----------------------------------------------------------------------------
+
+
+class View(msgspec.Struct, frozen=True):
+    """The ring and its plans. What was written after ``slot`` may be missing."""
+
+    slot: int
+    ring: Ring
+    settings: Mapping[str, int]
+    """The versions of the ring's settings."""
+    members: Mapping[str, Member]
+    members_slot: int
+    """As ``slot``, of members only: it is newer, since these are written often."""
+    plans: Mapping[str, Plan]
+    fetched: frozenset[str]
+    """The keys that say who has fetched its ranges."""
+
+    def plan(self, member: str) -> Plan:
+        """The plan for ``member``. Raises Rejected if there is none."""
+        if member not in self.plans:
+            why = f"There is no plan for {member}: it has ended, or none was prepared"
+            raise Rejected("not_found", why)
+        return self.plans[member]
+
+    def waits_for(self, plan: Plan) -> tuple[str, ...]:
+        """The members that still have to fetch ranges of ``plan``."""
+        return tuple(each for each in plan.gainers if fetched_key(plan, each) not in self.fetched)
+
+    def effect(self, plan: Plan) -> Effect:
+        """What the ring would do if ``plan`` were finished at once. Raises Rejected."""
+        try:
+            return plan.effect(self.ring, self.members)
+        except PlanError as error:
+            raise Rejected("invalid", f"{plan.member}: {error}") from error
+
+    def is_done(self, plan: Plan) -> bool:
+        """Whether ``plan`` is gone because it was finished."""
+        row = self.members.get(plan.member)
+        if plan.member in self.plans:
+            return False
+        if row is None or plan.change == "leave":
+            return row is None and plan.change == "leave"
+        return _values(member_after(row, plan.last)) == _values(row)
+
+
+async def read_ring(client: Client) -> Ring:
+    """The ring as of now."""
+    settings = await client.list(SETTING_PREFIX)
+    return _ring(settings, await client.members())
+
+
+def _ring(settings: Iterable[ConfigEntry], members: Iterable[Member]) -> Ring:
+    laid_out = settings_of(Map({entry.key: entry for entry in settings}))
+    return Ring.of(
+        members, laid_out.replication_factor, laid_out.spread, laid_out.tokens_per_weight
+    )
+
+
+def _places(members: Iterable[Member]) -> list[tuple[object, ...]]:
+    """What of the members the ring depends on."""
+    return [(each.id, each.state, each.weight, each.zone, each.tokens) for each in members]
+
+
+async def look(client: Client, deadline_s: float | None = None, before: View | None = None) -> View:
+    """Read the ring and its plans. ``before`` was read earlier: if its ring is still the same, it
+    is not worked out again. Raises Rejected if a plan cannot be read."""
+    settings = await client.list(SETTING_PREFIX, deadline_s=deadline_s)
+    plans = await client.list(PLAN_PREFIX, deadline_s=deadline_s)
+    fetched = await client.list(FETCHED_PREFIX, deadline_s=deadline_s)
+    members = await client.members(deadline_s=deadline_s)
+    try:
+        found = [plan_of(entry) for entry in plans]
+    except PlanError as error:
+        raise Rejected("malformed", str(error)) from error
+    versions = {entry.key: entry.slot for entry in settings}
+    if (
+        before is not None
+        and before.settings == versions
+        and _places(before.members.values()) == _places(members)
+    ):
+        ring = before.ring
+    else:
+        ring = _ring(settings, members)
+    return View(
+        settings.slot,
+        ring,
+        versions,
+        {member.id: member for member in members},
+        fetched.slot,
+        {plan.member: plan for plan in found},
+        frozenset(entry.key for entry in fetched),
+    )
+
+
+# --- the steps ---------------------------------------------------------------------------------
+
+
+def prepared(view: View, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
+    """Write down what ``asked`` moves. A plan that is there is written again only if the ring has
+    changed past it. ``given`` is what a member that joins is to be."""
+    member = asked.member
+    known = view.plan(member) if asked.slot else view.plans.get(member)
+    if known is not None and _wish(known) != _wish(asked):
+        raise refused(
+            f"There is another plan for {member}: {known.change}. Finish it, or cancel it: `trex "
+            f"ring cancel {member}`"
+        )
+    row = view.members.get(member)
+    edits: list[Operation] = []
+    if row is None and given is not None:
+        join = _join_of(given, asked.lease)
+        edits.append(join)
+        lease = join.lease
+        view = msgspec.structs.replace(view, members={**view.members, member: _made(join)})
+    else:
+        lease = _checked(row, asked, given, known).lease
+    effect = view.effect(asked)
+    if known is not None and known.moves == effect.moves and not edits:
+        return known
+    _check_others(view, member, effect)
+    if asked.change == "leave":
+        _check_enough(view, member)
+    made_member = known.made_member if known is not None else row is None
+    plan = msgspec.structs.replace(
+        asked, step="prepared", moves=effect.moves, made_member=made_member, lease=lease
+    )
+    text = plan_text(plan)
+    _check_size(view, plan, text)
+    if known is not None:
+        edits.append(do.delete_all(fetched_prefix(known)))
+    edits.append(do.put(plan.key, text, lease=lease))
+    compare: list[Compare] = [
+        when.configs(PLAN_PREFIX, slot_max=view.slot),
+        when.config(plan.key, slot=known.slot if known is not None else 0),
+        _same(member, row),
+    ]
+    return plan, compare, edits
+
+
+def started(view: View, given: Plan | str) -> Plan | Edit:
+    """Have those that gain ranges fetch them, by the plan ``given``, or by that for a member as it
+    is now."""
+    plan = _current(view, given if isinstance(given, str) else given.member)
+    if plan.step == "started":
+        return plan
+    if isinstance(given, Plan) and given.slot != plan.slot:
+        raise NotYetError(f"The plan for {plan.member} has changed meanwhile. Look at it again")
+    text = plan_text(msgspec.structs.replace(plan, step="started"))
+    return (
+        msgspec.structs.replace(plan, step="started"),
+        [when.config(plan.key, slot=plan.slot)],
+        [do.put(plan.key, text, lease=plan.lease)],
+    )
+
+
+def finished(view: View, member: str) -> Edit:
+    """Change the ring, if it would still change as the plan says. (The comparison of all members
+    does not notice those that have gone.)"""
+    plan = _current(view, member)
+    if plan.step != "started":
+        raise NotYetError(f"Start the plan for {member} first: `trex ring start {member}`")
+    if missing := view.waits_for(plan):
+        raise NotYetError(
+            f"By the plan for {member}, these still have to fetch ranges: {named(missing)}. If "
+            f"they have, say so: `trex ring fetched {member}`"
+        )
+    settings = (REPLICATION_FACTOR_KEY, SPREAD_KEY, TOKENS_PER_WEIGHT_KEY)
+    compare: list[Compare] = [
+        when.config(plan.key, slot=plan.slot),
+        _same(member, view.members[member]),
+        *(when.config(key, slot=view.settings.get(key, 0)) for key in settings),
+        when.members(slot_max=view.members_slot),
+        *(when.member(each, exists=True) for each in _near(view, plan)),
+    ]
+    return plan, compare, [plan.last, *_gone(plan)]
+
+
+def cancelled(view: View, member: str) -> Edit:
+    """End the plan. A member that it made is removed."""
+    plan, row = view.plan(member), view.members.get(member)
+    edits = _gone(plan)
+    if plan.made_member and row is not None and row.state == "joining":
+        edits.append(do.leave(member))
+    return plan, [when.config(plan.key, slot=plan.slot), _same(member, row)], edits
+
+
+def _same(member: str, row: Member | None) -> Compare:
+    return when.member(member, slot=row.updated_slot if row is not None else 0)
+
+
+def _near(view: View, plan: Plan) -> list[str]:
+    """The members without which ``plan`` would move other ranges."""
+    if len(view.members) <= ALL_MAX:
+        return sorted(view.members)
+    factor = min(view.ring.settings.replication_factor + NEAR, REPLICATION_FACTOR_MAX)
+    more = ConfigEntry(REPLICATION_FACTOR_KEY, str(factor), 0)
+    wider = view.ring.with_changes([Change("config", more.key, None, more)])
+    near = {*plan.effect(wider, view.members).holders}
+    zones: dict[str | None, list[str]] = {}
+    for row in view.members.values():
+        zones.setdefault(row.zone, []).append(row.id)
+    if len(zones) <= REPLICATION_FACTOR_MAX + NEAR:  # else some more or less change nothing
+        near.update(each for zone in zones.values() if len(zone) <= NEAR for each in zone)
+    return sorted(near)
+
+
+def _gone(plan: Plan) -> list[Operation]:
+    return [do.delete(plan.key), do.delete_all(fetched_prefix(plan))]
+
+
+# --- members -----------------------------------------------------------------------------------
+
+
+def _wish(plan: Plan) -> tuple[object, ...]:
+    return plan.change, plan.weight, plan.zone, plan.tokens
+
+
+def _join_of(given: MemberUpdate, lease: int) -> MemberJoin:
+    return do.join(
+        given.id,
+        address=given.address,
+        zone=given.zone,
+        weight=1 if given.weight is None else given.weight,
+        state="joining",
+        attributes=given.attributes,
+        tokens=given.tokens,
+        lease=lease,
+    )
+
+
+def _made(join: MemberJoin) -> Member:
+    try:
+        made = member_after(None, msgspec.structs.replace(join, lease=0))
+    except PlanError as error:
+        raise Rejected("invalid", f"{join.id}: {error}") from error
+    assert made is not None, "a join makes a member"
+    return made
+
+
+def _values(member: Member | None) -> Member | None:
+    """A member without what says when it was written, and on which lease it lives."""
+    if member is None:
+        return None
+    return msgspec.structs.replace(member, lease=0, joined_slot=0, updated_slot=0)
+
+
+# --- what is refused ---------------------------------------------------------------------------
+
+
+def refused(why: str) -> Rejected:
+    """The error for what cannot be done as things are."""
+    return Rejected("refused", why)
+
+
+def _current(view: View, member: str) -> Plan:
+    """The plan for ``member``, if the ring would still change as it says."""
+    plan = view.plan(member)
+    if member not in view.members:
+        raise Rejected("not_found", f"There is no member {member}. Cancel its plan")
+    if view.effect(plan).moves != plan.moves:
+        raise NotYetError(
+            f"The ring has changed since the plan for {member} was prepared, so other ranges would "
+            f"move. Prepare it again: repeat its `trex ring {plan.change}`"
+        )
+    return plan
+
+
+def _checked(
+    row: Member | None, asked: Plan, given: MemberUpdate | None, known: Plan | None
+) -> Member:
+    """The member that the plan is for, if there can be such a plan."""
+    member = asked.member
+    if row is None:
+        what = "Cancel its plan" if known is not None else "`trex members` lists them"
+        raise Rejected("not_found", f"There is no member {member}. {what}")
+    owns = row.state in ("up", "down")
+    if given is None:
+        if known is None and not owns:
+            raise refused(
+                f"{member} is {row.state} and has no ranges, so no data has to move. Use `trex "
+                "members`"
+            )
+        return row
+    if owns and known is None:
+        raise Rejected("exists", f"{member} has ranges of the ring already", row.updated_slot)
+    if asked.lease not in (0, row.lease) or _values(member_after(row, given)) != _values(row):
+        raise Rejected(
+            "exists",
+            f"{member} is a member already, with other values. Change them first: `trex members "
+            f"update {member}`",
+            row.updated_slot,
+        )
+    return row
+
+
+def _check_others(view: View, member: str, effect: Effect) -> None:
+    """Refuse what depends on the same tokens as another plan. One that the ring has changed past
+    has to be prepared again, so it is in nobody's way."""
+    for other in view.plans.values():
+        its = view.effect(other)
+        if other.member != member and its.moves == other.moves and effect.meets(its):
+            raise InTheWayError(member, other)
+
+
+def _check_enough(view: View, member: str) -> None:
+    have, wanted = view.ring.members, view.ring.settings.replication_factor
+    if have <= wanted:
+        raise refused(
+            f"{member} is needed: {have} members have ranges, and {REPLICATION_FACTOR_KEY} is "
+            f"{wanted}. Have another member join first"
+        )
+
+
+def _check_size(view: View, plan: Plan, text: str) -> None:
+    if len(view.members) > MEMBERS_MAX:
+        raise Rejected("quota", f"Plans work in a cluster of at most {MEMBERS_MAX} members")
+    if len(text.encode()) > PLAN_BYTES_MAX or len(_near(view, plan)) > NEAR_MAX:
+        raise Rejected(
+            "quota",
+            f"The plan for {plan.member} would move {len(plan.moves)} ranges, too many at once. "
+            "Begin with a lower weight, and raise it in steps",
+        )

@@ -1,0 +1,302 @@
+"""The plans of the ring, for a client: each step is one transaction, which may be repeated.
+
+A step reads the ring and the plans, works out what is to be written (``plan_steps``), and writes it
+only if nothing that it depends on has changed meanwhile; else it looks again. So anybody may do it,
+and several at once.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
+
+import anyio
+import msgspec
+
+from trex_paxos.core.metadata.commands import MemberUpdate
+from trex_paxos.core.metadata.plans import Plan, fetched_key
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client.plan_steps import (
+    Edit,
+    InTheWayError,
+    NotYetError,
+    View,
+    cancelled,
+    finished,
+    look,
+    prepared,
+    refused,
+    started,
+)
+from trex_paxos.voters.client.wait_applied import named, wait_applied
+from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+    from trex_paxos.voters.client.blocking import BlockingClient
+
+LOOK_S: Final = 2.0
+"""While a plan waits for members, it is looked at so often whether anything else has changed."""
+WRITE_S_MIN: Final = 0.5
+"""An attempt that began in time may read and write a little later."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Plans:
+    """The plans of the ring: changes in steps, so that data can move before its owners change. Made
+    by :attr:`Client.plans`.
+
+    Each step returns the plan; its ``slot`` is the one of the step. A step that is done already is
+    not done again. Raises Rejected, which says what has to come first."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def list(self, *, deadline_s: float | None = None) -> tuple[Plan, ...]:
+        """All plans, by member."""
+        return tuple((await look(self._client, deadline_s)).plans.values())
+
+    async def waits_for(self, member: str, *, deadline_s: float | None = None) -> tuple[str, ...]:
+        """The members that still have to fetch ranges by the plan for ``member``."""
+        view = await look(self._client, deadline_s)
+        return view.waits_for(view.plan(member))
+
+    # --- the steps --------------------------------------------------------------------------
+
+    async def join(
+        self,
+        member: str,
+        *,
+        address: str | None = None,
+        zone: str | None = None,
+        weight: int | None = None,
+        attributes: Mapping[str, str] | None = None,
+        tokens: tuple[int, ...] | None = None,
+        lease: int = 0,
+        wait_s: float = 0.0,
+        deadline_s: float | None = None,
+    ) -> Plan:
+        """Prepare that ``member`` gets ranges. If there is no such member, it joins, in the state
+        joining, with what is given here. ``wait_s`` is how long to wait for other plans that are in
+        the way."""
+        given = do.update(
+            member, address=address, zone=zone, weight=weight, attributes=attributes, tokens=tokens
+        )
+        asked = Plan("join", "prepared", (), lease=lease, member=member)
+        return await self._prepare(asked, given, wait_s, deadline_s)
+
+    async def leave(
+        self, member: str, *, wait_s: float = 0.0, deadline_s: float | None = None
+    ) -> Plan:
+        """Prepare that ``member`` leaves. It holds its ranges until the plan is finished."""
+        asked = Plan("leave", "prepared", (), member=member)
+        return await self._prepare(asked, None, wait_s, deadline_s)
+
+    async def move(
+        self,
+        member: str,
+        *,
+        weight: int | None = None,
+        zone: str | None = None,
+        tokens: tuple[int, ...] | None = None,
+        wait_s: float = 0.0,
+        deadline_s: float | None = None,
+    ) -> Plan:
+        """Prepare that ``member`` gets another weight or zone, or other tokens, given as for
+        :meth:`Client.update`."""
+        if weight is None and zone is None and tokens is None:
+            raise Rejected("invalid", f"Say what {member} is to get: weight, zone or tokens")
+        asked = Plan("move", "prepared", (), weight, zone, tokens, member=member)
+        return await self._prepare(asked, None, wait_s, deadline_s)
+
+    async def start(self, plan: Plan | str, *, deadline_s: float | None = None) -> Plan:
+        """Have the members that gain ranges fetch them. Before that, wait until all that write have
+        applied the slot of ``plan``: then no write is missed. A plan that is named by its member is
+        taken as it is now."""
+        return await self._step(lambda view: started(view, plan), deadline_s)
+
+    async def fetched(
+        self, plan: Plan | str, *members: str, deadline_s: float | None = None
+    ) -> bool:
+        """Say that ``members`` (none given: all that gain ranges) have fetched what ``plan`` moves
+        to them. A plan that is named by its member is taken as it is now. Returns False if the plan
+        has changed or ended meanwhile: then it does not matter any more."""
+        given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
+        ends = anyio.current_time() + given_s
+        if isinstance(plan, str):
+            plan = (await look(self._client, deadline_s)).plan(plan)
+        if plan.step != "started":
+            raise refused(f"The plan for {plan.member} is not started, so nobody fetches yet")
+        if others := [each for each in members if each not in plan.gainers]:
+            raise refused(f"{others[0]} gains no ranges by the plan for {plan.member}")
+        keys = [fetched_key(plan, each) for each in members or plan.gainers]
+        result = await self._client.txn(
+            compare=[when.config(plan.key, slot=plan.slot)],
+            then=[do.put(key, "", lease=plan.lease) for key in keys],
+            deadline_s=ends - anyio.current_time(),
+        )
+        return result.held
+
+    async def finish(self, member: str, *, deadline_s: float | None = None) -> Plan:
+        """Change the ring. Who loses ranges may delete them once all that read have applied the
+        slot of this step."""
+        return await self._step(lambda view: finished(view, member), deadline_s)
+
+    async def cancel(self, member: str, *, deadline_s: float | None = None) -> Plan:
+        """End the plan for ``member``. The ring stays as it is, and a member that the plan made is
+        removed."""
+        return await self._step(lambda view: cancelled(view, member), deadline_s)
+
+    async def run(
+        self,
+        member: str,
+        *,
+        where: Mapping[str, object] | None = None,
+        waits: Callable[[str], None] | None = None,
+        deadline_s: float | None = None,
+    ) -> Plan:
+        """Take the plan for ``member`` through the steps that are left. In between, wait until the
+        members that match ``where`` have applied each step (see :meth:`Client.wait_applied`), and
+        until all that gain ranges have fetched them. ``waits`` is called with who is waited for.
+
+        It may be interrupted; call it again to go on, from anywhere. At the deadline (None: there
+        is none) it raises :class:`Behind`, and the plan stays as it is."""
+        ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
+
+        said = ""
+
+        def say(what: str) -> None:
+            nonlocal said
+            if what != said and waits is not None:
+                waits(what)
+            said = what
+
+        async def applied(plan: Plan) -> Plan:
+            left_s = ends - anyio.current_time()
+            await wait_applied(self._client, plan.slot, where, deadline_s=left_s, waits=say)
+            return plan
+
+        plan = (await look(self._client)).plan(member)
+        while True:
+            try:
+                plan = await self._step(functools.partial(prepared, asked=plan))
+                if plan.step == "prepared":
+                    await applied(plan)
+                    plan = await self.start(plan)
+                missing = await self.waits_for(member)
+                if not missing:
+                    return await applied(await self.finish(member))
+            except NotYetError:
+                continue
+            except (NoQuorum, OutcomeUnknown):  # a leader died; what was done is not done twice
+                if anyio.current_time() >= ends:
+                    raise
+                continue
+            except Rejected as error:
+                view = await look(self._client)
+                if error.reason != "not_found" or not view.is_done(plan):
+                    raise
+                if plan.lease and await self._client.lease_info(plan.lease) is None:
+                    raise refused(
+                        f"The lease of {member} has ended, and with it the plan: {member} has left "
+                        "at once. Check that its ranges have enough copies"
+                    ) from error
+                return await applied(msgspec.structs.replace(plan, slot=view.slot))  # by others
+            say(f"Waiting for {named(missing)} to fetch ranges")
+            left_s = ends - anyio.current_time()
+            if left_s <= 0:
+                raise Behind(
+                    f"By the plan for {member}, these still have to fetch ranges: {named(missing)}",
+                    missing,
+                )
+            key = fetched_key(plan, missing[0])
+            with suppress(NoQuorum):
+                await self._client.wait_changed(key, 0, deadline_s=min(left_s, LOOK_S))
+
+    # --- how it is done ---------------------------------------------------------------------
+
+    async def _prepare(
+        self, asked: Plan, given: MemberUpdate | None, wait_s: float, deadline_s: float | None
+    ) -> Plan:
+        ends = anyio.current_time() + wait_s
+        while True:
+            try:
+                return await self._step(lambda view: prepared(view, asked, given), deadline_s)
+            except InTheWayError as error:
+                left_s = ends - anyio.current_time()
+                if left_s <= 0:
+                    raise
+                other = error.other
+                await self._client.wait_changed(other.key, other.slot, deadline_s=left_s)
+
+    async def _step(
+        self, decide: Callable[[View], Plan | Edit], deadline_s: float | None = None
+    ) -> Plan:
+        """Write what ``decide`` makes of the ring and its plans, unless it is done already."""
+        given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
+        ends = anyio.current_time() + given_s
+        said: Rejected | None = None
+        view: View | None = None
+        while True:
+            left_s = ends - anyio.current_time()
+            if view is not None and left_s <= 0:
+                raise said or refused(
+                    f"Others changed members or plans again and again for {given_s:g} s. Nothing "
+                    "was written. Give it more time"
+                )
+            if view is not None:  # a last read that is cut short would look like a lost quorum
+                left_s = max(left_s, WRITE_S_MIN)
+            view = await look(self._client, left_s, view)
+            try:
+                decided = decide(view)
+            except Rejected as error:
+                if str(error) == str(said):
+                    raise
+                said = error  # what was read one after the other may not fit together
+                continue
+            if isinstance(decided, Plan):
+                return decided
+            plan, compare, then = decided
+            result = await self._client.txn(
+                compare=compare,
+                then=then,
+                deadline_s=max(WRITE_S_MIN, ends - anyio.current_time()),
+            )
+            if result.held:
+                return msgspec.structs.replace(plan, slot=result.slot)
+
+
+# --- programs with threads ---------------------------------------------------------------------
+
+
+def _blocking(
+    method: Callable[Concatenate[Plans, P], Awaitable[T]],
+) -> Callable[Concatenate[BlockingPlans, P], T]:
+    @functools.wraps(method)
+    def call(self: BlockingPlans, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        client = self.client
+        return client.run(lambda: method(Plans(client.client), *args, **kwargs))
+
+    return call
+
+
+class BlockingPlans:
+    """As :class:`Plans`, for programs with threads. Made by :attr:`BlockingClient.plans`."""
+
+    def __init__(self, client: BlockingClient) -> None:
+        self.client: Final = client
+
+    list = _blocking(Plans.list)
+    waits_for = _blocking(Plans.waits_for)
+    join = _blocking(Plans.join)
+    leave = _blocking(Plans.leave)
+    move = _blocking(Plans.move)
+    start = _blocking(Plans.start)
+    fetched = _blocking(Plans.fetched)
+    finish = _blocking(Plans.finish)
+    cancel = _blocking(Plans.cancel)
+    run = _blocking(Plans.run)

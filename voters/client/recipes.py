@@ -1,0 +1,159 @@
+"""Barriers and counters: recipes on top of locks and configuration keys."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
+
+import anyio
+
+from trex_paxos.voters.client.locks import HeldClaim
+from trex_paxos.voters.driver.errors import NotGranted, Rejected
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+    from trex_paxos.voters.client.blocking import BlockingClient
+
+
+class Barrier:
+    """Others wait while somebody holds it closed. ``async with`` closes it for the block. Several
+    clients can do so at once: it opens when the last of them has left, or died. It is the read lock
+    of that name. Made by :meth:`Client.barrier`."""
+
+    def __init__(self, client: Client, name: str, ttl_ms: int) -> None:
+        self._client = client
+        self._name = name
+        self._ttl_ms = ttl_ms
+        self._closed: list[AbstractAsyncContextManager[HeldClaim]] = []
+
+    async def __aenter__(self) -> HeldClaim:
+        lock = self._client.read_lock(self._name, ttl_ms=self._ttl_ms)
+        held = await lock.__aenter__()
+        self._closed.append(lock)
+        return held
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self._closed.pop().__aexit__(kind, error, traceback)
+
+    async def wait(self, *, deadline_s: float | None = None) -> None:
+        """Wait until nobody holds it closed. Raises :class:`NotGranted` at the deadline."""
+        ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
+        while True:
+            claims = await self._client.locks(self._name)
+            holders = (each for each in claims if each.name == self._name and each.token)
+            holder = next(holders, None)
+            if holder is None:
+                return
+            left_s = ends - anyio.current_time()
+            if left_s <= 0:
+                raise NotGranted(f"the barrier {self._name!r} is still closed. Wait longer")
+            await self._client.driver.changed("claim", str(holder.id), holder.token, left_s)
+
+
+class Counter:
+    """A whole number that clients change together: the value of the configuration key of that name,
+    0 if it is absent. Made by :meth:`Client.counter`."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self._client = client
+        self._name = name
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        return
+
+    async def value(self, *, deadline_s: float | None = None) -> int:
+        """The number as of now."""
+        return (await self._read(deadline_s))[0]
+
+    async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
+        """Add ``amount`` and return the new number. After OutcomeUnknown, ``client.resolve(error)``
+        tells whether it was added. Raises ``TypeError`` if ``amount`` is no whole number."""
+        if type(amount) is not int:
+            raise TypeError(f"a counter counts whole numbers, not {amount!r}")
+        given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
+        ends = anyio.current_time() + given_s
+        while True:
+            value, slot = await self._read(ends - anyio.current_time())
+            left_s = ends - anyio.current_time()
+            try:
+                await self._client.cas(self._name, slot, str(value + amount), deadline_s=left_s)
+            except Rejected as error:
+                if error.reason != "cas_failed":
+                    raise
+            else:
+                return value + amount
+
+    async def _read(self, deadline_s: float | None) -> tuple[int, int]:
+        """The number and its version."""
+        entry = await self._client.get(self._name, deadline_s=deadline_s)
+        if entry is None:
+            return 0, 0
+        try:
+            return int(entry.raw), entry.slot
+        except ValueError:
+            why = f"{self._name!r} is no counter: its value is no whole number"
+            raise Rejected("invalid", why, entry.slot) from None
+
+
+class BlockingBarrier:
+    """As :class:`Barrier`, for programs with threads."""
+
+    def __init__(self, client: BlockingClient, name: str, ttl_ms: int) -> None:
+        self._client = client
+        self._name = name
+        self._ttl_ms = ttl_ms
+        self._closed: list[AbstractContextManager[HeldClaim]] = []
+
+    def __enter__(self) -> HeldClaim:
+        lock = self._client.read_lock(self._name, ttl_ms=self._ttl_ms)
+        held = lock.__enter__()
+        self._closed.append(lock)
+        return held
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._closed.pop().__exit__(kind, error, traceback)
+
+    def wait(self, *, deadline_s: float | None = None) -> None:
+        """As :meth:`Barrier.wait`."""
+        client = self._client
+        client.run(lambda: client.client.barrier(self._name).wait(deadline_s=deadline_s))
+
+
+class BlockingCounter:
+    """As :class:`Counter`, for programs with threads."""
+
+    def __init__(self, client: BlockingClient, name: str) -> None:
+        self._client = client
+        self._name = name
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        return
+
+    def value(self, *, deadline_s: float | None = None) -> int:
+        """As :meth:`Counter.value`."""
+        client = self._client
+        return client.run(lambda: client.client.counter(self._name).value(deadline_s=deadline_s))
+
+    def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
+        """As :meth:`Counter.add`."""
+        client = self._client
+        return client.run(
+            lambda: client.client.counter(self._name).add(amount, deadline_s=deadline_s)
+        )

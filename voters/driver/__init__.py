@@ -1,0 +1,1 @@
+"""The client of any state machine: finding the leader, retries, exactly-once sessions."""

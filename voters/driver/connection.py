@@ -1,0 +1,308 @@
+"""A connection from a client to one voter, and a single request to one.
+
+``driver`` decides which voter to visit, and what to do when a connection is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+import os
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.access import voter_of, why_not_voter
+from trex_paxos.core.addresses import is_address, with_port
+from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
+from trex_paxos.core.wire.frames import (
+    Channel,
+    FrameBuffer,
+    FrameError,
+    Framer,
+    Identity,
+    decode_reply,
+)
+from trex_paxos.core.wire.messages import (
+    Answer,
+    ClientReply,
+    ClientRequest,
+    Outcome,
+    Refusal,
+    RefusalReason,
+    Status,
+)
+from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
+from trex_paxos.runtime.net.keepalive import keep_alive
+from trex_paxos.runtime.net.sockets import NotYetError, addresses_of
+from trex_paxos.voters.driver.errors import (
+    NoQuorum,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
+
+NEVER_S: Final = 86_400.0
+"""Longer than any deadline."""
+READ_BYTES: Final = 512 << 10
+"""Of a connection's buffer for reading. Without one the event loop allocates 256 KiB for each read,
+which glibc may map and unmap each time. It holds more than TLS takes from the socket at once: the
+rest would be lost when the connection ends."""
+Heard = Callable[[list[ClientReply], float], None]
+"""Takes replies, and the loop's time at which they came."""
+
+
+class _LinkLost(Exception):  # noqa: N818 - it says what happened
+    """The connection cannot be used any more; the message says why."""
+
+
+class _Link(asyncio.BufferedProtocol):
+    """One connection to one voter: requests out, replies in. Raises :class:`_LinkLost` only.
+
+    It uses the event loop's own TLS: a stream of coroutines around that costs more than all else
+    here. Replies that were not taken yet are at most those of one turn of the loop. Who has many
+    requests under way gets them by :meth:`attend`, without a task of its own in between."""
+
+    def __init__(self, cluster_id: bytes) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.now: Final = self._loop.time
+        self._framer = Framer(Identity(cluster_id), Channel.CLIENT)
+        self._buffer = FrameBuffer(cluster_id, Channel.CLIENT)
+        self._read = memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
+        self._replies: list[ClientReply] = []
+        self._lost = ""
+        """Why it cannot be used any more."""
+        self._reader: asyncio.Future[bool] | None = None
+        self._drained = asyncio.Event()
+        self._drained.set()
+        self._abort: Callable[[], None] = lambda: None
+        self._heard: Heard | None = None
+        self._roomy: Callable[[], None] = lambda: None
+
+    def attend(self, heard: Heard, roomy: Callable[[], None]) -> None:
+        """From now on ``heard`` is given the replies as they come, and :meth:`receive` none;
+        ``roomy`` is called when there is room again for :meth:`write`."""
+        self._heard, self._roomy = heard, roomy
+        replies, self._replies = self._replies, []
+        if replies:
+            heard(replies, self.now())
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport: asyncio.Transport = transport  # type: ignore[assignment]  # uvloop's own
+        self._abort = self._transport.abort
+        keep_alive(transport)
+        if (sock := transport.get_extra_info("socket")) is not None:
+            keep_from_children(sock.fileno())
+
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002
+        return self._read
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self.data_received(self._read[:nbytes].tobytes())
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            replies = [decode_reply(each.body) for each in self._buffer.feed(data)]
+        except FrameError as error:
+            self._lost = f"it does not speak the protocol of this cluster ({error.reason})"
+            self._transport.abort()
+            self.wake()
+            return
+        if self._heard is not None:
+            self._heard(replies, self.now())
+        else:
+            self._replies += replies
+            self.wake()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        trouble = "" if exc is None else tls_trouble(exc)
+        self._lost = self._lost or trouble or "it closed the connection"
+        self._drained.set()
+        self.wake()
+
+    def pause_writing(self) -> None:
+        self._drained.clear()
+
+    def resume_writing(self) -> None:
+        self._drained.set()
+        self._roomy()
+
+    def wake(self, something: bool = True) -> None:
+        """End the wait in :meth:`receive`."""
+        if self._reader is not None and not self._reader.done():
+            self._reader.set_result(something)
+
+    @property
+    def session(self) -> ssl.SSLObject:
+        """The TLS session."""
+        session: ssl.SSLObject = self._transport.get_extra_info("ssl_object")
+        return session
+
+    async def send(self, requests: list[ClientRequest]) -> None:
+        """Write ``requests`` as soon as there is room in the connection's buffer."""
+        await self._drained.wait()
+        if self._lost:
+            raise _LinkLost(self._lost)
+        self.write(requests)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether :meth:`write` may be called."""
+        return self._drained.is_set() and not self._lost
+
+    def write(self, requests: list[ClientRequest]) -> None:
+        """Write ``requests`` now. Requires that there is room."""
+        self._transport.write(b"".join(map(self._framer.frame, requests)))
+
+    async def receive(self, timeout_s: float = NEVER_S) -> list[ClientReply] | None:
+        """The replies that came since the last call: an empty list if only a part of one came, None
+        if nothing came within ``timeout_s``."""
+        if not self._replies and not self._lost:
+            self._reader = self._loop.create_future()
+            timer = self._loop.call_later(max(0.0, timeout_s), self.wake, False)
+            try:
+                if not await self._reader:
+                    return None
+            finally:
+                timer.cancel()
+        if self._lost and not self._replies:
+            raise _LinkLost(self._lost)
+        replies, self._replies = self._replies, []
+        return replies
+
+    async def ask(self, request: ClientRequest) -> ClientReply:
+        """Send one request on a connection with no other and wait for its reply."""
+        await self.send([request])
+        while True:
+            for reply in await self.receive() or ():
+                if reply.id in (request.id, 0):
+                    return reply
+
+    def close(self) -> None:
+        """Close the connection at once, if there is one."""
+        self._abort()
+
+
+async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> None:
+    """Connect ``link`` to the voter at ``entry``, at the first of its addresses that answers."""
+    addresses = [entry.host]
+    if not is_address(entry.host):
+        addresses = await call_aside(partial(addresses_of, entry.host))
+    while True:
+        try:
+            await asyncio.get_running_loop().create_connection(
+                lambda: link,
+                addresses.pop(0),
+                entry.client_port,
+                ssl=credentials.client,
+                server_hostname=entry.host,
+            )
+            return
+        except OSError:
+            if not addresses:
+                raise
+
+
+async def _connect_in_time(
+    link: _Link, entry: VoterEntry, credentials: Credentials, timeout_s: float
+) -> None:
+    """As :func:`_connect`. Raises :class:`_LinkLost` with the reason if there is no connection."""
+    try:
+        with anyio.fail_after(timeout_s):
+            await _connect(link, entry, credentials)
+    except TimeoutError as error:
+        raise _LinkLost(f"no connection in {timeout_s:g} s") from error
+    except NotYetError as error:
+        raise _LinkLost(str(error)) from error
+    except RuntimeError as error:  # a host name takes a thread, and an ending program starts none
+        raise _LinkLost(f"no connection: {error}") from error
+    except OSError as error:
+        known = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
+        raise _LinkLost(tls_trouble(error) or known or str(error) or "it hung up") from error
+
+
+@asynccontextmanager
+async def _linked(
+    entry: VoterEntry, cluster_id: bytes, credentials: Credentials, timeout_s: float
+) -> AsyncIterator[_Link]:
+    link = _Link(cluster_id)
+    try:  # a caller that is cancelled while it connects may leave a connection, too
+        await _connect_in_time(link, entry, credentials, timeout_s)
+        try:
+            who = other_end(link.session, cluster_id)
+            why = why_not_voter(who.grant, entry.id or voter_of(who.grant))
+        except ConfigError as error:
+            why = str(error)
+        if why:
+            raise _LinkLost(why)
+        yield link
+    finally:
+        link.close()
+
+
+async def ask_voter(
+    cluster: ClusterConfig,
+    credentials: Credentials,
+    voter: int,
+    request: ClientRequest,
+    deadline_s: float,
+) -> Answer | Status | Outcome:
+    """Ask one voter of ``cluster``, leader or not. Raises :class:`Unavailable`, or what its refusal
+    means."""
+    entry = cluster.voter(voter)
+    return await _ask_at(entry, cluster.cluster_id_bytes, credentials, request, deadline_s)
+
+
+async def _ask_at(
+    entry: VoterEntry,
+    cluster_id: bytes,
+    credentials: Credentials,
+    request: ClientRequest,
+    deadline_s: float,
+) -> Answer | Status | Outcome:
+    """Ask the voter at ``entry``, leader or not; if its id is 0, whichever is there. Raises
+    :class:`Unavailable`, or what its refusal means."""
+    try:
+        with anyio.fail_after(deadline_s):
+            async with _linked(entry, cluster_id, credentials, deadline_s) as link:
+                reply = await link.ask(request)
+    except (_LinkLost, TimeoutError) as error:
+        why = str(error) or f"no answer in {deadline_s:g} s"
+        who, advice = f"voter {entry.id}", ""
+        if not entry.id:
+            who = "the new voter"
+            advice = (
+                ", and that this is its client_port. A new disk must be formatted first "
+                "(`trex-voter format`)"
+            )
+        raise Unavailable(
+            f"{who} at {with_port(entry.host, entry.client_port)} cannot be reached: {why}. "
+            f"Check that it is running (`trex-voter run`){advice}"
+        ) from error
+    if isinstance(reply, Refusal):
+        raise _refused(reply)
+    return reply
+
+
+def _refused(refusal: Refusal) -> TrexError:
+    """What a refusal that is not tried again means to the caller."""
+    match refusal.reason:
+        case RefusalReason.TOO_LARGE:
+            return TooLarge(refusal.detail)
+        case RefusalReason.UNAUTHORIZED:
+            return Unauthorized(refusal.detail)
+        case RefusalReason.MALFORMED:
+            return Rejected("refused", refusal.detail)
+        case RefusalReason.NOT_LEADER:
+            who = f"voter {refusal.leader} leads" if refusal.leader else "it knows no leader"
+            return NoQuorum(f"the voter does not lead: {who}. {refusal.detail}".rstrip(". "))
+        case _:
+            return NoQuorum(refusal.detail or f"refused (reason {refusal.reason})")

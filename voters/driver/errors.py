@@ -1,0 +1,100 @@
+"""The errors that a request to the cluster can end with.
+
+Programs import them from :mod:`trex_paxos.voters`.
+"""
+
+from __future__ import annotations
+
+# ruff: noqa: N818 - the names of the error tree are the plan's
+from typing import TYPE_CHECKING, ClassVar
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.driver.driver import Ticket
+
+
+class TrexError(Exception):
+    """A request to the cluster failed, or may have failed. ``retry_safe``: whether it can be
+    repeated without the risk that it is done twice."""
+
+    retry_safe: ClassVar[bool] = False
+
+
+class Unavailable(TrexError):
+    """No voter could be reached by the deadline. Nothing was proposed."""
+
+    retry_safe = True
+
+
+class NoQuorum(TrexError):
+    """Voters answered, but none could lead or take the command by the deadline. It surely was
+    not proposed and never will be."""
+
+    retry_safe = True
+
+
+class Rejected(TrexError):
+    """The cluster refused the request for good. ``reason`` is one word of a fixed vocabulary,
+    ``detail`` says more, ``slot`` is the version it was refused at (0: does not apply)."""
+
+    def __init__(self, reason: str, detail: str = "", slot: int = 0) -> None:
+        found = f" (slot {slot})" if slot else ""
+        super().__init__((f"{reason}: {detail}" if detail else reason) + found)
+        self.reason = reason
+        self.detail = detail
+        self.slot = slot
+
+
+class Failed(Rejected):
+    """The state machine raised an exception of class ``detail``; its state is as before."""
+
+    def __str__(self) -> str:
+        return (
+            f"the state machine raised {self.detail} in slot {self.slot}. Its state is as before. "
+            "The traceback is in the log of each voter"
+        )
+
+
+class TooLarge(TrexError):
+    """The command has more than COMMAND_BYTES_MAX bytes, or the query more than QUERY_BYTES_MAX.
+    Split it. Nothing was proposed."""
+
+
+class Unauthorized(TrexError):
+    """The certificate in use does not allow it; the message names what is missing. Nothing was
+    proposed."""
+
+
+class Compacted(TrexError):
+    """The command was applied, but its result was acknowledged before and is no longer kept."""
+
+
+class Fenced(TrexError):
+    """The lease can no longer be relied on: another client may hold it. Stop what it protects, then
+    grant a new one."""
+
+
+class NotGranted(TrexError, TimeoutError):
+    """Others held the lock, or the barrier, until the deadline. Nothing is left of the request."""
+
+    retry_safe = True
+
+
+class Behind(TrexError, TimeoutError):
+    """At the deadline, ``members`` had not applied the slot, or not fetched their ranges."""
+
+    retry_safe = True
+
+    def __init__(self, why: str, members: tuple[str, ...]) -> None:
+        super().__init__(why)
+        self.members = members
+
+
+class OutcomeUnknown(TrexError):
+    """The command was sent and may be applied, now or later. Repeating it could apply it twice;
+    ``await driver.resolve(error)`` waits for its one result. ``summary`` is the message without the
+    advice to a program."""
+
+    def __init__(self, summary: str, token: Ticket, advice: str) -> None:
+        super().__init__(f"{summary}; {advice}")
+        self.summary = summary
+        self.token = token

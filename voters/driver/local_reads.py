@@ -1,0 +1,137 @@
+"""Local reads: any voter answers them, as of what it has applied.
+
+They have a connection of their own, to a voter drawn at random: so the reads of many clients are
+spread over the voters. Many are under way on it at once. If that voter is lost or silent, all are
+asked again at the next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.wire.messages import Answer, ClientReply, ClientRequest, Query, Refusal, Status
+from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused
+from trex_paxos.voters.driver.errors import Unavailable
+from trex_paxos.voters.driver.pipeline import FINAL
+
+KEEP_S: Final = 30.0
+"""The connection is closed when nothing was read for so long, in seconds."""
+PAUSE_S: Final = 0.05
+"""After all voters were tried, in seconds."""
+
+
+@dataclass(slots=True, eq=False)
+class _Read:
+    query: Query
+    done: anyio.Event = field(default_factory=anyio.Event)
+    reply: ClientReply | None = None
+
+
+class LocalReads:
+    """``places`` says where voters are, in the order to be tried. ``linked`` connects to one and
+    asks its status; it raises ``_LinkLost``. A voter is given up when it owes an answer and has
+    sent nothing for ``silence_s``."""
+
+    def __init__(
+        self,
+        places: Callable[[], list[VoterEntry]],
+        linked: Callable[[VoterEntry], AbstractAsyncContextManager[tuple[_Link, Status]]],
+        silence_s: float,
+    ) -> None:
+        self._places = places
+        self._linked = linked
+        self._silence_s = silence_s
+        self._reads: dict[int, _Read] = {}
+        self._asked = 0
+        self._link: _Link | None = None
+        self._owes = False
+        """Whether something was asked on it since it answered last."""
+        self._wake = anyio.Event()
+        self._trouble = "no voter was asked yet"
+
+    async def ask(self, question: bytes, deadline_s: float) -> Answer:
+        """The answer of some voter. Raises Unavailable, or what its refusal means."""
+        self._owes = True
+        self._asked += 1
+        read = self._reads[self._asked] = _Read(Query(self._asked, question, False))
+        try:
+            with anyio.move_on_after(deadline_s):
+                if self._link is None:
+                    self._wake.set()
+                else:
+                    with suppress(_LinkLost):  # then it is asked elsewhere
+                        await self._link.send([read.query])
+                await read.done.wait()
+        finally:
+            del self._reads[read.query.id]
+        if isinstance(read.reply, Refusal):
+            raise _refused(read.reply)
+        if read.reply is None:
+            raise Unavailable(
+                f"no voter answered in {deadline_s:.1f} s: {self._trouble}. Check that the voters "
+                "are running, and that `host`, `client_port` and `cluster_id` in the cluster file "
+                "are theirs"
+            )
+        assert isinstance(read.reply, Answer), f"an Answer was expected, not {type(read.reply)}"
+        return read.reply
+
+    def close(self) -> None:
+        """Nobody is answered any more."""
+        self._trouble = "the client was closed"
+        for read in self._reads.values():
+            read.done.set()
+
+    async def run(self) -> None:
+        """Stay with one voter while there are reads, until cancelled."""
+        while True:
+            while not self._reads:
+                self._wake = anyio.Event()
+                await self._wake.wait()
+            for place in self._places():
+                if not self._reads:
+                    break
+                try:
+                    async with self._linked(place) as (link, status):
+                        if status.role == "learner":
+                            raise _LinkLost("it does not vote")
+                        await self._serve(link)
+                except _LinkLost as lost:
+                    self._trouble = f"voter {place.id}: {lost}"
+                finally:
+                    self._link = None
+            else:
+                await anyio.sleep(PAUSE_S)
+
+    async def _serve(self, link: _Link) -> None:
+        """Take answers until nobody has read for a while."""
+        self._link = link
+        waiting: list[ClientRequest] = [read.query for read in self._reads.values()]
+        if waiting:
+            await link.send(waiting)
+        self._owes, idle_s = bool(waiting), 0.0
+        while idle_s < KEEP_S:
+            owed = self._owes
+            replies = await link.receive(self._silence_s)
+            if replies is not None:
+                for reply in replies:
+                    self._take(reply)
+                self._owes, idle_s = bool(self._reads), 0.0
+            elif owed:
+                raise _LinkLost(f"it has sent nothing for {self._silence_s:.1f} s")
+            else:
+                idle_s += self._silence_s
+
+    def _take(self, reply: ClientReply) -> None:
+        if isinstance(reply, Refusal) and reply.reason not in FINAL:
+            raise _LinkLost(reply.detail or f"refused (reason {reply.reason})")
+        # A refusal with the id 0 is meant for the whole connection.
+        for read in self._reads.values() if not reply.id else (self._reads.get(reply.id),):
+            if read is not None:
+                read.reply = reply
+                read.done.set()

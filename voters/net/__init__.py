@@ -1,0 +1,1 @@
+"""The sockets of a voter: to peers, to clients, to archives."""

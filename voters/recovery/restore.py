@@ -1,0 +1,100 @@
+"""A new life: the snapshot that the voters of a new cluster begin with, out of what is left of an
+old one.
+
+It holds the state and the sessions of the old cluster, so that a command that is sent again is
+applied once. Its slot is above all that the old cluster can have told anybody. Its chain is made of
+the new cluster's id, that slot, and the data: voters that begin with different data do not form a
+cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.seed import Merged, Tail, encode_seed, split_seed
+from trex_paxos.core.snapshot import (
+    NOT_FORMED,
+    Snapshot,
+    SnapshotError,
+    decode_snapshot,
+    snapshot_digest,
+)
+from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.server.replica import Capture, Replica
+from trex_paxos.voters.storage.journal import format_journal
+from trex_paxos.voters.storage.snapshots import Snapshots
+
+LIFE_FILE: Final = "life.seed"
+"""What `trex init --seed` writes beside the cluster file."""
+
+
+class Life(msgspec.Struct, frozen=True):
+    """The snapshot that a new cluster begins with, decoded and as bytes."""
+
+    snapshot: Snapshot
+    data: bytes
+
+
+def first_life(merged: Merged, machine: Machine | None = None) -> Replica:
+    """What ``merged`` comes to, applied. Raises ``TooOld``, and what the machine raises."""
+    newest = merged.newest.snapshot
+    replica = Replica(machine or MetadataMachine(), newest.chain)
+    replica.restore(newest)
+    if merged.values:
+        chains = chain_run(newest.chain, newest.slot + 1, merged.values)
+        for _ in replica.apply(FixedRun(newest.slot + 1, newest.chain, merged.values, chains)):
+            pass
+    return replica
+
+
+def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator[bytes]:
+    """The seed of ``cluster``, which goes on above ``slot`` with the state of ``replica``."""
+
+    def capture(chain: bytes) -> Capture:
+        captured = replica.capture()
+        return msgspec.structs.replace(
+            captured, slot=slot, chain=chain, genesis=NOT_FORMED, eras=None
+        )
+
+    data = b"".join(capture(chain_start(cluster.cluster_id_bytes)).encode())
+    tail = Tail(cluster.cluster_id_bytes, cluster.name)
+    yield from encode_seed(capture(snapshot_digest(data)).encode(), tail)
+
+
+def read_life(path: Path, cluster: ClusterConfig) -> Life:
+    """Read the seed that was made for ``cluster``. Raises :class:`ConfigError`."""
+    try:
+        data, tail = split_seed(path.read_bytes())
+        snapshot = decode_snapshot(data)
+    except OSError as error:
+        raise ConfigError(f"cannot read the seed {path}: {error.strerror}") from error
+    except SnapshotError as error:
+        raise ConfigError(f"{path} is no intact seed: {error}") from error
+    if tail.cluster_id != cluster.cluster_id_bytes or snapshot.genesis != NOT_FORMED:
+        raise ConfigError(
+            f"{path} was not made for this cluster, {cluster.name}. Use the life.seed that `trex "
+            "init` wrote beside its cluster file. To begin with other data, make a new cluster: "
+            f"`trex init DIR --seed {path}`"
+        )
+    return Life(snapshot, data)
+
+
+def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | None = None) -> int:
+    """Make the journal of a new voter, and the snapshot that it begins with, if any; returns its
+    incarnation. Raises ``JournalError`` if there is a journal, and ``OSError``."""
+
+    def begin() -> None:
+        snapshots = Snapshots(paths.snapshots)
+        if life is not None:
+            snapshots.save(life.snapshot.slot, [life.data])
+
+    after = (life.snapshot.slot, life.snapshot.chain) if life is not None else None
+    return format_journal(paths.journal, cluster_id, voter, after=after, prepare=begin)

@@ -1,0 +1,152 @@
+"""Salvaging a voter: all that its files still say, as a seed for a new cluster.
+
+The voter must be stopped. Nothing in its folders is changed, so a copy that can only be read will
+do. What was accepted above the newest fixed slot goes with the seed: ``trex_core.seed`` puts it
+together with what other voters accepted.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.paxos.state import State, first_state, replay
+from trex_paxos.core.seed import Tail, encode_seed
+from trex_paxos.core.snapshot import Snapshot, SnapshotError
+from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
+from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.startup import FENCED_FILE
+from trex_paxos.voters.storage.journal import verify
+from trex_paxos.voters.storage.segments import JournalError, Survey, records_of, segment_name
+from trex_paxos.voters.storage.snapshots import (
+    decode_named,
+    snapshot_name,
+    snapshot_slots,
+    write_whole,
+)
+
+CHAINS_MAX: Final = SNAPSHOT_SLOTS
+"""Of so many newest slots the chain is kept, to be compared with that of other voters."""
+
+
+class Salvaged(msgspec.Struct, frozen=True):
+    """What was found: the newest fixed slot, how many more were accepted, and what is wrong with
+    each newer snapshot, which was not used."""
+
+    fixed: int
+    accepted: int
+    damaged: tuple[str, ...]
+
+
+def salvage(
+    cluster: ClusterConfig,
+    voter: int,
+    paths: VoterPaths,
+    out: Path,
+    machine: Machine | None = None,
+) -> Salvaged:
+    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``. A voter
+    that was told to stop for good has an old copy of its disk, and counts in no majority. Raises
+    :class:`JournalError` when the voter runs or its journal is missing or damaged, ``OSError``, and
+    what the machine raises."""
+    state = first_state(cluster.cluster_id_bytes)
+    replica = Replica(machine or MetadataMachine(), state.chain)
+    with _stopped(paths.journal):
+        snapshot, damaged = _newest(paths.snapshots)
+        if snapshot is not None:
+            replica.restore(snapshot)
+            state = msgspec.structs.replace(
+                state,
+                fixed=snapshot.slot,
+                chain=snapshot.chain,
+                genesis=snapshot.formed,
+                eras=snapshot.eras,
+            )
+        chains = deque([(state.fixed, state.chain)], maxlen=CHAINS_MAX)
+        try:
+            survey = verify(paths.journal, cluster.cluster_id_bytes, voter)
+            for after, runs in _replayed(survey, paths.journal, state):
+                state = after
+                for run in runs:
+                    for _ in replica.apply(run):
+                        pass
+                    chains.extend(enumerate(run.chains, run.first))
+        except JournalError as error:
+            if snapshot is None:
+                raise
+            raise JournalError(
+                paths.snapshots / snapshot_name(snapshot.slot),
+                f"this snapshot is intact and holds all up to slot {snapshot.slot}. Give it to "
+                f"`trex init --seed` as it is. What came later cannot be salvaged here: {error}",
+            ) from error
+    tail = Tail(
+        cluster.cluster_id_bytes,
+        cluster.name,
+        voter,
+        0 if (paths.directory / FENCED_FILE).exists() else survey.identity.incarnation,
+        max(state.last_accepted, survey.last.last_slot),
+        state.accepted,
+        tuple(chains),
+    )
+    write_whole(out, encode_seed(replica.capture().encode(), tail))
+    return Salvaged(state.fixed, sum(len(run.values) for run in state.accepted), damaged)
+
+
+@contextmanager
+def _stopped(journal: Path) -> Iterator[None]:
+    """Keep the voter from starting meanwhile. Raises :class:`JournalError` if it runs."""
+    with ExitStack() as locks:
+        for path in (journal, journal / "lock"):  # a running voter has locked both
+            try:
+                fd = os.open(path, os.O_RDONLY)
+            except FileNotFoundError:
+                continue
+            locks.callback(os.close, fd)
+            try:
+                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError as error:
+                raise JournalError(journal, "this voter is running. Stop it first") from error
+            except OSError:
+                pass  # no voter can run on a file system without locks
+        yield
+
+
+def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
+    """The newest intact snapshot, and what is wrong with each newer one."""
+    damaged: list[str] = []
+    names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
+    for slot in reversed(snapshot_slots(names)):
+        path = directory / snapshot_name(slot)
+        try:
+            return decode_named(path.read_bytes(), slot), tuple(damaged)
+        except (SnapshotError, OSError) as error:
+            damaged.append(f"{path}: {error}")
+    return None, tuple(damaged)
+
+
+def _replayed(
+    survey: Survey, journal: Path, state: State
+) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
+    """The state after each record of the journal, and the slots newly fixed."""
+
+    def read(number: int) -> bytes:
+        return (journal / segment_name(number)).read_bytes()
+
+    for number, offset, record in records_of(survey, read, state.fixed, journal):
+        try:
+            state, runs = replay(state, record)
+        except ValueError as error:
+            raise JournalError(journal / segment_name(number), str(error), offset) from error
+        yield state, runs

@@ -1,0 +1,127 @@
+"""Fewer, larger Accepts for the followers that a commit does not need.
+
+A commit waits for the quickest majority. The other followers are *spare*: each Accept costs them a
+sync, and the leader a vote to read, and none of it makes the commit earlier. So while Accepts
+follow each other closely, those for spare followers are held until the next tick and leave as one.
+
+Who is spare follows from the newest commit. If a needed follower fails, one commit waits for that
+tick, and the follower whose vote decided it is needed from then on.
+
+Meanwhile the Accepts for needed followers all carry the tip of the first of them, so that these
+followers learn what is fixed once a tick too, and not on the way of each vote.
+
+This cannot harm safety: any network may delay messages, a merged Accept proposes the same values in
+the same slots under the same ballot, and a tip stays true. No sockets and no clock: calls are given
+the time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+from typing import Final
+
+from trex_paxos.core.paxos.state import Leader
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    RUN_BYTES_MAX,
+    RUN_SLOTS_MAX,
+    Accept,
+    PeerMessage,
+    Tip,
+)
+
+BUSY_S: Final = 0.020
+"""An Accept is held only if it follows the one before within so many seconds."""
+
+
+class Spares:
+    """What a leader sends to others passes through here, and reaches ``send`` in its order.
+    :meth:`flush` is to be called at each tick."""
+
+    def __init__(self, send: Callable[[int, PeerMessage], None]) -> None:
+        self._send = send
+        self._ballot = NO_BALLOT
+        self._needed: tuple[int, ...] = ()
+        """Whose votes decided the newest commit, which was under that ballot."""
+        self._newest: Accept | None = None
+        self._busy_until_s = 0.0
+        self._may_hold = False
+        """Whether the newest Accept may be held."""
+        self._held: dict[int, list[Accept]] = {}
+        self._slots = self._bytes = 0
+        """Of the Accepts since the last flush."""
+        self._tip: Tip | None = None
+        """Of the first of them."""
+        self._with_old_tip: Accept
+        """The newest Accept with that tip."""
+
+    def decided(self, role: Leader, voter: int) -> None:
+        """The vote of ``voter`` has fixed the oldest flight of ``role``."""
+        self._ballot, self._needed = role.ballot, (*role.flights[0].votes, voter)
+
+    def send(self, to: int, message: PeerMessage, now_s: float) -> None:
+        """Send ``message`` to voter ``to``, now or at the next flush."""
+        if type(message) is Accept:
+            if message is not self._newest:
+                self._note(message, now_s)
+            held = self._held.get(to)
+            if held and not _continues(held[-1], message):  # repeats go to some followers only
+                self.flush()
+                self._may_hold = False
+            if self._may_hold and to not in self._needed:
+                self._held.setdefault(to, []).append(message)
+                return
+            if to in self._held:  # it has become needed
+                message = merged([*self._held.pop(to), message])
+            elif self._may_hold:
+                message = self._with_old_tip
+        elif to in self._held:
+            self.flush()
+        self._send(to, message)
+
+    def _note(self, accept: Accept, now_s: float) -> None:
+        """Decide once for all followers whether ``accept`` may be held."""
+        before, self._newest = self._newest, accept
+        self._slots += len(accept.values)
+        self._bytes += sum(map(len, accept.values))
+        self._may_hold = (
+            before is not None
+            and _continues(before, accept)
+            and accept.ballot == self._ballot
+            and now_s < self._busy_until_s
+            and self._slots <= RUN_SLOTS_MAX
+            and self._bytes <= RUN_BYTES_MAX
+        )
+        self._busy_until_s = now_s + BUSY_S
+        if not self._may_hold:
+            self.flush()
+        elif self._tip is None:
+            self._tip, self._with_old_tip = accept.tip, accept
+        else:
+            self._with_old_tip = Accept(accept.ballot, accept.first, accept.values, self._tip)
+
+    def is_busy(self, now_s: float) -> bool:
+        """Whether Accepts follow each other closely, so that another is expected soon."""
+        return self._may_hold and now_s < self._busy_until_s
+
+    def flush(self) -> None:
+        """Send all that is held."""
+        held, self._held = self._held, {}
+        self._slots = self._bytes = 0
+        self._tip = None
+        same: list[Accept] = []
+        for to, accepts in held.items():
+            if accepts != same:  # the same object is encoded and sealed only once
+                same, message = accepts, merged(accepts)
+            self._send(to, message)
+
+
+def _continues(before: Accept, accept: Accept) -> bool:
+    return accept.ballot == before.ballot and accept.first == before.first + len(before.values)
+
+
+def merged(accepts: list[Accept]) -> Accept:
+    """One Accept for adjacent ones of one ballot, with the newest tip."""
+    values = tuple(chain.from_iterable(each.values for each in accepts))
+    return Accept(accepts[0].ballot, accepts[0].first, values, accepts[-1].tip)

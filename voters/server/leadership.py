@@ -1,0 +1,409 @@
+"""One leadership: all that a voter keeps only while it leads under one ballot.
+
+A :class:`Leadership` is made when the voter begins to lead, and is dropped whole when that ends. It
+holds who waits for a proposed command, a linearizable read or the renewal of a lease, and the lease
+clock. It does not run the algorithm: what is to be proposed or begun is returned as an event, which
+the voter's loop folds in.
+
+A linearizable read, or a lease renewal, is answered once a heartbeat round begun after its arrival
+is acknowledged by an accept quorum, everything recovered by this leadership is fixed, and what was
+fixed at its arrival is applied.
+
+Who asks is a :class:`Caller`: a client's connection, or any other front end.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.access import Holder
+from trex_paxos.core.machine import QueryFailed
+from trex_paxos.core.metadata.commands import LeaseExpire, encode_command
+from trex_paxos.core.paxos.algorithm import room
+from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, State, voters_now
+from trex_paxos.core.quorum import Tally
+from trex_paxos.core.sessions import LEADER, Delivered
+from trex_paxos.core.wire.frames import encode_body
+from trex_paxos.core.wire.messages import (
+    Answer,
+    Await,
+    AwaitEnd,
+    ClientReply,
+    Kind,
+    Outcome,
+    Query,
+    RefusalReason,
+    Renew,
+    SessionQuery,
+    Submit,
+    Value,
+    encode_value,
+)
+from trex_paxos.runtime.logs import command_id
+from trex_paxos.voters.logs import LOG, log
+from trex_paxos.voters.net.clients import bytes_of
+from trex_paxos.voters.server.lease_clock import LeaseClock
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.status import percentiles_us, wall_ms
+from trex_paxos.voters.server.watches import Awaits
+
+READS_MAX: Final = 8192
+"""Most reads and renewals waiting for a heartbeat round; further ones are refused as busy."""
+READS_BYTES_MAX: Final = 16 << 20
+"""The same in bytes of what they ask."""
+ROUNDS_IN_FLIGHT_MAX: Final = 2
+"""Most heartbeat rounds begun for reads and not yet acknowledged; later reads share the next."""
+EXPIRIES_PER_TURN: Final = 64
+"""Most leases proposed for expiry at once."""
+ROOM_ACK_HEARTBEATS: Final = 4
+"""A voter whose newest answer is older than this many heartbeats is not counted as having room."""
+COMMIT_SAMPLES: Final = 512
+"""The newest proposals (each of one slot or more) of which commit times are told."""
+_SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
+
+Read: TypeAlias = Query | SessionQuery | Renew | Await | AwaitEnd
+"""What is answered once a heartbeat round begun later is acknowledged."""
+
+
+class Caller(Protocol):
+    """Who sent a request and waits for the reply."""
+
+    @property
+    def open(self) -> bool:
+        """Whether a reply can still reach it."""
+
+    @property
+    def holder(self) -> Holder:
+        """Whose certificate the request came under."""
+
+    def reply(self, message: ClientReply) -> None:
+        """Give it a reply."""
+
+
+class Refuse(Protocol):
+    """Answers a request with a refusal, which also says who leads."""
+
+    def __call__(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
+        """``reason`` is one of ``RefusalReason``."""
+
+
+def answer_query(replica: Replica, caller: Caller, request: Query, refuse: Refuse) -> None:
+    """Answer a read from what is applied here."""
+    try:
+        body = replica.query(request.query)
+    except QueryFailed as error:
+        detail = f"the state machine raised {error}"
+        refuse(caller, request.id, RefusalReason.MALFORMED, detail)
+        return
+    caller.reply(Answer(request.id, replica.applied, body))
+
+
+class _Read(msgspec.Struct):
+    """A request that waits for a heartbeat round begun after ``after_beat`` and for ``applied``."""
+
+    caller: Caller
+    request: Read
+    after_beat: int
+    applied: int
+
+
+class Leadership:
+    """What the voter that leads as ``role`` owes to its callers. ``clock`` tells seconds."""
+
+    def __init__(
+        self,
+        config: Config,
+        role: Leader,
+        heartbeat_ms: int,
+        replica: Replica,
+        refuse: Refuse,
+        clock: Callable[[], float],
+        took: Callable[[int, int], None] = lambda _us, _commits: None,
+    ) -> None:
+        """``took`` is given how long commits took, in microseconds, and how many did."""
+        self.ballot: Final = role.ballot
+        self.barrier: Final = max(role.barrier, role.next_slot - 1)
+        """What this leadership recovered, which must be fixed before it may answer a read."""
+        self.pending: Final[dict[int, tuple[Caller, int, bytes]]] = {}
+        """By slot: who waits for it, the id of the request, and the value proposed for it."""
+        self.reads: Final[deque[_Read]] = deque()
+        self.reads_bytes = 0
+        self.renewals: Final[list[_Read]] = []
+        """Those that wait until this leadership counts leases."""
+        self.awaits: Final[Awaits[Caller]] = Awaits()
+        """Who waits for a change of a row."""
+        self.leases: LeaseClock | None = None
+        self.lease_session = 0
+        self.commit_figures_us = (0, 0)
+        """How long the newest commits took when last measured: median and 99th percentile."""
+        self._config = config
+        self._heartbeat_ms = heartbeat_ms
+        self._replica = replica
+        self._refuse = refuse
+        self._clock = clock
+        self._took = took
+        self._lease_round = 0
+        self._reconcile_ms = 0
+        self._proposed: deque[tuple[int, int, float]] = deque()
+        self._commits_us: deque[tuple[int, int]] = deque(maxlen=COMMIT_SAMPLES)
+
+    def end(self) -> list[tuple[Caller, Read]]:
+        """This voter does not lead under this ballot any more: refuse who waits for a command.
+        Returns the reads that wait, and who waits for a change; another leadership may answer
+        them."""
+        for caller, request_id, _ in self.pending.values():
+            self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
+        reads = [(read.caller, read.request) for read in (*self.renewals, *self.reads)]
+        return [*self.awaits.all(), *reads]
+
+    # --- commands ---------------------------------------------------------------------------
+
+    def quorum_has_room(self, state: State, role: Leader) -> bool:
+        """Whether the disks of an accept quorum have room for more."""
+        if state.has_room and all(ack.has_room for ack in role.acks):
+            return True
+        fresh = state.tick - ROOM_ACK_HEARTBEATS * self._config.heartbeat_ticks
+        yes = [ack.voter for ack in role.acks if ack.has_room and ack.tick >= fresh]
+        if state.has_room:
+            yes.append(self._config.voter)
+        return self._config.quorums(voters_now(self._config, state)).accept(yes) is Tally.WIN
+
+    def propose(
+        self, role: Leader, expired: Iterable[int], submits: Iterable[tuple[Caller, Submit]]
+    ) -> Propose | None:
+        """What to propose: the expiry of leases, and the commands submitted. Those that cannot be
+        proposed are refused."""
+        time_ms, traced = wall_ms(), LOG.isEnabledFor(logging.DEBUG)
+        values: list[bytes] = []
+        for lease in expired:
+            command = encode_command(LeaseExpire(lease))
+            value = Value(Kind.ENGINE, role.ballot, time_ms, self.lease_session, command=command)
+            values.append(encode_value(value))
+        allowed: tuple[Caller, int] | None = None  # the commands of a session come in a row
+        for caller, submit in submits:
+            if not caller.open:
+                continue  # never proposed: who asked is gone, and will ask again elsewhere
+            if submit.kind not in _SUBMITTED:
+                detail = f"kind {submit.kind} cannot be submitted"
+                self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
+                continue
+            slot = role.next_slot + len(values)
+            command = submit.command
+            if submit.kind == Kind.OPEN:
+                command = caller.holder.grant.name.encode()
+            elif allowed != (caller, submit.session):
+                # An OPEN that is under way is nobody's yet; one that is not proposed expires.
+                if self._replica.applied < submit.session < slot:
+                    detail = f"session {submit.session} is not open yet. Try again"
+                    self._refuse(caller, submit.id, RefusalReason.BUSY, detail)
+                    continue
+                owner = caller.holder.grant.name.encode()
+                if why := self._replica.why_not_owner(submit.session, owner):
+                    self._refuse(caller, submit.id, RefusalReason.UNAUTHORIZED, why)
+                    continue
+                if submit.session < slot:
+                    allowed = caller, submit.session
+            if submit.kind == Kind.COMMAND and (detail := self._replica.why_inadmissible(command)):
+                self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
+                continue
+            value = Value(
+                submit.kind,
+                role.ballot,
+                time_ms,
+                submit.session,
+                submit.sequence,
+                submit.unanswered,
+                command,
+            )
+            values.append(encode_value(value))
+            self.pending[slot] = (caller, submit.id, values[-1])
+            if traced and submit.sequence:
+                name = command_id(submit.session, submit.sequence)
+                log(logging.DEBUG, "voter.command.proposed", command=name, slot=slot)
+        if not values:
+            return None
+        last = role.next_slot + len(values) - 1
+        self._proposed.append((last, len(values), time.monotonic()))
+        return Propose(tuple(values))
+
+    def applied(self, slot: int, value: bytes, delivered: Delivered | None) -> None:
+        """Answer who waits for ``slot``, where ``value`` was fixed and applied, or for a change of
+        what it changed."""
+        if self.awaits:
+            for caller, request in self.awaits.changed(self._replica.rows_changed()):
+                self.reads.appendleft(_Read(caller, request, 0, slot))
+        waiting = self.pending.pop(slot, None)
+        if waiting is None:
+            return
+        caller, request_id, mine = waiting
+        if delivered is not None and mine == value:
+            caller.reply(Outcome(request_id, delivered.slot, delivered.status, delivered.body))
+        else:
+            self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
+
+    def committed(self, fixed: int) -> float | None:
+        """Note how long the proposals took that are fixed by now, all up to ``fixed``. Returns when
+        the last of them was proposed, by the monotonic clock; None if there is none."""
+        proposed, at_s = self._proposed, None
+        while proposed and proposed[0][0] <= fixed:
+            _, slots, at_s = proposed.popleft()
+            took = int((time.monotonic() - at_s) * 1e6), slots
+            self._commits_us.append(took)
+            self._took(*took)
+        return at_s
+
+    def measure(self) -> None:
+        """Renew ``commit_figures_us``."""
+        self.commit_figures_us = percentiles_us(self._commits_us)
+
+    # --- reads ------------------------------------------------------------------------------
+
+    def take_read(self, state: State, role: Leader, caller: Caller, request: Read) -> None:
+        """Have a read or a renewal wait until :meth:`answer_reads` may answer it."""
+        size = bytes_of(request)
+        waiting = len(self.reads) + len(self.renewals)
+        if waiting >= READS_MAX or self.reads_bytes + size > READS_BYTES_MAX:
+            self._refuse(caller, request.id, RefusalReason.BUSY, "too many reads are waiting")
+            return
+        if isinstance(request, Await) and not self._replica.has_rows:
+            detail = "this state machine has no rows to wait for"
+            self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
+            return
+        if isinstance(request, Renew):
+            if self._replica.lease_times_ms() is None:
+                detail = "this state machine has no leases"
+                self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
+                return
+            self._renew(request)
+        self.reads.append(_Read(caller, request, role.beat, max(state.fixed, self.barrier)))
+        self.reads_bytes += size
+
+    def next_round(self, role: Leader) -> Beat | None:
+        """A new heartbeat round, if some read came after the newest one began."""
+        if (
+            self.reads
+            and self.reads[-1].after_beat == role.beat
+            and role.beat - role.beat_acked < ROUNDS_IN_FLIGHT_MAX
+        ):
+            return Beat()
+        return None
+
+    def answer_reads(self, role: Leader, enough: Callable[[], bool]) -> bool:
+        """Answer the reads that may be; ``enough`` is asked after each. True: it said so, and the
+        others wait for the next turn."""
+        counts = self.leases is not None or not self._replica.lease_times_ms()
+        if counts:  # those that waited for that came first
+            self.reads.extendleft(reversed(self.renewals))
+            self.renewals.clear()
+        while self.reads:
+            read = self.reads[0]
+            if role.beat_acked <= read.after_beat or self._replica.applied < read.applied:
+                return False
+            self.reads.popleft()
+            if isinstance(read.request, Renew) and not counts:
+                self.renewals.append(read)
+                continue
+            self.reads_bytes -= bytes_of(read.request)
+            if not read.caller.open:
+                continue
+            self._answer(read.caller, read.request)
+            if enough():
+                return True
+        return False
+
+    def _answer(self, caller: Caller, request: Read) -> None:
+        match request:
+            case Query():
+                answer_query(self._replica, caller, request, self._refuse)
+                return
+            case SessionQuery(session=session):
+                owner = caller.holder.grant.name.encode()
+                if why := self._replica.why_not_owner(session, owner):
+                    self._refuse(caller, request.id, RefusalReason.UNAUTHORIZED, why)
+                    return
+                body = self._replica.next_sequence(session)
+            case Renew():
+                body = encode_body(self._renew(request))
+            case AwaitEnd(id=number):
+                self.awaits.end(caller, number)
+                return
+            case Await(table=table, key=key, version=version):
+                found = self._replica.version_of(table, key)
+                if found == version:
+                    self._wait(caller, request)
+                    return
+                body = encode_body(found)
+        caller.reply(Answer(request.id, self._replica.applied, body))
+
+    def _wait(self, caller: Caller, request: Await) -> None:
+        """Have a request wait until its row changes."""
+        if self.awaits.is_full(caller):
+            detail = "too many clients wait for changes"
+            self._refuse(caller, request.id, RefusalReason.BUSY, detail)
+        else:
+            self.awaits.add(caller, request)
+
+    # --- leases -----------------------------------------------------------------------------
+
+    def _now_ms(self) -> int:
+        return int(self._clock() * 1000)
+
+    def _renew(self, request: Renew) -> tuple[int, ...]:
+        """Give leases their full time; those that are alive. At a renewal's arrival, and again when
+        it is answered: meanwhile what was recovered of an earlier leader may have granted or ended
+        some. A new leader gives all their full time once its clock starts, later than this."""
+        times_ms = self._replica.lease_times_ms() or {}
+        if self.leases is None:
+            return tuple(lease for lease in dict.fromkeys(request.leases) if lease in times_ms)
+        return self.leases.renew(request.leases, times_ms, self._now_ms())
+
+    def open_lease_session(self, state: State, role: Leader) -> Propose | None:
+        """Once for each leadership, before it counts or renews leases: to open the leader's session
+        ends that of the one before, whose expiries may still lie unfixed with a voter that took no
+        part in this election. The next may recover them, after this one renewed the lease."""
+        if (
+            self.leases is not None
+            or self.lease_session >= role.counted  # under way; what was learned is another's
+            or self._replica.applied < self.barrier
+            or not self._replica.lease_times_ms()
+            or room(state)[0] == 0
+            or not self.quorum_has_room(state, role)
+        ):
+            return None
+        self.lease_session = role.next_slot
+        value = Value(Kind.OPEN, role.ballot, wall_ms(), command=LEADER)
+        return Propose((encode_value(value),))
+
+    def expired_leases(self, role: Leader) -> tuple[int, ...]:
+        """Advance the lease clock; the leases that are to be expired now. What of them is not
+        proposed is to be given back with :meth:`keep_leases`."""
+        if role.beat_acked == self._lease_round:
+            return ()
+        if self.leases is None and not (
+            role.counted <= self.lease_session <= self._replica.applied
+        ):
+            return ()
+        times_ms = self._replica.lease_times_ms()
+        if times_ms is None:
+            return ()
+        now_ms = self._now_ms()
+        if self.leases is None:
+            self.leases = LeaseClock(self._heartbeat_ms, times_ms, now_ms)
+            self._reconcile_ms = now_ms
+        elif now_ms - self._reconcile_ms >= self._heartbeat_ms:  # later is longer, hence safe
+            self.leases.reconcile(times_ms, now_ms)
+            self._reconcile_ms = now_ms
+        self._lease_round = role.beat_acked
+        self.leases.advance(now_ms, role.beat_acked)
+        return self.leases.expire(EXPIRIES_PER_TURN)
+
+    def keep_leases(self, expired: tuple[int, ...]) -> None:
+        """The expiry of these was not proposed: they may live on, or expire later."""
+        if expired and self.leases is not None:
+            self.leases.give_up(expired)

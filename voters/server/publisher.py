@@ -1,0 +1,247 @@
+"""The stream that a voter multicasts: what is sent, and when.
+
+Fixed runs are cut into datagrams that each carry the chain before their first slot.  A value too
+large for a datagram is left out, and the tip announces it.  The newest fixed slots are on a
+``shelf``, so repair requests to this voter need no disk.  A request costs the loop one datagram to
+read and a note of the range.  Repairs have a cap of bytes per second; commits do not count in it.
+
+No sockets and no clock: ``send`` takes an encoded datagram body, every call is given the time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, Piece, Shelf
+from trex_paxos.core.stream.roster import DIGEST_BYTES
+from trex_paxos.core.wire.address_marks import marked
+from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Signer
+from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX, HEADER_BYTES, encode_body
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    WINDOW_SLOTS_MAX,
+    WORDS_BYTES,
+    Ballot,
+    ListenerDigest,
+    RepairRequest,
+    StreamRun,
+    StreamTip,
+    VoterDigest,
+)
+
+RECENT_BYTES_MAX: Final = 32 << 20
+"""Most bytes of fixed values kept for repair."""
+RECENT_SLOTS_MAX: Final = 4096
+"""Most fixed slots kept for repair. A listener that lacks half as many uses catch-up instead."""
+BACKLOG_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
+"""While more slots wait for the stream, a burst does not end: they wait on the shelf, and would
+drop off it if slots were fixed faster than bursts send them."""
+EARLY_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
+"""A request for repair waits for slots that are at most so far ahead of this voter."""
+EARLY_S_MAX: Final = 0.1
+"""And for so many seconds: by then its listener has asked somebody else."""
+SIGNATURES_MAX: Final = 8
+"""Most signatures of one tip that are kept: while nothing is fixed, leaders may come and go."""
+
+
+class Publisher:
+    """What one voter multicasts, signed by it. ``repair_bytes_per_s`` caps repairs,
+    ``burst_datagrams`` is the most that :meth:`pump` sends of the stream at once."""
+
+    def __init__(
+        self,
+        send: Callable[[bytes], None],
+        count: Callable[[str], None],
+        repair_bytes_per_s: int,
+        burst_datagrams: int,
+        signer: Signer,
+        voter: int,
+    ) -> None:
+        self._signer = signer
+        self._marked = marked(signer.mark) if signer.mark else None
+        self._voter = voter
+        self._signed = (-1, b"")
+        self._signatures: dict[Ballot, bytes] = {}
+        """Of the tip that was signed last; heartbeats need it under the leader's ballot too."""
+        self._send = send
+        self._count = count
+        self._burst_datagrams = burst_datagrams
+        self._shelf = Shelf(
+            count, repair_bytes_per_s, slots_max=RECENT_SLOTS_MAX, bytes_max=RECENT_BYTES_MAX
+        )
+        self._queue: deque[tuple[int, int]] = deque()
+        """Runs of slots to be streamed, not adjacent."""
+        self._early: dict[tuple[int, int], float] = {}
+        """Runs of slots that were asked for before they were fixed here, and until when."""
+        self._ballot = NO_BALLOT
+        self.announce = False
+        """Whether the tip should be multicast now: a value was left out of the stream."""
+
+    # --- what is fixed ----------------------------------------------------------------------
+
+    def reset(self, fixed: int, chain: bytes) -> None:
+        """Start after slot ``fixed``: at boot, or after a snapshot was installed."""
+        self._shelf.reset(fixed, chain)
+        self._queue.clear()
+        self._early.clear()
+
+    def fixed(self, run: FixedRun, ballot: Ballot, leading: bool) -> None:
+        """Take a newly fixed run; the leader queues it for the stream."""
+        self._shelf.add(run)
+        self._ballot = ballot
+        if self._early:
+            early, self._early = self._early, {}
+            for (first, last), until_s in () if leading else early.items():
+                self._request(first, last, until_s)
+        if leading:
+            # Cut and signed by pump(), once for all that one turn fixes, after who waits for a
+            # reply has it.
+            first = run.first
+            if self._queue and self._queue[-1][1] + 1 == first:
+                first, _ = self._queue.pop()
+            self._queue.append((first, run.last))
+
+    def _datagram(self, piece: Piece, *, repair: bool) -> bytes | None:
+        """The datagram of a piece; None when its value is too large for one."""
+        if not piece.values:
+            self._count("stream.too_large")
+            self.announce |= not repair  # who asks for it has the tip; and tips have no cap
+            return None
+        ballot = self._marked or self._ballot
+        run = StreamRun(
+            ballot,
+            piece.first,
+            piece.chain_before,
+            piece.values,
+            self._shelf.last,
+            self._shelf.chain,
+            repair,
+            self._voter,
+            self._tip_signature(ballot),
+        )
+        return encode_body(run)
+
+    def _tip_signature(self, ballot: Ballot) -> bytes:
+        """Of the tip as it is now; made once for all datagrams of a flush."""
+        tip = (self._shelf.last, self._shelf.chain)
+        if tip != self._signed or len(self._signatures) > SIGNATURES_MAX:
+            self._signed = tip
+            self._signatures.clear()
+        signature = self._signatures.get(ballot)
+        if signature is None:
+            signature = self._signatures[ballot] = self._signer.tip(ballot, *tip)
+        return signature
+
+    # --- sending ----------------------------------------------------------------------------
+
+    def tip(
+        self,
+        ballot: Ballot,
+        leading: bool,
+        digest: VoterDigest,
+        listeners: Callable[[int], ListenerDigest] | None = None,
+    ) -> None:
+        """Multicast the heartbeat of the stream, which is one datagram: ``listeners(bytes_max)``
+        are told in the space that ``digest`` leaves, which loses its oldest transitions if it
+        leaves too little."""
+        self.announce = False
+        mark = self._signer.mark
+        if mark:
+            signature = self._tip_signature(marked(mark))
+            digest = replace(digest, mark=mark, tip_signature=signature)
+        tip = StreamTip(
+            ballot,
+            leading,
+            self._shelf.last,
+            self._shelf.chain,
+            digest,
+            self._voter,
+            self._tip_signature(ballot),
+            bytes(SIGNATURE_BYTES),
+        )
+        body = encode_body(tip)
+        room = DATAGRAM_BODY_BYTES_MAX - DIGEST_BYTES
+        while len(body) > room and digest.transitions:
+            digest = replace(digest, transitions=digest.transitions[1:])
+            body = encode_body(replace(tip, digest=digest))
+        if listeners is not None:
+            left = DATAGRAM_BODY_BYTES_MAX - len(body)
+            digest = replace(digest, listeners=listeners(left))
+            body = encode_body(replace(tip, digest=digest))
+        said = body[:-WORDS_BYTES]
+        words = self._signer.words(said)
+        self._send(b"".join((said, body[-WORDS_BYTES:-SIGNATURE_BYTES], words)))
+
+    def request(self, request: RepairRequest, now_s: float) -> None:
+        """Note a repair request that names this voter; it is served by :meth:`pump`. Listeners
+        may hear of a commit before followers do, so a request may have to wait for it."""
+        self._request(request.first, request.last, now_s + EARLY_S_MAX)
+
+    def _request(self, first: int, last: int, until_s: float) -> None:
+        tip = self._shelf.last
+        early = max(first, tip + 1), last
+        may_wait = early[0] <= last <= tip + EARLY_SLOTS_MAX
+        if first <= tip or not may_wait:
+            self._shelf.request(first, last)
+        if not may_wait:
+            return
+        if early in self._early:
+            self._count("repair.repeated")
+        elif len(self._early) >= REPAIR_RANGES_MAX:
+            self._count("repair.queue_full")
+        else:
+            self._early[early] = until_s
+
+    def expire(self, now_s: float) -> None:
+        """Forget the requests that have waited for their slots for too long."""
+        for early in [early for early, until_s in self._early.items() if now_s >= until_s]:
+            del self._early[early]
+            self._count("repair.not_held")
+
+    @property
+    def awaits_slots(self) -> bool:
+        """Whether a request for repair waits for slots that :meth:`fixed` has not been given."""
+        return bool(self._early)
+
+    @property
+    def waiting(self) -> bool:
+        """Is there something that :meth:`pump` has not sent yet?"""
+        return bool(self._queue) or self._shelf.waiting
+
+    def pump(self, now_s: float) -> bool:
+        """Send a burst of the stream, and then repairs as far as their cap allows. True if
+        something is left for another time."""
+        for _ in range(self._burst_datagrams):
+            if not self._queue:
+                break
+            self._stream_on()
+        while self._queue and self._shelf.last - self._queue[0][0] >= BACKLOG_SLOTS_MAX:
+            self._stream_on()
+        self._shelf.repair(now_s, self._repair)
+        return self.waiting
+
+    def _stream_on(self) -> None:
+        """Send one datagram of what is to be streamed."""
+        first, last = self._queue.popleft()
+        if first < self._shelf.first:  # more bytes than the shelf holds: catch-up serves them
+            self._count("stream.skipped")
+        piece = self._shelf.cut(max(first, self._shelf.first), last)
+        if piece is None:
+            return
+        if piece.after <= last:
+            self._queue.appendleft((piece.after, last))
+        body = self._datagram(piece, repair=False)
+        if body is not None:
+            self._send(body)
+
+    def _repair(self, piece: Piece) -> int:
+        body = self._datagram(piece, repair=True)
+        if body is None:
+            return 0
+        self._send(body)
+        return HEADER_BYTES + len(body)

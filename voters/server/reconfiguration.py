@@ -1,0 +1,317 @@
+"""Changing who votes, as an admin asked for it.
+
+The leader takes a :class:`VoterRequest`, says what must be done first if the cluster would hardly
+live with it (E8), or has the change proposed, and answers once the new voters have fixed a slot.
+Whoever lost the answer asks again, any leader: what is done is not done twice.
+
+It also writes down where a voter is reached, if that has changed for good.
+
+It does not run the algorithm: what is to be proposed or begun is returned as an event, which the
+voter's loop folds in.  Agreement rests on ``trex_core.eras`` alone, and on nothing here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.eras import ERA_SLOTS, era_value, why_no_effect
+from trex_paxos.core.paxos.algorithm import room
+from trex_paxos.core.paxos.state import (
+    Ack,
+    Candidate,
+    Config,
+    Leader,
+    Propose,
+    StartHandOver,
+    State,
+)
+from trex_paxos.core.wire.frames import encode_body
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    Answer,
+    Ballot,
+    Era,
+    EraChange,
+    Eras,
+    Kind,
+    RefusalReason,
+    Seat,
+    Value,
+    VoterRequest,
+    encode_value,
+)
+from trex_paxos.voters.net.address_book import Seats, why_no_seat
+from trex_paxos.voters.server.leadership import Caller, Refuse
+from trex_paxos.voters.server.status import wall_ms
+
+MOVED_S: Final = 10.0
+"""An address that changed for so many seconds is written into the log."""
+
+
+class _Asked(msgspec.Struct):
+    """A request that waits, and what was done for it."""
+
+    caller: Caller
+    request: VoterRequest
+    handed: bool = False
+    """Whether leadership was offered to a voter that stays."""
+    ballot: Ballot = NO_BALLOT
+    slot: int = 0
+    """Under which ballot the change was proposed, and where."""
+
+
+class Membership:
+    """What one voter was asked to change. ``public`` gives the voters' public keys as its
+    credentials have them; ``is_heard`` says whether a voter was heard a moment ago."""
+
+    def __init__(
+        self,
+        config: Config,
+        cluster: ClusterConfig,
+        seats: Seats,
+        public: Callable[[], dict[int, bytes]],
+        is_heard: Callable[[int], bool],
+        refuse: Refuse,
+    ) -> None:
+        self._config = config
+        self._cluster = cluster
+        self._seats = seats
+        self._public = public
+        self._is_heard = is_heard
+        self._refuse = refuse
+        self._asked: list[_Asked] = []
+        self._moved_s: float | None = None
+        """Since when some voter is reached elsewhere than the log says."""
+
+    @property
+    def waiting(self) -> bool:
+        """Whether somebody waits for a change."""
+        return bool(self._asked)
+
+    def take(self, caller: Caller, request: VoterRequest) -> None:
+        """Have a request wait for :meth:`go_on`."""
+        self._asked.append(_Asked(caller, request))
+
+    def go_on(self, state: State) -> Propose | StartHandOver | None:
+        """Answer who can be answered. Returns what is to be done next for the others, if anything;
+        then call it again."""
+        waiting, self._asked = self._asked, []
+        event = None
+        for index, asked in enumerate(waiting):
+            if not asked.caller.open:
+                continue
+            event, over = self._next(state, asked)
+            if not over:
+                self._asked.append(asked)
+            if event is not None:
+                self._asked.extend(waiting[index + 1 :])
+                break
+        return event
+
+    def _next(self, state: State, asked: _Asked) -> tuple[Propose | StartHandOver | None, bool]:
+        """What to do for one request, and whether it is over."""
+        role, eras, request = state.role, state.eras, asked.request
+        if eras is None or not isinstance(role, Leader | Candidate):
+            self._refuse(asked.caller, request.id, RefusalReason.NOT_LEADER)
+            return None, True
+        if _is_done(request, eras.now):
+            if state.fixed >= eras.now.first:
+                asked.caller.reply(Answer(request.id, state.fixed, encode_body(eras)))
+                return None, True
+            if isinstance(role, Leader) and role.next_slot == eras.now.first and room(state)[0]:
+                return Propose((encode_value(Value(Kind.NOOP, role.ballot)),)), False
+            return None, False
+        if isinstance(role, Candidate) or role.handover is not None:
+            return None, False
+        if asked.ballot == role.ballot and state.fixed < asked.slot:
+            return None, False
+        if eras.coming is not None and _is_done(request, eras.coming):
+            return None, False
+        if not self._heard_all(state, role, eras.now):
+            return None, False
+        change = EraChange(request.after, self._wanted(eras.now, request))
+        if why := self._why_not(state, role, eras, change, request):
+            self._refuse(asked.caller, request.id, RefusalReason.MALFORMED, why)
+            return None, True
+        me = self._seats.me
+        if not asked.handed and not any(_same(seat, me) for seat in change.seats):
+            asked.handed = True
+            if heir := self._heir(state, role, change.seats):
+                return StartHandOver(heir), False
+        if not room(state)[0]:
+            return None, False
+        asked.ballot, asked.slot = role.ballot, role.next_slot
+        return self._proposal(role, change), False
+
+    @staticmethod
+    def _proposal(role: Leader, change: EraChange) -> Propose:
+        return Propose((era_value(change, Value(Kind.ERA, role.ballot, wall_ms())),))
+
+    def _wanted(self, era: Era, request: VoterRequest) -> tuple[Seat, ...]:
+        """All seats as they are to be, with the addresses and keys of today."""
+        gone = {*request.remove, *(seat.id for seat in request.add)}
+        stay = [seat for seat in era.seats if seat.id not in gone]
+        seats = (*self._today(stay), *request.add)
+        return tuple(sorted(seats, key=lambda seat: seat.id))
+
+    def _today(self, seats: Iterable[Seat]) -> tuple[Seat, ...]:
+        public = self._public()
+        return tuple(self._seats.today(seat, public) for seat in seats)
+
+    # --- what speaks against it (E8) --------------------------------------------------------
+
+    def _why_not(
+        self, state: State, role: Leader, eras: Eras, change: EraChange, request: VoterRequest
+    ) -> str:
+        """What must be done before this change is proposed; "" if nothing."""
+        if self._config.quorum is not None:
+            return "This cluster does not count by majority, so its voters cannot be changed"
+        if why := why_no_effect(eras, change):
+            return f"{why}. `trex voters` shows those of today"
+        for seat in change.seats:
+            if why := why_no_seat(seat):
+                return f"Voter {seat.id} {why}. Nothing was changed"
+        if why := self._why_not_together(change.seats):
+            return f"The voters cannot be so: {why}. Nothing was changed"
+        fresh = {ack.voter: ack for ack in role.acks if self._is_fresh(state, ack)}
+        old = [ack.voter for ack in fresh.values() if not ack.knows_eras]
+        if old:
+            return (
+                f"{_voters(old).capitalize()} {_are(old, 'runs', 'run')} an older version, which "
+                f"would stop at this change. Upgrade {_it(old)} first"
+            )
+        return self._why_too_few(state, fresh, change, request)
+
+    def _why_not_together(self, seats: tuple[Seat, ...]) -> str:
+        """Why no cluster file could name these voters; "" if one can."""
+        try:
+            self._cluster.with_seats(seats)
+        except ValueError as error:
+            return str(error)
+        return ""
+
+    def _why_too_few(
+        self, state: State, fresh: dict[int, Ack], change: EraChange, request: VoterRequest
+    ) -> str:
+        """Whether a majority of the voters after the change is there and up to date."""
+        fixed = {voter: ack.fixed for voter, ack in fresh.items()}
+        fixed[self._config.voter] = state.fixed
+        new = [seat.id for seat in request.add]
+        fixed = {voter: slot for voter, slot in fixed.items() if voter not in new}
+        fixed.update(zip(new, request.learned, strict=False))  # as the command saw them
+        seats = [seat.id for seat in change.seats]
+        able = [v for v in seats if v in fixed and state.fixed - fixed[v] <= ERA_SLOTS]
+        needed = len(seats) // 2 + 1
+        if len(able) >= needed:
+            return ""
+        # Who only copies the log answers no heartbeat, but it speaks.
+        behind = [v for v in seats if v not in able and (v in fixed or self._is_heard(v))]
+        silent = [v for v in seats if v not in able and v not in behind]
+        why = ""
+        if silent:
+            why = f"{_voters(silent).capitalize()} {_are(silent, 'does', 'do')}n't answer. "
+        if behind:
+            still = f"{_are(behind, 'is', 'are')} still copying the log"
+            why += f"{_voters(behind).capitalize()} {still}. "
+        without = f"Without {_voters(request.remove)}" if request.remove else "After this change"
+        if needed == len(seats):
+            must = f"{_voters(seats)} must {'both ' if needed == 2 else ''}run"
+        else:
+            must = f"{needed} of {_voters(seats)} must run"
+        todo = f"Start {_voters(silent)} first" if silent else "Wait, and try again"
+        return f"{why}{without}, {must}. {todo}"
+
+    def _heard_all(self, state: State, role: Leader, era: Era) -> bool:
+        """Whether a new leader has heard all who are there, or had the time to."""
+        heard = {ack.voter for ack in role.acks} | {self._config.voter}
+        led = state.tick - role.since_tick
+        return heard >= set(era.voters) or led >= self._config.election_ticks_max
+
+    def _is_fresh(self, state: State, ack: Ack) -> bool:
+        """Whether a voter answered one of the last two heartbeats."""
+        return state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
+
+    def _heir(self, state: State, role: Leader, seats: tuple[Seat, ...]) -> int:
+        """The most up to date voter that is here now and keeps its seat; 0: there is none."""
+        assert state.eras is not None
+        stay = {seat.id for seat in seats if state.eras.now.has(seat.id, seat.incarnation)}
+        able = [
+            ack
+            for ack in role.acks
+            if ack.voter in stay and ack.has_room and self._is_fresh(state, ack)
+        ]
+        return max(able, key=lambda ack: (ack.last_accepted, ack.fixed)).voter if able else 0
+
+    # --- addresses --------------------------------------------------------------------------
+
+    def move(self, state: State, now_s: float, level: int) -> Propose | None:
+        """The proposal that writes the addresses of all voters into the log, if that is needed;
+        clients may have no other way to find the leader. To be called about once a second.
+
+        The log of a new cluster holds no addresses. From feature ``level`` 2 on the leader writes
+        them soon. At level 1 it waits until another voter has moved, because older programs stop
+        at such a slot. There, a leader that has moved itself does not notice it: the others pass
+        its address on."""
+        role, eras = state.role, state.eras
+        if (
+            not isinstance(role, Leader)
+            or eras is None
+            or not (self._has_moved(eras.now) or (level > 1 and _lacks_addresses(eras.now)))
+        ):
+            self._moved_s = None
+            return None
+        if self._moved_s is None:
+            self._moved_s = now_s
+        heard = [ack for ack in role.acks if self._is_fresh(state, ack)]
+        if (
+            now_s - self._moved_s < MOVED_S
+            or eras.coming is not None
+            or self._config.quorum is not None
+            or not all(ack.knows_eras for ack in heard)  # who is too old would have to stop
+            or not room(state)[0]
+        ):
+            return None
+        self._moved_s = None
+        change = EraChange(eras.now.slot, self._today(eras.now.seats))
+        if any(map(why_no_seat, change.seats)) or self._why_not_together(change.seats):
+            return None
+        return self._proposal(role, change)
+
+    def _has_moved(self, era: Era) -> bool:
+        return any(self._seats.moved(seat) for seat in era.seats)
+
+
+def _lacks_addresses(era: Era) -> bool:
+    return not all(seat.host for seat in era.seats)
+
+
+def _same(one: Seat, other: Seat) -> bool:
+    return (one.id, one.incarnation) == (other.id, other.incarnation)
+
+
+def _is_done(request: VoterRequest, era: Era) -> bool:
+    """Whether the voters of ``era`` are as was asked."""
+    added = {seat.id for seat in request.add}
+    return all(era.has(seat.id, seat.incarnation) for seat in request.add) and not any(
+        voter in era.voters for voter in request.remove if voter not in added
+    )
+
+
+# --- sentences ------------------------------------------------------------------------------
+
+
+def _voters(ids: Iterable[int]) -> str:
+    *most, last = [str(voter) for voter in ids]
+    return f"voters {', '.join(most)} and {last}" if most else f"voter {last}"
+
+
+def _are(ids: list[int], one: str, many: str) -> str:
+    return one if len(ids) == 1 else many
+
+
+def _it(ids: list[int]) -> str:
+    return "it" if len(ids) == 1 else "them"

@@ -1,0 +1,248 @@
+"""Start a voter: recover what its disk holds, open its ports, and run it while a context is open.
+
+A voter that was told to stop for good leaves a mark in its directory, and is not started again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sys
+import time
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+import anyio
+import msgspec
+
+from trex_paxos.core.access import voter_name, why_not_voter
+from trex_paxos.core.addresses import with_port
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.paxos.state import Config, State, first_state
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.binding import Options, bound
+from trex_paxos.voters.config import Setup, StartError, VoterPaths, voter_paths
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.net.peers import check_sockets
+from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.voter import HaltedError, Voter
+from trex_paxos.voters.storage.journal import Journal, format_journal
+from trex_paxos.voters.storage.segments import JournalError
+from trex_paxos.voters.storage.snapshots import Snapshots
+
+FENCED_FILE: Final = "FENCED"
+"""In a voter's directory: why it must not run again."""
+RECOVERY_PAUSE_S: Final = 0.05
+"""While recovering, other tasks of the loop get their turn this often."""
+
+
+async def recover(
+    journal: Journal, snapshots: Snapshots, machine: Machine, cluster_id: bytes
+) -> tuple[State, Replica, int]:
+    """Newest intact snapshot, then the journal: the state as it was, the applied replica, and the
+    slot of that snapshot (0: none). Raises :class:`JournalError`, or what the machine raises."""
+    state = first_state(cluster_id)
+    replica = Replica(machine, state.chain)
+    snapshot, damaged = snapshots.newest()
+    for text in damaged:
+        log(logging.ERROR, "voter.snapshot.damaged", why=text)
+    if snapshot is not None:
+        replica.restore(snapshot)
+        state = msgspec.structs.replace(
+            state,
+            fixed=snapshot.slot,
+            chain=snapshot.chain,
+            genesis=snapshot.formed,
+            eras=snapshot.eras,
+        )
+    pause_s = time.monotonic() + RECOVERY_PAUSE_S
+    for recovered, runs in journal.replay(state):
+        state = recovered
+        for run in runs:
+            for _ in replica.apply(run):
+                pass
+        if time.monotonic() >= pause_s:
+            await asyncio.sleep(0)
+            pause_s = time.monotonic() + RECOVERY_PAUSE_S
+    return state, replica, snapshot.slot if snapshot is not None else 0
+
+
+def directories(directory: Path, journal_directory: Path | None = None) -> VoterPaths:
+    """Where a voter with the data directory ``directory`` keeps its files."""
+    return VoterPaths(
+        directory, journal_directory or directory / "journal", directory / "snapshots"
+    )
+
+
+def format_voter(
+    cluster: ClusterConfig,
+    voter_id: int,
+    directory: Path,
+    *,
+    journal_directory: Path | None = None,
+) -> int:
+    """Make the first journal of a new voter; returns its incarnation. Once in a voter's life.
+    Raises ``JournalError`` if there is a journal, and ``ConfigError`` for an unknown voter."""
+    cluster.voter(voter_id)
+    paths = directories(directory, journal_directory)
+    return format_journal(paths.journal, cluster.cluster_id_bytes, voter_id)
+
+
+def fence(directory: Path, why: str) -> None:
+    """Leave a mark that this voter must not run again: it was told that its journal is not the
+    one the cluster knows. Without it a rolled-back voter would get in by starting often enough,
+    since each start raises its boot number."""
+    try:
+        with (directory / FENCED_FILE).open("w") as file:
+            file.write(why + "\n")
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        log(logging.ERROR, "voter.fence.failed", why=str(error))
+
+
+def refuse_fenced(directory: Path) -> None:
+    """Raises :class:`JournalError` when :func:`fence` was called here before."""
+    mark = directory / FENCED_FILE
+    if mark.exists():
+        why = mark.read_text(errors="replace").strip()
+        raise JournalError(
+            mark,
+            f"this voter was told to stop for good: {why}. Keep it stopped. Only if its newest "
+            "journal still exists elsewhere, put that back, and then remove this file",
+        )
+
+
+@in_own_task
+async def open_voter(
+    cluster: ClusterSource = None,
+    voter_id: int = 0,
+    directory: Path | str | None = None,
+    machine: Machine | None = None,
+    *,
+    credentials: Path | str | None = None,
+    journal_directory: Path | str | None = None,
+    web: Options | None = None,
+) -> AsyncIterator[Voter]:
+    """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
+
+    ``cluster`` is what ``read_cluster`` returned, a configuration, the path of a cluster file, or
+    None for the one that TREX_CONFIG names. Without ``directory`` and ``journal_directory`` the
+    voter uses those of the cluster file.
+    ``machine`` is the deterministic state machine to replicate (see ``trex_core.machine``); the
+    metadata service unless given.  The journal must have been made by :func:`format_voter` and is
+    in ``directory/journal`` unless ``journal_directory`` says otherwise.  ``credentials`` is the
+    folder of this voter's certificate and keys; without it, the one that TREX_CREDENTIALS names, or
+    ``credentials/voter-N`` beside the cluster file.  When the context is
+    entered the voter has recovered, listens, and takes part; its archive process is starting.  On
+    leaving it hands leadership over, if it leads, for up to HAND_OVER_S seconds, and ends its
+    journal in order.  Needs an asyncio event loop.
+    ``web`` says where metrics and health are served, instead of the cluster file.
+
+    Raises ``ConfigError`` (no such voter, or credentials of no use), ``StartError`` (a port is
+    taken), ``JournalError`` (missing, foreign, in use or damaged journal); ``VoterFailedError`` out
+    of the context, whose body is cancelled, when the voter had to stop itself.
+    """
+    if sys.flags.optimize:
+        raise StartError("a voter does not run under python -O: its assertions are part of it")
+    base = Path()
+    if not isinstance(cluster, ClusterConfig):
+        cluster, base = read_cluster(cluster)
+    entry = cluster.voter(voter_id)
+    limits = cluster.journal
+    started_s = time.monotonic()
+    if directory is None:
+        paths = voter_paths(cluster, voter_id, base)
+    else:
+        paths = directories(Path(directory), Path(journal_directory) if journal_directory else None)
+    refuse_fenced(paths.directory)
+    folder = credentials_folder(base, credentials, voter_name(voter_id))
+    held = Credentials(folder, cluster.cluster_id_bytes)
+    if why := why_not_voter(held.grant, voter_id):
+        raise StartError(f"{folder}: {why}")
+    if not held.keys.signing:
+        raise StartError(f"{folder}: keys.toml holds no key to sign with")
+    journal = Journal.open(
+        paths.journal,
+        cluster.cluster_id_bytes,
+        voter_id,
+        segment_bytes=limits.segment_bytes,
+        retain_bytes=limits.retain_bytes,
+    )
+    voter: Voter | None = None
+    scope, sockets = anyio.CancelScope(), ExitStack()
+    try:
+        if journal.survey.cut is not None:
+            log(logging.WARNING, "voter.journal.cut", voter=voter_id, cut=str(journal.survey.cut))
+        # Before the journal is written: a voter that tries again and again would use up a boot
+        # number and a segment each time.
+        await check_port(entry)
+        asked = web or Options(entry.http, entry.health)
+        site = sockets.enter_context(bound(asked, cluster, held.folder))
+        await check_sockets(cluster, voter_id)
+        snapshots = Snapshots(paths.snapshots)
+        state, replica, snapshot_slot = await recover(
+            journal,
+            snapshots,
+            MetadataMachine() if machine is None else machine,
+            cluster.cluster_id_bytes,
+        )
+        identity = journal.start(state)
+        timing = cluster.timing
+        config = Config(
+            voter=voter_id,
+            voters=cluster.voter_ids,
+            incarnation=identity.incarnation,
+            boot=identity.boot,
+            seed=identity.incarnation ^ identity.boot,
+            heartbeat_ticks=timing.heartbeat_ticks,
+            election_ticks_min=timing.election_ticks_min,
+            election_ticks_max=timing.election_ticks_max,
+        )
+        voter = Voter(cluster, config, state, journal, replica, snapshots, snapshot_slot, held)
+        await voter.bind()
+        setup = Setup(
+            cluster,
+            voter_id,
+            str(paths.directory),
+            str(paths.journal),
+            str(paths.snapshots),
+            str(held.folder),
+            site,
+        )
+        voter.start(ArchiveChild(setup), scope.cancel)
+        log(
+            logging.INFO,
+            "voter.ready",
+            voter=voter_id,
+            client=with_port(entry.host, entry.client_port),
+            boot=identity.boot,
+            promised=str(state.promised),
+            fixed=state.fixed,
+            snapshot=snapshot_slot,
+            took_ms=int((time.monotonic() - started_s) * 1000),
+        )
+        with scope:
+            yield voter
+            await voter.hand_over()
+    finally:
+        with anyio.CancelScope(shield=True):
+            if voter is not None:
+                await voter.aclose()
+            else:
+                journal.close()
+            sockets.close()
+    if voter.failure is not None:
+        cause = voter.failure.__cause__
+        if isinstance(cause, HaltedError):
+            fence(paths.directory, str(voter.failure))
+        raise voter.failure
+    log(logging.INFO, "voter.stopped", voter=voter_id, fixed=voter.state.fixed)

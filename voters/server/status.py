@@ -1,0 +1,321 @@
+"""What a voter reports: its status to who asks, a digest of it in the tips of the stream, and why
+its role changed.
+
+:class:`Report` counts and measures. It decides nothing and sends nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
+from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    Ballot,
+    PeerView,
+    Status,
+    Transition,
+    VoterDigest,
+)
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.process import product_version
+from trex_paxos.voters.net.address_book import Seats
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.storage.journal import Journal
+
+TRANSITIONS_TOLD: Final = 8
+"""So many newest changes of role are in each tip."""
+WHY_CHARS_MAX: Final = 96
+"""Longest reason told with one, in (ASCII) characters."""
+
+
+def wall_ms() -> int:
+    """The wall clock, in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
+def role_name(state: State) -> str:
+    """The role in one word, as in ``VoterDigest.role``."""
+    return type(state.role).__name__.lower()
+
+
+def _own_ballot(role: Role) -> Ballot:
+    return role.ballot if type(role) is Leader or type(role) is Candidate else NO_BALLOT
+
+
+class RoleChange(msgspec.Struct, frozen=True):
+    """What an operator must know of a change of role, or of leader: ``ballot`` is the one stood or
+    led under, or followed."""
+
+    role: str
+    was: str
+    ballot: Ballot
+    leader: int
+    fixed: int
+    why: str
+
+
+def difference(before: State, after: State) -> RoleChange | None:
+    """How the role or the leader changed from one state to another, and why; None if neither
+    did."""
+    role, was = after.role, before.role
+    same_role = type(role) is type(was) and _own_ballot(role) == _own_ballot(was)
+    if same_role and after.leader == before.leader:
+        return None
+    match role:
+        case Leader(ballot=ballot):
+            why = "a quorum promised"
+        case Candidate(ballot=ballot):
+            why = "no other voter hears from a leader"
+        case Polling():
+            ballot, why = after.promised, "no message from a leader for an election timeout"
+        case _:
+            ballot = after.leader
+            if isinstance(was, Leader) and after.promised <= was.ballot:
+                why = "no answer from an accept quorum for an election timeout"
+            elif isinstance(was, Leader | Candidate) and after.promised > was.ballot:
+                why = f"ballot {after.promised} is higher"
+            elif after.leader != NO_BALLOT:
+                why = f"voter {after.leader.voter} leads"
+            else:
+                why = f"promised ballot {after.promised}"
+    return RoleChange(
+        role_name(after), role_name(before), ballot, after.leader.voter, after.fixed, why
+    )
+
+
+def percentiles_us(samples: Iterable[tuple[int, int]]) -> tuple[int, int]:
+    """Median and 99th percentile of (value, weight); 0 of nothing."""
+    ranked = sorted(samples)
+    total = sum(weight for _, weight in ranked)
+    found = [0, 0]
+    for index, wanted in enumerate((total // 2, total * 99 // 100)):
+        below = 0
+        for value, weight in ranked:
+            below += weight
+            if below > wanted:
+                found[index] = value
+                break
+    return found[0], found[1]
+
+
+class Report:
+    """The figures of one running voter, and what it tells of them."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: Config,
+        state: State,
+        journal: Journal,
+        replica: Replica,
+        credentials: Credentials,
+        seats: Seats,
+        snapshot_slot: int,
+    ) -> None:
+        self.counters: Final[dict[str, int]] = {}
+        self.heard_s: Final[dict[int, float]] = {}
+        """When each other voter was heard last, by the clock of the event loop."""
+        self.free_bytes = 0
+        self.snapshot_slot = snapshot_slot
+        """The newest durable snapshot; 0: none."""
+        self._tick_ms = cluster.timing.tick_ms
+        self._config = config
+        self._journal = journal
+        self._replica = replica
+        self._credentials = credentials
+        self._seats = seats
+        self._version = product_version()
+        self._started_s = time.monotonic()
+        self._sync_figures_us = (0, 0)
+        self._transitions: deque[tuple[int, float, RoleChange]] = deque(maxlen=TRANSITIONS_TOLD)
+        self._changed = 0
+        self.commits: Final = Histogram()
+        """How long commits took, whenever this voter led."""
+        self._free_bytes_min = cluster.journal.free_bytes_min
+        self._leader = NO_BALLOT
+        self._leaders = 0
+        """How often another ballot led."""
+        self._quorum_s: float | None = None
+        """When a majority last answered a leader, as far as this voter knows."""
+        started = RoleChange(role_name(state), "", NO_BALLOT, 0, state.fixed, "started")
+        self.changed(started, self._started_s)
+
+    def count(self, name: str) -> None:
+        """Count one occurrence of a named thing (see ``Status.counters``)."""
+        self.counters[name] = self.counters.get(name, 0) + 1
+
+    def changed(self, change: RoleChange, at_s: float) -> None:
+        """Take down a change of role, made at ``at_s`` of ``time.monotonic()``."""
+        self._changed += 1
+        self._transitions.append((self._changed, at_s, change))
+        if (
+            change.role in ("leader", "follower")
+            and change.leader
+            and change.ballot != self._leader
+        ):
+            self._leaders += self._leader != NO_BALLOT  # to find one at the start is no change
+            self._leader = change.ballot
+
+    def measure(self) -> None:
+        """Ask the journal for figures that are too dear for each tip."""
+        self.free_bytes = self._journal.free_bytes()
+        self._sync_figures_us = self._journal.sync_percentiles_us()
+
+    def heard_ms(self, voter: int, now_s: float) -> int:
+        """How long ago another voter was heard, in milliseconds; -1: never."""
+        heard_s = self.heard_s.get(voter)
+        return -1 if heard_s is None else int((now_s - heard_s) * 1000)
+
+    def _quorum_age_ms(self, state: State) -> int:
+        """How long ago a leader had the answer of an accept quorum, and any other voter the word
+        of a leader that had."""
+        role = state.role
+        heard_tick = role.quorum_tick if isinstance(role, Leader) else state.heard_tick
+        return (state.tick - heard_tick) * self._tick_ms
+
+    def _role(self, state: State) -> str:
+        """As :func:`role_name`; but "learner" for a disk that has no seat."""
+        config, eras = self._config, state.eras
+        seated = eras is None or eras.now.has(config.voter, config.incarnation)
+        return role_name(state) if seated else "learner"
+
+    def status(self, state: State, now_s: float, request_id: int) -> Status:
+        """What this voter thinks, for ``trex status``."""
+        config, journal, role = self._config, self._journal, state.role
+        acks = {ack.voter: ack for ack in role.acks} if isinstance(role, Leader) else {}
+        era = state.eras.now if state.eras is not None else None
+        boots = {v: boot for v, disk, boot in state.boots if era is None or era.has(v, disk)}
+        p50, p99 = self._sync_figures_us  # each client asks now and then
+        if not p99:  # there are few syncs to sort, and a second ago there may have been none
+            p50, p99 = journal.sync_percentiles_us()
+        peers = []
+        for voter in voters_now(config, state):
+            if voter == config.voter:
+                continue
+            ack = acks.get(voter)
+            peers.append(
+                PeerView(
+                    voter,
+                    self.heard_ms(voter, now_s),
+                    ack.fixed if ack else 0,
+                    ack.last_accepted if ack else 0,
+                    boots.get(voter, 0),
+                )
+            )
+        return Status(
+            id=request_id,
+            voter=config.voter,
+            role=self._role(state),
+            leader=state.leader.voter,
+            ballot=role.ballot if isinstance(role, Leader | Candidate) else state.leader,
+            promised=state.promised,
+            first_slot=role.first if isinstance(role, Leader | Candidate) else 0,
+            last_accepted=state.last_accepted,
+            fixed=state.fixed,
+            applied=self._replica.applied,
+            chain=state.chain,
+            boot=config.boot,
+            incarnation=config.incarnation,
+            journal_bytes=journal.size_bytes,
+            segments=journal.segments,
+            snapshot_slot=self.snapshot_slot,
+            free_bytes=self.free_bytes,
+            fsync_p50_us=p50,
+            fsync_p99_us=p99,
+            quorum_age_ms=self._quorum_age_ms(state),
+            counters=dict(sorted(self.counters.items())),
+            peers=tuple(peers),
+            version=self._version,
+            uptime_s=int(time.monotonic() - self._started_s),
+            time_ms=wall_ms(),
+            certificate_until_s=self._credentials.holder.not_after_s,
+            greets=True,
+            eras=state.eras,
+            seat=self._seats.me,
+            level=self._replica.level,
+            level_known=self._replica.level_known,
+            others=self._seats.others,
+        )
+
+    def vitals(
+        self, state: State, now_s: float, *, clients: int, listeners: int, revoked: bool
+    ) -> VoterVitals:
+        """How it is, for metrics and health."""
+        if state.leader != NO_BALLOT:
+            alone = isinstance(state.role, Leader) and len(voters_now(self._config, state)) == 1
+            age_s = 0.0 if alone else self._quorum_age_ms(state) / 1000
+            self._quorum_s = max(self._quorum_s or 0.0, now_s - age_s)
+        known_s = self._quorum_s
+        return VoterVitals(
+            at_s=time.monotonic(),
+            pid=os.getpid(),
+            status=self.status(state, now_s, 0),
+            quorum_age_ms=-1 if known_s is None else int(1000 * (now_s - known_s)),
+            votes=self._role(state) != "learner",
+            leader_changes=self._leaders,
+            lacks=0 if state.chase is None else max(0, state.chase.goal - state.fixed),
+            revoked=revoked,
+            clients=clients,
+            sessions=len(self._replica.sessions.open),
+            listeners=listeners,
+            free_bytes_min=self._free_bytes_min,
+            syncs=self._journal.sync_times.durations,
+            commits=self.commits.durations,
+        )
+
+    def digest(self, state: State, now_s: float, commit_us: tuple[int, int]) -> VoterDigest:
+        """The same in short, for each tip. ``commit_us``: how long the newest commits of a leader
+        took, their median and 99th percentile."""
+        config, journal, role = self._config, self._journal, state.role
+        sync_us = self._sync_figures_us
+        since_s = time.monotonic()
+        voters = voters_now(config, state)
+        return VoterDigest(
+            role=self._role(state),
+            promised=state.promised,
+            last_accepted=state.last_accepted,
+            fixed=state.fixed,
+            applied=self._replica.applied,
+            journal_bytes=journal.size_bytes,
+            free_bytes=self.free_bytes,
+            fsync_us=journal.last_sync_us,
+            version=self._version,
+            boot=config.boot,
+            uptime_s=int(since_s - self._started_s),
+            time_ms=wall_ms(),
+            proposed=role.next_slot - 1 if isinstance(role, Leader) else 0,
+            quorum_age_ms=self._quorum_age_ms(state) if state.leader != NO_BALLOT else -1,
+            has_room=state.has_room,
+            snapshot_slot=self.snapshot_slot,
+            fsync_p50_us=sync_us[0],
+            fsync_p99_us=sync_us[1],
+            commit_p50_us=commit_us[0],
+            commit_p99_us=commit_us[1],
+            heard_ms=tuple(
+                0 if voter == config.voter else self.heard_ms(voter, now_s) for voter in voters
+            ),
+            transitions=tuple(
+                Transition(
+                    number,
+                    int((since_s - at_s) * 1000),
+                    change.role,
+                    change.ballot,
+                    change.leader,
+                    change.fixed,
+                    change.why[:WHY_CHARS_MAX],
+                )
+                for number, at_s, change in self._transitions
+            ),
+            certificate_until_s=self._credentials.holder.not_after_s,
+            greets=True,
+            voters=voters,
+        )

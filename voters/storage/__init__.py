@@ -1,0 +1,1 @@
+"""The files of a voter: its journal and its snapshots."""

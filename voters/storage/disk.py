@@ -1,0 +1,122 @@
+"""The system calls of journal and snapshots, in one class that tests replace to inject faults."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+
+class Disk:
+    """Every call to the operating system that the journal and the snapshots make.
+
+    The one seam for faults: tests put in a subclass. All methods raise ``OSError``.
+    """
+
+    def lock(self, path: Path, flags: int) -> int:
+        """Open a file or directory, and lock it for this process until the descriptor is closed."""
+        fd = os.open(path, flags, 0o600)
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BaseException:
+            os.close(fd)
+            raise
+        return fd
+
+    def names(self, directory: Path) -> list[str]:
+        """Names of the files in a directory."""
+        return [path.name for path in directory.iterdir()]
+
+    def read(self, path: Path) -> bytes:
+        """The whole file."""
+        return path.read_bytes()
+
+    def create(self, path: Path) -> int:
+        """Create a file that must not exist yet, for reading and writing by its owner."""
+        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+
+    def reserve(self, fd: int, size_bytes: int) -> None:
+        """Reserve disk blocks; ENOSPC if there are not enough."""
+        os.posix_fallocate(fd, 0, size_bytes)
+
+    def cache_in_pages(self, fd: int, offset: int, size_bytes: int) -> None:
+        """Have the kernel cache this part of a file page by page. For a large write it would take
+        one large unit (a folio), and go through all blocks of that at each later write and sync."""
+        with suppress(OSError):  # only advice
+            os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_WILLNEED)
+
+    def pwrite(self, fd: int, data: bytes, offset: int) -> int:
+        """Write; returns how many bytes were written."""
+        return os.pwrite(fd, data, offset)
+
+    def fdatasync(self, fd: int) -> None:
+        """Wait until the data (and the size) of the file is on the disk."""
+        os.fdatasync(fd)
+
+    def fsync(self, fd: int) -> None:
+        """Wait until the file is on the disk with all its metadata."""
+        os.fsync(fd)
+
+    def sync_directory(self, directory: Path) -> None:
+        """Wait until the names in the directory are on the disk."""
+        fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(fd)
+        finally:
+            os.close(fd)
+
+    def truncate(self, path: Path, size_bytes: int) -> None:
+        """Cut a file to a size and wait until that is on the disk."""
+        fd = os.open(path, os.O_RDWR)
+        try:
+            os.ftruncate(fd, size_bytes)
+            os.fsync(fd)
+        finally:
+            os.close(fd)
+
+    def overwrite(self, path: Path, data: bytes, offset: int) -> None:
+        """Write into a file that exists and wait until all of it is on the disk."""
+        fd = os.open(path, os.O_RDWR)
+        try:
+            write_all(self, fd, data, offset)
+            self.fsync(fd)
+        finally:
+            os.close(fd)
+
+    def rename(self, old: Path, new: Path) -> None:
+        """Rename, replacing what was there."""
+        old.rename(new)
+
+    def unlink(self, path: Path) -> None:
+        """Delete a file."""
+        path.unlink()
+
+    def close(self, fd: int) -> None:
+        """Close a descriptor."""
+        os.close(fd)
+
+    def free_bytes(self, directory: Path) -> int:
+        """Bytes that this user may still write on the file system."""
+        found = os.statvfs(directory)
+        return found.f_bavail * found.f_frsize
+
+
+def write_all(disk: Disk, fd: int, data: bytes, offset: int) -> None:
+    """Write all of ``data``; a short write is an ``OSError`` like any other failure."""
+    written = disk.pwrite(fd, data, offset)
+    if written != len(data):
+        raise OSError(errno.EIO, f"short write: {written} of {len(data)} bytes")
+
+
+@contextmanager
+def naming(path: Path) -> Iterator[None]:
+    """Errors of the system that name no file (those of reads, writes and syncs) name ``path``."""
+    try:
+        yield
+    except OSError as error:
+        if error.filename is not None:
+            raise
+        raise OSError(error.errno, error.strerror, str(path)) from error

@@ -1,0 +1,380 @@
+"""Fixed slots out of the journal and snapshot files of a voter, which may be running.
+
+How a slot is found. No value is kept in memory, only *bases*: places in the journal from which
+``state.replay`` can begin, each a (fixed slot, chain, segment, offset) such that every value above
+that slot is behind it. A segment's header is one, a snapshot is another, and more are noted while
+reading, BASE_SLOTS apart. A :class:`Cursor` replays from a base, which checks the hash chain of
+everything that is read. What is read may not be synced yet, or be half written: a slot is fixed
+whether or not this disk keeps it, and half an entry fails its checksum and counts as "not there
+yet".
+"""
+
+from __future__ import annotations
+
+import os
+from bisect import bisect_right
+from collections import deque
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.paxos.state import (
+    AcceptRecord,
+    FixedRecord,
+    InstallRecord,
+    Record,
+    State,
+    above,
+    replay,
+)
+from trex_paxos.core.snapshot import HEADER_BYTES, SnapshotError
+from trex_paxos.core.snapshot import read_header as read_snapshot_header
+from trex_paxos.core.wire.frames import FrameError, Identity
+from trex_paxos.core.wire.messages import NO_BALLOT, RUN_SLOTS_MAX
+from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.storage.segments import (
+    SECTOR_BYTES,
+    Batch,
+    Entry,
+    SegmentHeader,
+    UnreadableError,
+    read_entry,
+    read_header,
+    segment_name,
+    segment_numbers,
+)
+from trex_paxos.voters.storage.snapshots import snapshot_name, snapshot_slots
+
+BASE_SLOTS: Final = 256
+BASE_BYTES: Final = 1 << 20
+"""While reading, a base is noted after this many slots or bytes. A seek reads at most so much too
+much."""
+READ_BYTES: Final = 1 << 17
+"""Bytes read from a segment at a time, at least."""
+
+
+class DamagedError(Exception):
+    """The journal cannot be read where it must be readable; the voter will say so at its start."""
+
+
+class Head(msgspec.Struct, frozen=True):
+    """The start of a segment: whose it is, its header, and where its first batch begins."""
+
+    number: int
+    identity: Identity
+    header: SegmentHeader
+    end: int
+
+
+class Base(msgspec.Struct, frozen=True):
+    """Replaying can begin at ``offset`` of segment ``number``: all values above slot ``fixed``,
+    where the chain is ``chain``, stand there or later."""
+
+    fixed: int
+    chain: bytes
+    number: int
+    offset: int
+
+
+class Files:
+    """What stands in the journal and snapshot directories: read-only, and looked at again by
+    :meth:`refresh` only. All methods raise ``FileNotFoundError`` when a file was deleted since."""
+
+    def __init__(self, paths: VoterPaths, cluster_id: bytes) -> None:
+        self.paths = paths
+        self.cluster_id = cluster_id
+        self.heads: list[Head] = []
+        self.snapshots: list[tuple[int, bytes]] = []
+        """(slot, chain) of the snapshots, ascending."""
+        self._noted: list[Base] = []
+
+    def refresh(self) -> None:
+        """Look which segments and snapshots came and went."""
+        numbers = segment_numbers(_names(self.paths.journal))
+        present = set(numbers)
+        self.heads = [head for head in self.heads if head.number in present]
+        newest = self.heads[-1].number if self.heads else 0
+        for number in numbers:
+            if number > newest:
+                head = self._head(number)
+                if head is None:
+                    break
+                self.heads.append(head)
+        if self.heads and self._noted and self._noted[0].number < self.heads[0].number:
+            oldest = self.heads[0].number
+            self._noted = [base for base in self._noted if base.number >= oldest]
+        try:
+            slots = snapshot_slots(_names(self.paths.snapshots))
+        except FileNotFoundError:
+            slots = []
+        known = dict(self.snapshots)
+        self.snapshots = [
+            (slot, chain)
+            for slot in slots
+            if (chain := known.get(slot) or self._snapshot_chain(slot)) is not None
+        ]
+
+    def _head(self, number: int) -> Head | None:
+        try:
+            data = self.read(number, 0, 8 * SECTOR_BYTES)
+            identity, header, end = read_header(data, number)
+        except (FileNotFoundError, UnreadableError, FrameError):
+            return None
+        return Head(number, identity, header, end) if self._is_ours(identity) else None
+
+    def _is_ours(self, identity: Identity) -> bool:
+        return identity.cluster_id == self.cluster_id
+
+    def _snapshot_chain(self, slot: int) -> bytes | None:
+        with suppress(FileNotFoundError, SnapshotError):
+            found, chain = read_snapshot_header(self.read_snapshot(slot, 0, HEADER_BYTES))
+            if found == slot:
+                return chain
+        return None
+
+    def read(self, number: int, offset: int, size_bytes: int) -> bytes:
+        """Bytes of a segment; fewer at its end."""
+        return _read(self.paths.journal / segment_name(number), offset, size_bytes)
+
+    def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
+        """Bytes of a snapshot; fewer at its end."""
+        return _read(self.paths.snapshots / snapshot_name(slot), offset, size_bytes)
+
+    def head(self, number: int) -> Head | None:
+        """The start of a segment; None when it is not (or no longer) there."""
+        index = number - self.heads[0].number if self.heads else -1
+        if not 0 <= index < len(self.heads) or self.heads[index].number != number:
+            return None
+        return self.heads[index]
+
+    def note(self, base: Base) -> None:
+        """Remember a place to begin, if there is none near it."""
+        index = bisect_right(self._noted, base.fixed, key=lambda held: held.fixed)
+        if index:
+            before = self._noted[index - 1]
+            near_slots = base.fixed - before.fixed < BASE_SLOTS
+            if near_slots and before.number == base.number:
+                if base.offset - before.offset < BASE_BYTES:
+                    return
+            elif base.fixed == before.fixed:
+                return
+        self._noted.insert(index, base)
+
+    def base_below(self, first: int) -> Base | None:
+        """The place nearest to slot ``first`` from which it can be reached; None: there is none."""
+        best = -1
+        found: Base | None = None
+        index = bisect_right(self._noted, first - 1, key=lambda held: held.fixed)
+        if index:
+            found = self._noted[index - 1]
+            best = found.fixed
+        marks = [(head.header.fixed, head.header.chain) for head in self.heads]
+        for fixed, chain in (*reversed(marks), *reversed(self.snapshots)):
+            if best < fixed < first:
+                start = self._first_with_all_above(fixed)
+                if start is not None:
+                    best = fixed
+                    found = Base(fixed, chain, start.number, start.end)
+        return found
+
+    def _first_with_all_above(self, fixed: int) -> Head | None:
+        for head in reversed(self.heads):
+            if head.header.last_slot <= fixed:
+                return head
+        return None
+
+
+def _names(directory: Path) -> list[str]:
+    with os.scandir(directory) as found:
+        return [entry.name for entry in found]
+
+
+def _read(path: Path, offset: int, size_bytes: int) -> bytes:
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        return os.pread(fd, size_bytes, offset)
+    finally:
+        os.close(fd)
+
+
+class Cursor:
+    """Replays the journal from a base on, entry by entry; ``take`` hands out what is fixed."""
+
+    def __init__(self, files: Files, base: Base) -> None:
+        self._files = files
+        self._number = base.number
+        self._offset = base.offset
+        self._state = State(NO_BALLOT, base.fixed, base.chain, (), None)
+        self._window: deque[tuple[int, int, int]] = deque()
+        """(last slot, segment, offset) of the accepts that may hold slots above the fixed one"""
+        self._data = b""
+        self._data_at = 0
+        self._entry_at = 0
+        self._ready: deque[FixedRun] = deque()
+        self.ready_slots = 0
+        self.ready_bytes = 0
+        """What ``take`` can give."""
+        self.keeps_runs = True
+        """Whether fixed runs are kept for ``take``; the cursor at the tip keeps none."""
+
+    @property
+    def tip(self) -> tuple[int, bytes]:
+        """The newest fixed slot read so far, and the chain there."""
+        return self._state.fixed, self._state.chain
+
+    @property
+    def last_accepted(self) -> int:
+        """The highest slot read so far that is accepted or fixed."""
+        return self._state.last_accepted
+
+    @property
+    def next_slot(self) -> int:
+        """The slot that ``take`` gives next."""
+        return self._ready[0].first if self._ready else self._state.fixed + 1
+
+    def skip_below(self, first: int) -> None:
+        """Forget the fixed slots below ``first``."""
+        while self._ready and self._ready[0].first < first:
+            run = self._pop()
+            if run.last >= first:
+                self._push(_from(run, first))
+
+    def advance(self) -> bool:
+        """Read one entry; False when there is no further one yet. Raises :class:`DamagedError`,
+        and ``FileNotFoundError`` when the segment was deleted."""
+        entry = self._next_entry()
+        if entry is None:
+            return False
+        match entry:
+            case SegmentHeader(fixed=fixed, chain=chain):
+                self._fold(FixedRecord(fixed, chain))
+            case Batch(records=records):
+                for record in records:
+                    self._fold(record)
+                self._note()
+            case _:
+                pass
+        return True
+
+    def _fold(self, record: Record) -> None:
+        state = self._state
+        match record:
+            case InstallRecord(slot=slot, chain=chain) if slot > state.fixed:
+                # The values in between never were in this journal: it goes on above them.
+                self._state = State(NO_BALLOT, slot, chain, above(state.accepted, slot), None)
+                return
+            case AcceptRecord(first=first, values=values):
+                last = first + len(values) - 1
+                if last > state.fixed:
+                    self._window.append((last, self._number, self._entry_at))
+            case _:
+                pass
+        try:
+            self._state, runs = replay(state, record)
+        except ValueError as error:
+            raise DamagedError(f"{segment_name(self._number)}: {error}") from error
+        if self.keeps_runs:
+            self._ready.extend(runs)
+            for run in runs:
+                self.ready_slots += len(run.values)
+                self.ready_bytes += sum(map(len, run.values))
+
+    def _note(self) -> None:
+        fixed, chain = self.tip
+        while self._window and self._window[0][0] <= fixed:
+            self._window.popleft()
+        number, offset = self._window[0][1:] if self._window else (self._number, self._offset)
+        self._files.note(Base(fixed, chain, number, offset))
+
+    def _next_entry(self) -> Entry | None:
+        while True:
+            self._entry_at = self._offset
+            head = self._files.head(self._number)
+            if head is None:
+                raise FileNotFoundError(segment_name(self._number))
+            found = self._read_entry(head.identity)
+            if found is not None:
+                entry, self._offset = found
+                return entry
+            following = self._files.head(self._number + 1)
+            if following is None:
+                return None
+            if self._offset < following.header.previous_end:
+                # It was written before the next segment was, so now it must be readable.
+                self._data = b""
+                found = self._read_entry(head.identity)
+                if found is None:
+                    raise DamagedError(f"{segment_name(self._number)} at byte {self._offset}")
+                entry, self._offset = found
+                return entry
+            self._number, self._offset = following.number, following.end
+            self._data = b""
+            return following.header
+
+    def _read_entry(self, identity: Identity) -> tuple[Entry, int] | None:
+        """The entry at the offset and where it ends; None when it cannot be read (yet)."""
+        size_bytes = 0
+        while True:
+            at = self._offset - self._data_at
+            try:
+                if not 0 <= at < len(self._data):
+                    raise UnreadableError("not read yet")
+                entry, end = read_entry(self._data, at, self._number, identity, self._data_at)
+            except UnreadableError as error:
+                if error.end_at is None:
+                    wanted = READ_BYTES
+                elif error.end_at > len(self._data):
+                    wanted = max(READ_BYTES, error.end_at - at)
+                else:
+                    wanted = max(READ_BYTES, len(self._data))
+                if wanted <= size_bytes:
+                    self._data = b""
+                    return None
+                size_bytes = wanted
+                self._data = self._files.read(self._number, self._offset, size_bytes)
+                self._data_at = self._offset
+            else:
+                return entry, self._data_at + end
+
+    def take(self, bytes_max: int) -> tuple[int, bytes, tuple[bytes, ...], bytes] | None:
+        """Fixed entries that were read: first slot, chain before it, values, chain at the last of
+        them; at least one, at most RUN_SLOTS_MAX and, beyond the first, ``bytes_max`` bytes. None:
+        nothing was read."""
+        if not self._ready:
+            return None
+        first, chain_before = self._ready[0].first, self._ready[0].chain_before
+        chain = chain_before
+        values: list[bytes] = []
+        size = 0
+        while self._ready and self._ready[0].first == first + len(values):
+            run = self._pop()
+            for index, value in enumerate(run.values):
+                size += len(value)
+                if values and (size > bytes_max or len(values) == RUN_SLOTS_MAX):
+                    self._push(_from(run, run.first + index))
+                    return first, chain_before, tuple(values), chain
+                values.append(value)
+                chain = run.chains[index]
+        return first, chain_before, tuple(values), chain
+
+    def _pop(self) -> FixedRun:
+        run = self._ready.popleft()
+        self.ready_slots -= len(run.values)
+        self.ready_bytes -= sum(map(len, run.values))
+        return run
+
+    def _push(self, run: FixedRun) -> None:
+        self._ready.appendleft(run)
+        self.ready_slots += len(run.values)
+        self.ready_bytes += sum(map(len, run.values))
+
+
+def _from(run: FixedRun, first: int) -> FixedRun:
+    """The part of a run from slot ``first`` on."""
+    skip = first - run.first
+    if skip == 0:
+        return run
+    return FixedRun(first, run.chains[skip - 1], run.values[skip:], run.chains[skip:])

@@ -1,0 +1,643 @@
+"""The segment files of a journal: their format, and what recovery accepts. No I/O.
+
+Format
+======
+A journal is a directory of segment files ``<10 digits>.journal``, numbered without a gap, and a
+file ``lock``. A segment is filled with zeros before its first use (so that a sync writes data only,
+no metadata) and is never used twice. It is a sequence of frames of :mod:`trex_core.wire.frames`
+(channel JOURNAL, salt = segment number, counter = offset of the frame in its segment,
+sender/incarnation/boot = the voter's), without padding between them, then zeros. A frame's body is
+::
+
+    offset size field
+    0      4    length of the body with all bits inverted: the length is known to be right
+                before the checksum is looked at
+    4      ..   MessagePack of one entry
+    last   1    0xff: the last sector of a frame is never all zero
+
+An entry is one of
+
+* :class:`SegmentHeader`, the first entry of each segment and nowhere else: the promise, fixed slot,
+  chain and genesis *before* the batch that follows it, the highest slot named in any earlier
+  segment, the end of the segment before, and the size that this file was filled to. So no promise
+  is forgotten when an old segment is deleted: the next header repeats all that still holds.
+* :class:`Batch`: records, and the offset below which this segment was synced before the batch was
+  written (all earlier segments were synced whole). One write is one or more Batch frames, preceded
+  by the header when it opens a segment, followed by one ``fdatasync``.
+* :class:`Stop`: the voter ended in order; nothing follows in this segment.
+
+Reading
+=======
+Only the last write can be unfinished, since the next waits for its sync. So at the first
+unreadable frame, at offset o of segment n, the reader decides:
+
+1. Everything from o on is zero, or the file ends at o: this is the end.
+2. n is not the last segment, or a readable frame behind o names a synced offset above o, or a Stop
+   is among the entries before: synced data was lost. Refused.
+3. The frame is cut off by the end of the file, or one of its 512-byte sectors is still zero: a torn
+   write, which was never synced, so no vote depends on it (etcd's rule). Cut, and reported.
+4. Anything else is damage. Refused.
+
+Files that are missing or too short are damage too: a file is filled, and its name and size are
+durable, before its first use, and a start shortens it only when the header of the next one is
+durable. So the last segment must be as long as its header says (only a batch larger than that can
+be cut off by the end of the file). If it is shorter, its end is lost, or all that was written after
+it. And a segment that was prepared proves that the one before it exists and has its header.
+
+Some damage looks like a torn write: in the very last write only, damage that turns a sector to
+zeros, or any damage in a frame whose values hold an aligned sector of zeros. And if the last
+segment is zero from the start of some entry on, or is gone together with the segment prepared after
+it, it looks as if no more had been written.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.paxos.state import (
+    AcceptRecord,
+    FixedRecord,
+    InstallRecord,
+    LearnedRecord,
+    PromiseRecord,
+    Record,
+    State,
+)
+from trex_paxos.core.wire.frames import (
+    HEADER_BYTES,
+    Channel,
+    Frame,
+    FrameError,
+    Identity,
+    body_bytes,
+    frame,
+    unframe,
+)
+from trex_paxos.core.wire.messages import TCP_BODY_BYTES_MAX, Ballot, Genesis
+
+SEGMENT_SUFFIX: Final = ".journal"
+SECTOR_BYTES: Final = 512
+"""What a disk writes whole or not at all, in bytes."""
+
+_GUARD_BYTES: Final = 4
+_END: Final = b"\xff"
+_OVERHEAD_BYTES: Final = _GUARD_BYTES + len(_END)
+_LENGTH_AT: Final = 56  # offset of the length in a frame's header: the table in wire
+_SAME_BYTES: Final = 20  # magic, version, channel and cluster id: the same in all our frames
+_ALL_ONES: Final = 0xFFFFFFFF
+KEEP: Final = (
+    "Do not repair, delete or format these files. Leave this voter stopped: the cluster works "
+    "without it while a majority of its voters runs. To replace it, see docs/changing-voters.md."
+)
+
+assert HEADER_BYTES + _OVERHEAD_BYTES < SECTOR_BYTES, "a frame's header spans two sectors at most"
+
+
+class JournalError(Exception):
+    """The journal cannot be used. The message says which file, where, and what to do.
+
+    ``path`` is the file or directory, ``offset`` the byte in it (None: the whole).
+    """
+
+    def __init__(self, path: str | Path, why: str, offset: int | None = None) -> None:
+        where = str(path) if offset is None else f"{path} at byte {offset}"
+        super().__init__(f"{where}: {why}")
+        self.path = Path(path)
+        self.offset = offset
+
+
+# --- entries --------------------------------------------------------------------------------
+
+
+class SegmentHeader(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """First entry of a segment. ``last_slot`` is the highest slot named by any record of an
+    earlier segment, ``previous_end`` the end of the segment before, ``size_bytes`` what this file
+    was filled to before its first use (0: it was not), both in bytes."""
+
+    promised: Ballot
+    fixed: int
+    chain: bytes
+    genesis: Genesis | None
+    last_slot: int
+    previous_end: int
+    size_bytes: int = 0
+
+
+class Batch(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """Records, and the offset below which the segment was synced before they were written."""
+
+    synced: int
+    records: tuple[Record, ...]
+
+
+class Stop(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """The voter ended in order; all below ``synced`` was synced."""
+
+    synced: int
+
+
+Entry: TypeAlias = SegmentHeader | Batch | Stop
+
+_encoder = msgspec.msgpack.Encoder()
+_decoder = msgspec.msgpack.Decoder(Entry)
+
+
+def segment_name(number: int) -> str:
+    """File name of a segment."""
+    return f"{number:010d}{SEGMENT_SUFFIX}"
+
+
+def segment_numbers(names: Sequence[str]) -> list[int]:
+    """The numbers of the segments among file names, ascending."""
+    return sorted(
+        int(name[:10])
+        for name in names
+        if len(name) == 10 + len(SEGMENT_SUFFIX)
+        and name.endswith(SEGMENT_SUFFIX)
+        and name[:10].isdecimal()
+    )
+
+
+# --- writing, purely ------------------------------------------------------------------------
+
+
+class Tail(msgspec.Struct, frozen=True):
+    """Where the next batch goes: ``offset`` in segment ``number``. ``last_slot`` is the highest
+    slot named in the journal; ``fresh``: the segment holds nothing but its header."""
+
+    number: int
+    offset: int
+    last_slot: int
+    fresh: bool = True
+
+
+class Write(msgspec.Struct, frozen=True):
+    """``data`` for ``offset`` of segment ``number``; offset 0 opens that segment."""
+
+    number: int
+    offset: int
+    data: bytes
+
+
+def highest_slot(records: Sequence[Record], highest: int = 0) -> int:
+    """The highest slot that any of the records names, if that is above ``highest``."""
+    for record in records:
+        if type(record) is AcceptRecord or type(record) is LearnedRecord:
+            slot = record.first + len(record.values) - 1
+        elif type(record) is FixedRecord:
+            slot = record.last
+        elif type(record) is InstallRecord:
+            slot = record.slot
+        else:
+            continue
+        if slot > highest:  # noqa: PLR1730 - max() takes ten times as long
+            highest = slot
+    return highest
+
+
+def encode_entry(identity: Identity, number: int, offset: int, entry: Entry) -> bytes:
+    """The frame of one entry at ``offset`` of segment ``number``."""
+    data = _encoder.encode(entry)
+    guard = (len(data) + _OVERHEAD_BYTES) ^ _ALL_ONES
+    body = b"".join((guard.to_bytes(_GUARD_BYTES, "big"), data, _END))
+    return frame(identity, Channel.JOURNAL, body, salt=number, counter=offset)
+
+
+def encode_batch(
+    identity: Identity, number: int, offset: int, synced: int, records: tuple[Record, ...]
+) -> bytes:
+    """The bytes of one batch for ``offset`` of segment ``number``, of which all below ``synced``
+    is on the disk: one frame, or several when one would exceed TCP_BODY_BYTES_MAX."""
+    data = encode_entry(identity, number, offset, Batch(synced, records))
+    if len(data) - HEADER_BYTES <= TCP_BODY_BYTES_MAX:
+        return data
+    if len(records) == 1:
+        raise ValueError(f"one record of {len(data)} bytes exceeds the limit of a frame")
+    half = len(records) // 2
+    before = encode_batch(identity, number, offset, synced, records[:half])
+    return before + encode_batch(identity, number, offset + len(before), synced, records[half:])
+
+
+def open_segment(
+    identity: Identity,
+    number: int,
+    state: State,
+    last_slot: int,
+    previous_end: int,
+    size_bytes: int = 0,
+) -> tuple[Write, Tail]:
+    """The header of a new segment, with what holds in ``state`` (whose records all are synced)."""
+    header = SegmentHeader(
+        state.promised, state.fixed, state.chain, state.genesis, last_slot, previous_end, size_bytes
+    )
+    data = encode_entry(identity, number, 0, header)
+    return Write(number, 0, data), Tail(number, len(data), last_slot)
+
+
+def place(
+    identity: Identity, tail: Tail, records: tuple[Record, ...], before: State, segment_bytes: int
+) -> tuple[Write, Tail]:
+    """The one write that adds a batch behind ``tail``, and the tail after it.
+
+    A batch that does not fit opens the next segment, whose header repeats what holds in ``before``,
+    the state before these records; a batch larger than a segment makes that segment larger.
+    """
+    last_slot = highest_slot(records, tail.last_slot)
+    data = encode_batch(identity, tail.number, tail.offset, tail.offset, records)
+    end = tail.offset + len(data)
+    if tail.fresh or end <= segment_bytes:
+        return Write(tail.number, tail.offset, data), Tail(tail.number, end, last_slot, False)
+    header, fresh = open_segment(
+        identity, tail.number + 1, before, tail.last_slot, tail.offset, segment_bytes
+    )
+    data = encode_batch(identity, fresh.number, fresh.offset, 0, records)
+    write = Write(fresh.number, 0, header.data + data)
+    return write, Tail(fresh.number, len(write.data), last_slot, False)
+
+
+# --- reading, purely ------------------------------------------------------------------------
+
+
+class UnreadableError(Exception):
+    """No entry can be read here. ``end_at``: where the frame ends, if its length is certain."""
+
+    def __init__(self, why: str, end_at: int | None = None) -> None:
+        super().__init__(why)
+        self.end_at = end_at
+
+
+def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]:
+    """The header of a segment from its first bytes: whose it is, the header, its end.
+    Raises :class:`UnreadableError`, or :class:`FrameError` for a format version we do not know."""
+    cluster_id = data[4:_SAME_BYTES]
+    try:
+        length = body_bytes(data[:HEADER_BYTES], cluster_id)
+    except FrameError as error:
+        if error.reason == "version" and unframed_version(data):
+            raise
+        raise UnreadableError(error.reason) from error
+    end = HEADER_BYTES + length
+    if not _is_length_certain(data, 0):
+        raise UnreadableError("the length is not certain")
+    found, entry = _open(data, 0, end, cluster_id)
+    if not isinstance(entry, SegmentHeader) or found.salt != number or found.counter != 0:
+        raise UnreadableError("not the header of this segment")
+    return Identity(cluster_id, found.sender, found.incarnation, found.boot), entry, end
+
+
+def unframed_version(data: bytes) -> bool:
+    """Whether the bytes are a journal frame of another format version with a right checksum."""
+    length = int.from_bytes(data[_LENGTH_AT : _LENGTH_AT + 4], "big")
+    whole = data[: HEADER_BYTES + length]
+    crc = zlib.crc32(whole[64:], zlib.crc32(bytes(4), zlib.crc32(whole[:60])))
+    return len(whole) == HEADER_BYTES + length and whole[60:64] == crc.to_bytes(4, "big")
+
+
+def read_entry(
+    data: bytes, at: int, number: int, identity: Identity, base: int = 0
+) -> tuple[Entry, int]:
+    """The entry at ``data[at:]``, where ``data`` begins at byte ``base`` of segment ``number`` of
+    that voter and boot; and where it ends in ``data``. Raises :class:`UnreadableError`."""
+    expected = frame(identity, Channel.JOURNAL, b"", salt=number, counter=base + at)
+    if data[at : at + _LENGTH_AT] != expected[:_LENGTH_AT]:
+        raise UnreadableError("not the header of a frame")
+    if not _is_length_certain(data, at):
+        raise UnreadableError("the length is not certain")
+    end = at + HEADER_BYTES + int.from_bytes(data[at + _LENGTH_AT : at + _LENGTH_AT + 4], "big")
+    _, entry = _open(data, at, end, identity.cluster_id)
+    return entry, end
+
+
+def _is_length_certain(data: bytes, at: int) -> bool:
+    length = int.from_bytes(data[at + _LENGTH_AT : at + _LENGTH_AT + 4], "big")
+    guard = data[at + HEADER_BYTES : at + HEADER_BYTES + _GUARD_BYTES]
+    return guard == (length ^ _ALL_ONES).to_bytes(_GUARD_BYTES, "big")
+
+
+def _open(data: bytes, at: int, end: int, cluster_id: bytes) -> tuple[Frame, Entry]:
+    if end > len(data):
+        raise UnreadableError("cut off by the end of the file", end)
+    try:
+        found = unframe(data[at:end], cluster_id, Channel.JOURNAL)
+        return found, _decoder.decode(memoryview(found.body)[_GUARD_BYTES:-1])
+    except FrameError as error:
+        raise UnreadableError(f"bad {error.reason}", end) from error
+    except (ValueError, RecursionError, OverflowError) as error:
+        raise UnreadableError(f"bad body ({error})", end) from error
+
+
+def _is_zero(data: bytes, start: int, end: int) -> bool:
+    part = data[start:end]
+    return part == bytes(len(part))
+
+
+def _is_torn(data: bytes, at: int, end: int | None) -> bool:
+    """Whether the frame at ``at`` is cut off by the end of the file or has a sector that is still
+    zero. ``end``: its end, None when its header cannot be trusted."""
+    if end is None:
+        end = at + HEADER_BYTES + _OVERHEAD_BYTES
+    if end > len(data):
+        return at > 0  # a segment's header always fits: the file was filled before
+    start = at
+    while start < end:
+        sector_end = (start // SECTOR_BYTES + 1) * SECTOR_BYTES
+        if _is_zero(data, start, sector_end):
+            return True
+        start = sector_end
+    return False
+
+
+def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int | None:
+    """Offset of a readable frame behind ``at`` that says ``at`` had been synced. Whatever its boot
+    number: the header that names it may be what is damaged."""
+    same = frame(Identity(cluster_id), Channel.JOURNAL, b"")[:_SAME_BYTES]
+    found = data.find(same, at + 1)
+    while found >= 0:
+        length = int.from_bytes(data[found + _LENGTH_AT : found + _LENGTH_AT + 4], "big")
+        try:
+            held, entry = _open(data, found, found + HEADER_BYTES + length, cluster_id)
+        except UnreadableError:
+            pass
+        else:
+            here = held.salt == number and held.counter == found
+            if here and isinstance(entry, Batch | Stop) and entry.synced > at:
+                return found
+        found = data.find(same, found + 1)
+    return None
+
+
+class Segment(msgspec.Struct, frozen=True):
+    """One segment as found: whose, its header, the end of its last entry, the size of the file,
+    the highest slot named in it or earlier, and whether it ends with a Stop."""
+
+    number: int
+    identity: Identity
+    header: SegmentHeader
+    end: int
+    size_bytes: int
+    last_slot: int
+    stopped: bool
+
+
+class Cut(msgspec.Struct, frozen=True):
+    """A torn write that was cut: ``size_bytes`` from ``offset`` of segment ``number`` on (0: the
+    whole segment, it had no header yet)."""
+
+    number: int
+    offset: int
+    size_bytes: int
+
+
+class Survey(msgspec.Struct, frozen=True):
+    """What a journal holds: its segments, the torn write to be cut (None: none), and the segment
+    that was prepared but not used (0: none)."""
+
+    segments: tuple[Segment, ...]
+    cut: Cut | None
+    unused: int
+
+    @property
+    def identity(self) -> Identity:
+        """Cluster, voter, incarnation, and the newest boot number."""
+        return self.segments[-1].identity
+
+    @property
+    def last(self) -> Segment:
+        """The newest segment that was used."""
+        return self.segments[-1]
+
+
+def entries(
+    number: int, data: bytes, cluster_id: bytes, is_last: bool, path: str | Path = ""
+) -> Iterator[tuple[int, Entry, Identity, int]]:
+    """The entries of a segment: (offset, entry, whose, end). Returns at the end; raises
+    :class:`JournalError` for damage, :class:`UnreadableError` for a torn write (last segment)."""
+    path = path or segment_name(number)
+    try:
+        identity, header, at = read_header(data, number)
+    except FrameError as error:
+        raise JournalError(
+            path, "written by another version of TRex. Use that version, or a newer one", 0
+        ) from error
+    except UnreadableError as error:
+        _judge(data, 0, number, cluster_id, error, is_last, False, path)
+        raise
+    yield 0, header, identity, at
+    stopped = False
+    while at < len(data) and (data[at] or not _is_zero(data, at, len(data))):
+        try:
+            entry, end = read_entry(data, at, number, identity)
+        except UnreadableError as error:
+            _judge(data, at, number, cluster_id, error, is_last, stopped, path)
+            raise
+        if stopped or isinstance(entry, SegmentHeader) or entry.synced > at:
+            raise JournalError(path, f"an entry that cannot stand here. {KEEP}", at)
+        stopped = isinstance(entry, Stop)
+        yield at, entry, identity, end
+        at = end
+
+
+def _judge(
+    data: bytes,
+    at: int,
+    number: int,
+    cluster_id: bytes,
+    error: UnreadableError,
+    is_last: bool,
+    stopped: bool,
+    path: str | Path,
+) -> None:
+    """Return if the unreadable frame is a torn write; raise :class:`JournalError` if not."""
+    if not is_last:
+        raise JournalError(path, f"damaged ({error}), and later segments exist. {KEEP}", at)
+    if stopped:
+        raise JournalError(path, f"data behind the record of an orderly stop. {KEEP}", at)
+    proof = _proof_of_sync(data, at, number, cluster_id)
+    if proof is not None:
+        raise JournalError(
+            path, f"damaged ({error}); the entry at byte {proof} proves it was synced. {KEEP}", at
+        )
+    if not _is_torn(data, at, error.end_at):
+        raise JournalError(path, f"damaged ({error}): not a torn write. {KEEP}", at)
+
+
+def survey(
+    numbers: Sequence[int],
+    read: Callable[[int], bytes],
+    cluster_id: bytes,
+    voter: int,
+    directory: str | Path = "journal",
+) -> Survey:
+    """Read a whole journal and judge it, by the rules in this module's docstring. Pure but for
+    ``read``, which gives the bytes of a segment. Raises :class:`JournalError`."""
+    directory = Path(directory)
+    if not numbers:
+        raise JournalError(
+            directory,
+            "there is no journal here. If this voter is new, format it: "
+            f"`trex-voter format --id {voter}`. If it ran before, do not format it, because its "
+            "promises are lost with the journal: put the old disk back",
+        ) from FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(directory))
+    found: list[Segment] = []
+    cut: Cut | None = None
+    unused = 0
+    newest = read(numbers[-1])
+    if len(numbers) > 1 and _is_zero(newest, 0, len(newest)):
+        unused, numbers = numbers[-1], numbers[:-1]
+        if unused != numbers[-1] + 1:
+            raise JournalError(
+                directory / segment_name(unused - 1), f"this segment is missing. {KEEP}"
+            )
+    for number in numbers:
+        path = directory / segment_name(number)
+        is_last = number == numbers[-1]
+        if found and number != found[-1].number + 1:
+            raise JournalError(
+                directory / segment_name(found[-1].number + 1), f"this segment is missing. {KEEP}"
+            )
+        data = read(number)
+        try:
+            segment = _survey_segment(number, data, cluster_id, is_last, path)
+        except _TornError as torn:
+            cut = Cut(number, torn.offset, len(data.rstrip(b"\0")) - torn.offset)
+            if torn.segment is None:
+                if unused or not found or found[-1].size_bytes < found[-1].header.size_bytes:
+                    raise JournalError(
+                        path,
+                        "the header is lost, and it was synced, because the next segment exists, "
+                        f"or the one before it was shortened or is gone. {KEEP}",
+                        0,
+                    ) from torn
+                break
+            segment = torn.segment
+        _check_order(found, segment, cluster_id, voter, path)
+        found.append(segment)
+    return Survey(tuple(found), cut, unused)
+
+
+class _TornError(Exception):
+    def __init__(self, offset: int, segment: Segment | None) -> None:
+        super().__init__(offset)
+        self.offset = offset
+        self.segment = segment
+
+
+def _survey_segment(
+    number: int, data: bytes, cluster_id: bytes, is_last: bool, path: Path
+) -> Segment:
+    segment: Segment | None = None
+    end = filled_bytes = 0
+    try:
+        for _, entry, identity, end in entries(number, data, cluster_id, is_last, path):
+            match entry:
+                case SegmentHeader():
+                    segment = Segment(
+                        number, identity, entry, end, len(data), entry.last_slot, False
+                    )
+                    last_slot, stopped = entry.last_slot, False
+                    filled_bytes = entry.size_bytes if is_last else 0
+                case Batch(records=records):
+                    last_slot = max(last_slot, highest_slot(records))
+                case Stop():
+                    stopped = True
+    except UnreadableError as error:
+        _check_size(data, filled_bytes, path)
+        if segment is not None:
+            segment = msgspec.structs.replace(segment, end=end, last_slot=last_slot)
+        raise _TornError(end, segment) from error
+    assert segment is not None, "entries() gives a header first or raises"
+    _check_size(data, filled_bytes, path)
+    return msgspec.structs.replace(segment, end=end, last_slot=last_slot, stopped=stopped)
+
+
+def _check_size(data: bytes, filled_bytes: int, path: Path) -> None:
+    if len(data) < filled_bytes:
+        raise JournalError(
+            path,
+            f"the file ends here, but it was filled up to byte {filled_bytes} before its first "
+            f"use. Its end, or the segment that came after it, is lost. {KEEP}",
+            len(data),
+        )
+
+
+def _check_order(
+    found: list[Segment], segment: Segment, cluster_id: bytes, voter: int, path: Path
+) -> None:
+    who = segment.identity
+    if who.cluster_id != cluster_id:
+        raise JournalError(
+            path,
+            f"this journal belongs to cluster {who.cluster_id.hex()}, not to {cluster_id.hex()}. "
+            "Check the cluster file and the voter's directory",
+            0,
+        )
+    if who.sender != voter:
+        raise JournalError(
+            path,
+            f"this journal belongs to voter {who.sender}, not to voter {voter}. "
+            "Check --id and the voter's directory",
+            0,
+        )
+    if not found:
+        return
+    before = found[-1]
+    if who.incarnation != before.identity.incarnation or who.boot < before.identity.boot:
+        raise JournalError(path, f"not the successor of the segment before it. {KEEP}", 0)
+    if segment.header.previous_end != before.end or segment.header.last_slot != before.last_slot:
+        raise JournalError(
+            path.with_name(segment_name(before.number)),
+            f"ends at byte {before.end}, but the next segment says it was synced up to byte "
+            f"{segment.header.previous_end}. {KEEP}",
+            before.end,
+        )
+
+
+def first_needed(found: Survey, base_slot: int, directory: str | Path = "journal") -> int:
+    """Index of the segment from which a journal is replayed onto a snapshot at ``base_slot`` (0:
+    none). Raises :class:`JournalError` when slots above the snapshot were in deleted segments."""
+    for index in range(len(found.segments) - 1, -1, -1):
+        if found.segments[index].header.last_slot <= base_slot:
+            return index
+    raise JournalError(
+        directory,
+        f"the journal begins above slot {found.segments[0].header.last_slot}, but the newest "
+        f"intact snapshot is at slot {base_slot}. If you still have a newer snapshot file of this "
+        f"voter, put it back into its snapshots folder. {KEEP}",
+    )
+
+
+def records_of(
+    found: Survey, read: Callable[[int], bytes], base_slot: int, directory: str | Path = "journal"
+) -> Iterator[tuple[int, int, Record]]:
+    """The records to fold with ``state.replay`` onto the state at ``base_slot``, each with its
+    segment and offset. A segment's header counts as a promise and a fixed slot."""
+    for segment in found.segments[first_needed(found, base_slot, directory) :]:
+        data = read(segment.number)[: segment.end]
+        for offset, entry, _, _ in entries(segment.number, data, segment.identity.cluster_id, True):
+            match entry:
+                case SegmentHeader(promised=promised, fixed=fixed, chain=chain):
+                    yield segment.number, offset, PromiseRecord(promised)
+                    yield segment.number, offset, FixedRecord(fixed, chain)
+                case Batch(records=records):
+                    for record in records:
+                        yield segment.number, offset, record
+                case Stop():
+                    pass
+
+
+def recover(
+    segments: Sequence[tuple[int, bytes]], cluster_id: bytes, voter: int, base_slot: int = 0
+) -> tuple[Survey, tuple[Record, ...]]:
+    """Survey and records of a journal that is held in memory (the simulator's disk). The next
+    boot opens segment ``survey.last.number + 1`` with ``open_segment``. Pure.
+    Raises :class:`JournalError`."""
+    held = dict(segments)
+    found = survey(sorted(held), held.__getitem__, cluster_id, voter)
+    return found, tuple(r for _, _, r in records_of(found, held.__getitem__, base_slot))
