@@ -1,7 +1,7 @@
 """The tool that tests the tests: its edits fit the source, and it tells a kill from all else.
 
 A sample of what ``python -m tests.mutants`` plays in minutes; which mutants there are, and what
-must notice each, stands in ``tests/mutants/catalogue.py``.
+must notice each, stands in ``tests/mutants/catalogue/``.
 """
 
 from __future__ import annotations

@@ -1,34 +1,17 @@
-"""The mutants: which rule of which file each breaks, and the test that must notice.
+"""Mutants of the algorithm and the learner that share their edits with the simulator.
 
-One file for each part of the product; those of the algorithm and the learner share their edits with
-the simulator (``tests/simulator/mutants.py``), which plays them in whole worlds; here each has a
-test of its own that notices within seconds. D1 to D9 are the defects of the ancestors.
+The simulator (``tests/simulator/mutants.py``) runs them in whole clusters. Here each has a test
+that notices it within seconds. D1 to D9 are defects of earlier Paxos implementations.
 """
-
-from __future__ import annotations
 
 from typing import Final
 
-from tests.mutants.accepting import ACCEPTING
-from tests.mutants.carry import CARRY
-from tests.mutants.core import CORE
-from tests.mutants.disk import DISK
-from tests.mutants.follow import FOLLOW
-from tests.mutants.http import HTTP
-from tests.mutants.listeners import LISTENERS
-from tests.mutants.locks import LOCKS
-from tests.mutants.plans import PLANS
-from tests.mutants.quick import QUICK
-from tests.mutants.reads import READS
-from tests.mutants.recovery import RECOVERY
-from tests.mutants.six import SIX
-from tests.mutants.sources import LEARNER, PAXOS
-from tests.mutants.state import STATE
 from tests.mutants.tree import Mutant
-from tests.mutants.voters import VOTERS
 from tests.simulator.mutants import LEARNER_MUTANTS as SIMULATED_LEARNERS
 from tests.simulator.mutants import MUTANTS as SIMULATED
 
+PAXOS = "trex_core/paxos/algorithm.py"
+LEARNER = "trex_core/stream/learner.py"
 _PAPER = "tests/core/paxos/test_paper.py::"
 _EXHAUSTIVE = "tests/core/paxos/test_exhaustive.py::"
 _LEARNER = "tests/core/stream/test_learner.py::"
@@ -66,22 +49,4 @@ def _of_simulator(file: str) -> tuple[Mutant, ...]:
     return tuple(found)
 
 
-MUTANTS: Final = (
-    *_of_simulator(PAXOS),
-    *_of_simulator(LEARNER),
-    *CORE,
-    *DISK,
-    *VOTERS,
-    *LISTENERS,
-    *CARRY,
-    *FOLLOW,
-    *HTTP,
-    *READS,
-    *RECOVERY,
-    *SIX,
-    *STATE,
-    *LOCKS,
-    *PLANS,
-    *QUICK,
-    *ACCEPTING,
-)
+MUTANTS = (*_of_simulator(PAXOS), *_of_simulator(LEARNER))

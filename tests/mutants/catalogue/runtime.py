@@ -1,0 +1,153 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of the files in ``src/trex_paxos/runtime/``."""
+
+from tests.mutants.tree import one
+
+FORKS = "src/trex_paxos/runtime/aio/forks.py"
+AUTH = "src/trex_paxos/runtime/http/auth.py"
+CONNECTION = "src/trex_paxos/runtime/http/connection.py"
+CREDENTIALS = "src/trex_paxos/runtime/http/credentials.py"
+ACCEPTOR = "src/trex_paxos/runtime/net/acceptor.py"
+FANOUT = "src/trex_paxos/runtime/net/fanout.py"
+SOCKETS = "src/trex_paxos/runtime/net/sockets.py"
+UNIX = "src/trex_paxos/runtime/net/unix.py"
+
+MUTANTS = (
+    one(
+        "fork-disturbs-its-parent",
+        "a forked process leaves the connection of its parent alone",
+        FORKS,
+        "                    os.dup2(closed.fileno(), descriptor, inheritable=False)\n",
+        "                    pass\n",
+        "test_embedding.py::test_an_asynchronous_client_is_left_to_the_process_that_opened_it",
+    ),
+    one(
+        "http-any-origin",
+        "pages of other sites read nothing",
+        AUTH,
+        "        if origin is not None and origin != f",
+        "        if origin and not origin and origin != f",
+        "listeners/http/test_service.py::test_no_web_page_reads_what_is_on_loopback",
+    ),
+    one(
+        "http-any-host",
+        "a name that a web page has point here is not this machine",
+        AUTH,
+        "        if self._is_local and self._host and not self._is_own(host):\n",
+        "        if self._is_local and self._host and not host:\n",
+        "listeners/http/test_service.py::test_no_web_page_reads_what_is_on_loopback",
+    ),
+    one(
+        "http-no-certificate",
+        "who asks from elsewhere needs a certificate if there is no token",
+        AUTH,
+        "        if self._is_local and self._tokens is None:\n",
+        "        if self._tokens is None:\n",
+        "listeners/http/test_service.py::test_elsewhere_a_certificate_of_the_cluster_is_needed",
+    ),
+    one(
+        "http-revoked-may-ask",
+        "a revoked certificate is refused, also in the middle of a stream",
+        AUTH,
+        "        if holder.serial in await self._revoked():\n",
+        "        if False:\n",
+        "listeners/http/test_service.py::test_elsewhere_a_certificate_of_the_cluster_is_needed",
+    ),
+    one(
+        "http-status-for-all",
+        "what a voter knows of its cluster is not for everybody",
+        AUTH,
+        '("/livez", "/readyz", "/metrics")\n',
+        '("/livez", "/readyz", "/metrics", "/status")\n',
+        "listeners/http/test_service.py::test_elsewhere_a_certificate_of_the_cluster_is_needed",
+    ),
+    one(
+        "accepted-beyond-the-limit",
+        "a connection that is closed makes room for one other only",
+        CONNECTION,
+        "        self.connections.discard(self)  # or",
+        "        # or",
+        "runtime/test_acceptor.py::test_a_crowd_does_not_exceed_the_limit_of_http_connections",
+    ),
+    one(
+        "http-any-token",
+        "a token must be one of the file's",
+        CREDENTIALS,
+        "and any(known)",
+        "and bool(known)",
+        "listeners/http/test_service.py::test_with_a_token_file_nobody_asks_without_a_token",
+    ),
+    one(
+        "accepted-and-cancelled",
+        "a connection is closed also if its task has not begun",
+        ACCEPTOR,
+        "        while self.new:\n            self.drop_oldest()\n",
+        "        for task in self._tasks:\n            task.cancel()\n",
+        "runtime/test_acceptor.py::test_no_connection_outlives_its_server[archive]",
+    ),
+    one(
+        "accepted-all-at-once",
+        "one connection is accepted per pass of the loop",
+        ACCEPTOR,
+        "        await asyncio.sleep(0)\n",
+        "",
+        "runtime/test_acceptor.py::test_a_server_that_stops_leaves_a_crowd_to_its_successor",
+    ),
+    one(
+        "slow-follower-is-hoarded-for",
+        "what a follower does not take is lost to it, and held for nobody",
+        FANOUT,
+        "        if self._transport.get_write_buffer_size() + len(data) <= FOLLOWER_BYTES_MAX:\n",
+        "        if self._stuck_s is None:\n",
+        "runtime/test_fanout.py::test_a_follower_that_takes_nothing_loses_datagrams_then_its_connection",
+    ),
+    one(
+        "stream-goes-in-circles",
+        "nobody follows who gets the stream through itself",
+        FANOUT,
+        "        if follow.instance in path:\n",
+        "        if follow.instance == path[0]:\n",
+        "runtime/test_fanout.py::test_who_gets_no_stream_or_gets_it_through_the_asker_carries_none",
+    ),
+    one(
+        "busy-follower-blames-the-feed",
+        "a feed is silent only if nothing waits after a time in which its reader was busy",
+        FANOUT,
+        "        for _ in range(2):  # after",
+        "        for _ in range(1):  # after",
+        "runtime/test_fanout.py::test_a_feed_is_not_silent_because_its_reader_was_busy",
+        dies_of="ConnectionError",
+    ),
+    one(
+        "archives-carry-what-archives-carry",
+        "an archive carries to others only what its own voter says",
+        FANOUT,
+        "        to = [each for each in self._followers if own or not each.follow.own]\n",
+        "        to = list(self._followers)\n",
+        "runtime/test_fanout.py::test_all_followers_get_each_datagram_in_order_and_an_archive_only_its_owners",
+    ),
+    one(
+        "late-name-service-moves-a-voter",
+        "a name means the same address to a voter as to others, however early it asked",
+        SOCKETS,
+        "    if others and not found:\n",
+        "    if not others:\n",
+        "runtime/test_sockets.py::test_a_name_service_that_comes_up_meanwhile_gives_the_same_address_as_later",
+    ),
+    one(
+        "ipv6-comes-first",
+        "a name that has addresses of both kinds means its IPv4 address where there is a way to it",
+        SOCKETS,
+        "    if any(map(_has_way, found)):\n        return found\n",
+        "",
+        "runtime/test_sockets.py::test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_is_a_way",
+    ),
+    one(
+        "http-socket-for-all",
+        "the unix socket is its owner's alone",
+        UNIX,
+        "        inode = make_private(path)  # before anybody can connect\n",
+        "        inode = 0\n",
+        "listeners/http/test_service.py::test_the_service_lives_beside_its_listener_and_ends_with_it",
+    ),
+)

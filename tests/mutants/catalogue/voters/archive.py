@@ -1,0 +1,67 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of the files in ``voters/archive/``."""
+
+from tests.mutants.tree import one
+
+ANSWERS = "voters/archive/answers.py"
+SERVER = "voters/archive/server.py"
+STREAM_RELAY = "voters/archive/stream_relay.py"
+
+MUTANTS = (
+    one(
+        "each-reads-a-snapshot-for-itself",
+        "a snapshot is read once, however many ask for it first",
+        ANSWERS,
+        "            if reading is None or (reading.done() and reading.exception() is not None):\n",
+        "            if reading is None or not reading.done() or reading.exception() is not None:\n",
+        "voters/archive/test_archive.py::test_a_snapshot_is_read_once_however_many_ask_for_it_first",
+    ),
+    one(
+        "offer-below-what-is-asked",
+        "a snapshot is offered only to whom it brings something",
+        ANSWERS,
+        "            if slot < first:\n                continue\n",
+        "            if slot < first - 1:\n                continue\n",
+        "voters/archive/test_archive.py::test_a_snapshot_is_offered_only_if_it_reaches_what_is_asked_for",
+    ),
+    one(
+        "signed-end-is-not-the-last-slot",
+        "an answer's signed end is the last slot it holds",
+        ANSWERS,
+        "                end = self._signer.signed_tip(first + len(values) - 1, chain)\n",
+        "                end = self._signer.signed_tip(first + len(values), chain)\n",
+        "voters/archive/test_archive.py::test_follows_a_journal_that_is_being_written",
+    ),
+    one(
+        "fixed-instead-of-accepted",
+        "a voter tells the highest slot that it has accepted: one that it does not know to be fixed may be acknowledged",
+        ANSWERS,
+        ".last_accepted)",
+        ".tip[0])",
+        "voters/archive/test_archive.py::test_the_highest_accepted_slot_is_told_as_soon_as_it_is_written",
+    ),
+    one(
+        "followers-take-the-places-of-catch-up",
+        "followers do not keep others from catching up",
+        SERVER,
+        "                self._open.pop(writer, None)  # followers have places of their own\n",
+        "",
+        "voters/archive/test_archive.py::test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good",
+    ),
+    one(
+        "archive-without-a-pace",
+        "a listener never slows a commit",
+        SERVER,
+        "self._send(writer, answer, pace)",
+        "self._send(writer, answer)",
+        "voters/archive/test_rate_limit.py::test_a_listener_that_repeats_itself_waits_and_nobody_else_does",
+    ),
+    one(
+        "reports-go-in-circles",
+        "what another archive passes on goes to the voter and no further",
+        STREAM_RELAY,
+        "        if not archive:\n",
+        "        if datagrams:\n",
+        "voters/archive/test_stream_relay.py::test_what_an_archive_passes_on_goes_to_the_voter_and_no_further",
+    ),
+)

@@ -1,0 +1,120 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of the files in ``voters/net/``."""
+
+from tests.mutants.tree import one
+
+ADDRESS_BOOK = "voters/net/address_book.py"
+CATCHUP = "voters/net/catchup.py"
+CLIENTS = "voters/net/clients.py"
+FRAME_SERVER = "voters/net/frame_server.py"
+PEERS = "voters/net/peers.py"
+WRITE_BATCHING = "voters/net/write_batching.py"
+
+MUTANTS = (
+    one(
+        "old-disk-is-heard",
+        "what a disk without a seat says is dropped",
+        ADDRESS_BOOK,
+        "        return (voter, incarnation) in self._disks\n",
+        "        return any(voter in era.voters for era in self._eras)\n",
+        "voters/net/test_peers.py::test_a_disk_without_a_seat_is_not_heard_and_the_other_of_its_voter_is",
+    ),
+    one(
+        "address-of-the-file-only",
+        "a voter is reached where it says that it is",
+        ADDRESS_BOOK,
+        "        for seat in (*said, *held, *passed_on, *file):\n",
+        "        for seat in file:\n",
+        "voters/net/test_peers.py::test_a_voter_is_reached_where_it_says_that_it_is",
+        dies_of="TimeoutError",
+    ),
+    one(
+        "addresses-are-not-passed-on",
+        "a voter is also sought where it said to others that it is",
+        ADDRESS_BOOK,
+        "        for seat in (*said, *held, *passed_on, *file):\n",
+        "        for seat in (*said, *held, *file):\n",
+        "voters/server/test_reconfiguration.py::test_an_address_that_others_pass_on_comes_before_the_files",
+    ),
+    one(
+        "revoked-archive-is-believed",
+        "a voter learns nothing from who shows a revoked certificate",
+        CATCHUP,
+        "            if holder.serial in self.revoked:\n",
+        "            if not holder.serial:\n",
+        "voters/archive/test_archive.py::test_a_voter_learns_nothing_from_who_was_revoked",
+    ),
+    one(
+        "rights-are-not-asked",
+        "each request is asked of the certificate it came under",
+        CLIENTS,
+        "            if why := why_denied(grant, request, self._names):\n",
+        '            if why := "":\n',
+        "voters/net/test_clients.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
+    ),
+    one(
+        "revoked-client-is-served",
+        "who holds a revoked certificate is refused",
+        CLIENTS,
+        "        if client.holder.serial in self.revoked:\n",
+        "        if not client.holder.serial:\n",
+        "voters/net/test_clients.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
+    ),
+    one(
+        "who-went-away-still-waits",
+        "a client that goes away leaves nothing behind at the leader",
+        CLIENTS,
+        "        self.server.on_gone(self)\n",
+        "",
+        "voters/server/test_watches.py::test_nothing_is_left_of_who_gives_up_or_goes_away",
+        dies_of="ExceptionGroup",
+    ),
+    one(
+        "greetings-without-limit",
+        "only so many handshakes are under way",
+        FRAME_SERVER,
+        "            self.drop_oldest()\n",
+        "",
+        "runtime/test_acceptor.py::test_the_oldest_handshakes_make_room_for_new_ones",
+    ),
+    one(
+        "links-of-who-has-gone-stay-open",
+        "links close when a voter has no seat any more",
+        PEERS,
+        "        for peer in self._links.keys() - peers:\n",
+        "        for peer in ():\n",
+        "voters/net/test_peers.py::test_links_open_and_close_with_the_seats",
+    ),
+    one(
+        "said-to-another-voter",
+        "what is said to one voter is nothing to another",
+        PEERS,
+        "                if part.receiver not in (0, self._me.id):\n",
+        "                if part.receiver < 0:\n",
+        "voters/net/test_peers.py::test_what_is_said_to_one_voter_is_nothing_to_another",
+    ),
+    one(
+        "secret-told-to-an-impostor",
+        "a voter's secret is told to that voter only",
+        PEERS,
+        "        if why_not_voter(holder.grant, self._peer):\n",
+        "        if not holder.grant.name:\n",
+        "voters/net/test_peers.py::test_who_answers_with_another_voters_certificate_is_told_nothing",
+    ),
+    one(
+        "voter-feeds-an-archive-without-followers",
+        "a voter hands over what it says only while somebody follows",
+        PEERS,
+        "        if self._pair is not None and self._pair.followed(self._loop.time()):\n",
+        "        if self._pair is not None:\n",
+        "voters/net/test_peers.py::test_an_archive_that_hangs_or_has_ended_costs_the_voter_nothing",
+    ),
+    one(
+        "gathering-holds-up-everybody",
+        "only regulars wait",
+        WRITE_BATCHING,
+        " and not self._is_urgent",
+        "",
+        "voters/net/test_write_batching.py::test_any_other_client_ends_the_wait",
+    ),
+)
