@@ -52,7 +52,7 @@ from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import CatchupRequest, Follow
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import Feed, open_feed
+from trex_paxos.runtime.net.fanout import FollowerFeed, open_feed
 from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.net.peers import multicast_receiver
 
@@ -126,7 +126,7 @@ class Followers:
                     feed.leave()
             await anyio.sleep(AGAIN_S)
 
-    async def _use(self, feed: Feed, role: Role) -> None:
+    async def _use(self, feed: FollowerFeed, role: Role) -> None:
         if role in ("stopped", "gone"):
             transport = feed._writer.transport  # noqa: SLF001 - what no follower does
             transport.pause_reading()

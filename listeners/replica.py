@@ -52,15 +52,15 @@ from trex_paxos.core.snapshot import (
 )
 from trex_paxos.core.stream.learner import (
     CatchupFailed,
-    CatchUpFrom,
+    CatchupFrom,
     CatchupIn,
-    Clock,
     HelperHeard,
     Installed,
     LearnerConfig,
     LearnerEvent,
     RepairHeard,
     StreamIn,
+    TimeIs,
     first_state,
     learn,
 )
@@ -336,7 +336,7 @@ class Follower:
         """Set once it has reached that."""
         self._wake_ms: int | None = None
         self._arrived: deque[LearnerEvent | _Jump] = deque()
-        self._wanted: CatchUpFrom | None = None
+        self._wanted: CatchupFrom | None = None
         self._wanted_event = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._joined, self._over = asyncio.Event(), asyncio.Event()
@@ -432,7 +432,7 @@ class Follower:
     async def _own(self) -> None:
         """The one task that changes anything."""
         source = self.source
-        self._learn(Clock(self.now_ms()))
+        self._learn(TimeIs(self.now_ms()))
         while True:
             # Half a millisecond more, so that the clock truly shows the millisecond asked for.
             until_s = None if self._wake_ms is None else (self._wake_ms + 0.5) / 1000
@@ -489,7 +489,7 @@ class Follower:
                             self._observer.heard(sender, message)
             now_ms = self.now_ms()
             if self._wake_ms is not None and now_ms >= self._wake_ms:
-                self._learn(Clock(now_ms))
+                self._learn(TimeIs(now_ms))
             if arrived:
                 source.wake()
         finally:

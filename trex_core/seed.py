@@ -4,7 +4,7 @@ A seed is a snapshot and, behind it, what its voter had accepted above that slot
 is a seed too. Format, big endian::
 
     snapshot   as :mod:`trex_core.snapshot` says
-    tail       MessagePack of :class:`Tail`
+    tail       MessagePack of :class:`SeedTail`
     end        8 length of the tail, 6 magic "TxSeed", 2 format version (1),
                32 BLAKE2b-256 of all bytes before these 32
 """
@@ -41,7 +41,7 @@ _END: Final = struct.Struct(">Q6sH32s")
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
-class Tail(msgspec.Struct, frozen=True, array_like=True):
+class SeedTail(msgspec.Struct, frozen=True, array_like=True):
     """What a snapshot does not say: the id and name of its cluster, and, if it was salvaged, the
     voter and incarnation it is from, the highest slot that this voter knew of, what it had accepted
     above the snapshot, and the chain at earlier slots, to compare with those of other voters."""
@@ -55,7 +55,7 @@ class Tail(msgspec.Struct, frozen=True, array_like=True):
     chains: tuple[tuple[Number, bytes], ...] = ()
 
 
-_tail: Final = msgspec.msgpack.Decoder(Tail)
+_tail: Final = msgspec.msgpack.Decoder(SeedTail)
 
 
 class Seed(msgspec.Struct, frozen=True):
@@ -63,7 +63,7 @@ class Seed(msgspec.Struct, frozen=True):
 
     name: str
     snapshot: Snapshot
-    tail: Tail = Tail()
+    tail: SeedTail = SeedTail()
 
 
 class Merged(msgspec.Struct, frozen=True):
@@ -91,7 +91,7 @@ class SeedError(ValueError):
     """Seeds that do not belong together; the text names them."""
 
 
-def encode_seed(snapshot: Iterable[bytes], tail: Tail) -> Iterator[bytes]:
+def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
     """The bytes of a seed, given those of its snapshot, in pieces."""
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
     for piece in snapshot:
@@ -103,14 +103,14 @@ def encode_seed(snapshot: Iterable[bytes], tail: Tail) -> Iterator[bytes]:
     yield data + end + digest.digest()
 
 
-def split_seed(data: bytes) -> tuple[bytes, Tail]:
+def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
     """The bytes of the snapshot in a seed, unverified, and the tail, verified. Raises
     :class:`SnapshotError`."""
     if len(data) < _END.size:
-        return data, Tail()
+        return data, SeedTail()
     length, magic, version, digest = _END.unpack_from(data, len(data) - _END.size)
     if magic != MAGIC:
-        return data, Tail()
+        return data, SeedTail()
     if version != FORMAT_VERSION:
         raise SnapshotError(f"version: seed {version} is unknown here, only {FORMAT_VERSION} is")
     whole = memoryview(data)[:-DIGEST_BYTES]

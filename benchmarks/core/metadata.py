@@ -37,7 +37,7 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberLeave,
     MemberUpdate,
-    Rejected,
+    RejectedResult,
     Txn,
     decode_result,
     encode_command,
@@ -97,7 +97,7 @@ def changes_of(state: MetadataState, commands: Sequence[Command]) -> list[tuple[
     found = []
     for slot, command in enumerate(commands, state.slot + 1):
         state, result, changes = apply(state, slot, encode_command(command))
-        assert not isinstance(decode_result(result), Rejected), (command, result)
+        assert not isinstance(decode_result(result), RejectedResult), (command, result)
         found.append(changes)
     return found
 

@@ -14,7 +14,7 @@ import msgspec
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.state import StateError, state_chunks, state_from
-from trex_paxos.core.seed import Merged, Seed, SeedError, Tail, decode_seed, encode_seed, merge
+from trex_paxos.core.seed import Merged, Seed, SeedError, SeedTail, decode_seed, encode_seed, merge
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest
 from trex_paxos.listeners.replica import STORE_FILE
@@ -70,7 +70,7 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
         decode_snapshot(data)
     except SnapshotError as error:
         raise Unavailable(f"the snapshot of voter {chosen} arrived damaged: {error}") from error
-    tail = Tail(driver.cluster.cluster_id_bytes, driver.cluster.name)
+    tail = SeedTail(driver.cluster.cluster_id_bytes, driver.cluster.name)
     return b"".join(encode_seed([data], tail))
 
 
@@ -90,7 +90,7 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
         raise ConfigError(f"{path} is empty")
     machine = state_chunks(held.metadata)
     pieces = encode_snapshot(held.slot, held.chain, held.genesis, held.sessions, machine, held.eras)
-    return b"".join(encode_seed(pieces, Tail(cluster.cluster_id_bytes, cluster.name)))
+    return b"".join(encode_seed(pieces, SeedTail(cluster.cluster_id_bytes, cluster.name)))
 
 
 async def _written(driver: Driver, voter: int, least: int, deadline_s: float) -> int:

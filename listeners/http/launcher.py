@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.runtime.http.binding import Options, Site, bound
-from trex_paxos.runtime.supervisor import Child
+from trex_paxos.runtime.http.binding import HttpOptions, Site, bound
+from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.http.service"
 LOG: Final = logging.getLogger("trex.listener")
@@ -34,13 +34,13 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def service(options: Options, setup: Setup) -> Iterator[Child]:
+def service(options: HttpOptions, setup: Setup) -> Iterator[Supervisor]:
     """The HTTP service with ``options``, to be run. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
         arguments = (MODULE, msgspec.json.encode(setup, enc_hook=str).decode())
         fields = {"name": setup.name, "address": options.http or options.health}
-        yield Child(arguments, LOG, "listener.http", fields, fds=site.fds)
+        yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
 
 
 def decode_setup(text: str) -> Setup:

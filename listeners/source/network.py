@@ -19,7 +19,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.listeners.source.catchup import CatchupAnswer, Conversation
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.voter_set import Voters
-from trex_paxos.runtime.net.sockets import NotYetError
+from trex_paxos.runtime.net.sockets import AddressError
 
 Heard: TypeAlias = tuple[int, StreamMessage]
 """(voter id of the sender, 0 for a listener's repair request or report; the message)"""
@@ -32,7 +32,7 @@ class SourceError(OSError):
         return self.strerror or super().__str__()
 
 
-class NotYetSourceError(SourceError, NotYetError):
+class NotYetSourceError(SourceError, AddressError):
     """It cannot be joined now, but may be later: its interface is missing."""
 
 

@@ -34,7 +34,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.stream.proof import tip_of
-from trex_paxos.core.stream.read_batching import Silence
+from trex_paxos.core.stream.read_batching import ReadBatching
 from trex_paxos.core.stream.repair_cache import Piece
 from trex_paxos.core.stream.roster import (
     REPORTS_PER_S_MAX,
@@ -79,7 +79,7 @@ from trex_paxos.runtime.net.fanout import Fanout
 from trex_paxos.runtime.net.sockets import (
     ANY_INTERFACE,
     JOIN_AGAIN_S,
-    NotYetError,
+    AddressError,
     join,
     join_again,
     missing_interface,
@@ -344,8 +344,8 @@ class Source:
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self._refresh_s = 0.0
-        self._stream_silence = Silence()
-        self._repair_silence = Silence()
+        self._stream_silence = ReadBatching()
+        self._repair_silence = ReadBatching()
         self._cluster = cluster
         self._fanout = Fanout(
             self._identity,
@@ -422,7 +422,7 @@ class Source:
             return self._interface
         try:
             return stream_address(self._cluster)
-        except NotYetError:
+        except AddressError:
             return way_to_voters(self._cluster)
 
     @property

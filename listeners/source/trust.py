@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.stream.proof import Proof
-from trex_paxos.core.stream.repair_cache import Shelf
+from trex_paxos.core.stream.repair_cache import RepairCache
 from trex_paxos.core.wire.address_marks import Marks, mark_in
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Verifier
 from trex_paxos.core.wire.messages import (
@@ -80,7 +80,7 @@ class Trust:
         self._forged = 0.0  # of late, and passed over
         self._forged_s = 0.0
         self.proof: Final = Proof(self._verify, self._count)
-        self.shelf: Final = Shelf(
+        self.shelf: Final = RepairCache(
             self._count,
             cluster.stream.repair_bytes_per_s_max,
             slots_max=SHELF_SLOTS_MAX,

@@ -27,7 +27,7 @@ from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.net.fanout import AskedOtherError, Feed, open_feed
+from trex_paxos.runtime.net.fanout import AskedOtherError, FollowerFeed, open_feed
 
 ASKED_MAX: Final = 16
 """Most voters and listeners that are asked before a pause."""
@@ -66,9 +66,9 @@ def _named(answer: ConnectionError) -> set[_Place]:
     return {_Place(0, *place) for place in map(helper_address, found) if place is not None}
 
 
-def _leave(asked: asyncio.Task[Feed | ConnectionError]) -> None:
+def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
     """Somebody else was quicker."""
-    if not asked.cancelled() and isinstance(answer := asked.result(), Feed):
+    if not asked.cancelled() and isinstance(answer := asked.result(), FollowerFeed):
         answer.leave()
 
 
@@ -87,7 +87,7 @@ class Following:
         take: Callable[[Sequence[bytes]], bool],
         moved: Callable[[], None],
     ) -> None:
-        self.feed: Feed | None = None
+        self.feed: FollowerFeed | None = None
         """Where the stream comes from now, if it is unicast."""
         self.joined = True
         """Whether the multicast group is joined."""
@@ -180,7 +180,7 @@ class Following:
             self._said = self.way
             log_event(LOG, logging.INFO, "listener.stream.changed", {"way": self._said})
 
-    async def _hear(self, feed: Feed) -> bool:
+    async def _hear(self, feed: FollowerFeed) -> bool:
         """Take what ``feed`` brings, as long as it is to come that way. Whether it brought what
         voters say."""
         self.feed = feed
@@ -201,16 +201,16 @@ class Following:
         await feed.aclose()
         return self._fed_s > since_s
 
-    def _is_no_way(self, feed: Feed) -> bool:
+    def _is_no_way(self, feed: FollowerFeed) -> bool:
         return self._follow.instance in feed.path or len(feed.path) > PATH_MAX
 
-    async def _found(self, revoked: Revoked) -> Feed | None:
+    async def _found(self, revoked: Revoked) -> FollowerFeed | None:
         """Somebody who carries the stream here; None if all that were asked do not. Who is slow to
         answer is not waited for: the next is asked meanwhile."""
         places = deque(self._archives())
         known = set(places)
         left = ASKED_MAX
-        asked: dict[asyncio.Task[Feed | ConnectionError], _Place] = {}
+        asked: dict[asyncio.Task[FollowerFeed | ConnectionError], _Place] = {}
         troubles = []
         try:
             while asked or (places and left):
@@ -224,7 +224,7 @@ class Following:
                 )
                 for task in done:
                     place, answer = asked.pop(task), task.result()
-                    if isinstance(answer, Feed):
+                    if isinstance(answer, FollowerFeed):
                         self._place = place
                         return answer
                     troubles.append(f"{place}: {answer}")
@@ -237,7 +237,7 @@ class Following:
         self._trouble = "; ".join(troubles[: len(self._voters().ids)])
         return None
 
-    async def _ask(self, place: _Place, revoked: Revoked) -> Feed | ConnectionError:
+    async def _ask(self, place: _Place, revoked: Revoked) -> FollowerFeed | ConnectionError:
         """Follow whoever is there; or why not."""
         check = partial(why_not_ask, place.voter or VOTER_ID_MAX + 1, revoked)
         context, own = self._credentials.client, self._identity

@@ -18,7 +18,7 @@ from trex_paxos.core.seed import (
     NOT_FORMED,
     Seed,
     SeedError,
-    Tail,
+    SeedTail,
     decode_seed,
     encode_seed,
     merge,
@@ -30,7 +30,7 @@ from trex_paxos.core.wire.messages import Ballot, Era, Eras, Genesis, Seat
 CLUSTER = bytes(range(16))
 GENESIS = Genesis((1, 2, 3, 4, 5), (11, 12, 13, 14, 15))
 RUNS = (Run(8, Ballot(0, 2, 1), (b"one", b"two")),)
-TAIL = Tail(CLUSTER, "here", 2, 12, 9, RUNS, ((6, bytes(32)), (7, b"c" * 32)))
+TAIL = SeedTail(CLUSTER, "here", 2, 12, 9, RUNS, ((6, bytes(32)), (7, b"c" * 32)))
 
 
 def snapshot(slot=7, genesis=GENESIS):
@@ -43,7 +43,7 @@ def test_what_goes_in_comes_out():
     assert seed.tail == TAIL
     assert (seed.name, seed.snapshot.slot, seed.snapshot.machine) == ("2.seed", 7, b"machine")
     alone = decode_seed("a", snapshot())
-    assert (alone.snapshot, alone.tail) == (seed.snapshot, Tail())
+    assert (alone.snapshot, alone.tail) == (seed.snapshot, SeedTail())
 
 
 def test_every_flipped_byte_and_every_cut_is_noticed():
@@ -111,7 +111,7 @@ class Model:
             known = tuple(enumerate(chains[: fixed + 1]))[-chance.randint(1, 9) :]
             last = max(fixed, *self.accepted[voter], 0)
             found = Snapshot(fixed, chains[fixed], GENESIS, NO_SESSIONS, b"")
-            tail = Tail(CLUSTER, "", voter, 10 + voter, last, runs, known)
+            tail = SeedTail(CLUSTER, "", voter, 10 + voter, last, runs, known)
             self.seeds[voter] = Seed(f"{voter}.seed", found, tail)
 
     def merged(self, voters):
@@ -142,23 +142,23 @@ def test_the_merge_is_what_was_promised(number):
 
 
 def seed(name="a", slot=7, genesis=GENESIS, chain=b"c" * 32, tail=None):
-    return Seed(name, Snapshot(slot, chain, genesis, NO_SESSIONS, b""), tail or Tail(CLUSTER))
+    return Seed(name, Snapshot(slot, chain, genesis, NO_SESSIONS, b""), tail or SeedTail(CLUSTER))
 
 
 def test_seeds_of_different_clusters_are_refused_by_name():
     others = (
-        seed("b", tail=Tail(bytes(16))),
-        seed("b", tail=Tail(), genesis=Genesis((1, 2, 3), (1, 2, 3))),
+        seed("b", tail=SeedTail(bytes(16))),
+        seed("b", tail=SeedTail(), genesis=Genesis((1, 2, 3), (1, 2, 3))),
     )
     for other in others:
         with pytest.raises(SeedError, match=r"^a and b are from different clusters"):
             merge([seed(), other])
     # what does not say where it is from, or was never formed, fits
-    merge([seed(), seed("b", tail=Tail()), seed("c", 1, genesis=NOT_FORMED)])
+    merge([seed(), seed("b", tail=SeedTail()), seed("c", 1, genesis=NOT_FORMED)])
 
 
 def test_seeds_that_contradict_each_other_are_refused_by_name():
-    known = Tail(CLUSTER, chains=((7, b"x" * 32),))
+    known = SeedTail(CLUSTER, chains=((7, b"x" * 32),))
     with pytest.raises(SeedError, match=r"^a and b contradict each other at slot 7"):
         merge([seed(), seed("b", 9, tail=known)])
     runs = (Run(8, Ballot(0, 2, 1), (b"one", b"other")),)
@@ -169,7 +169,7 @@ def test_seeds_that_contradict_each_other_are_refused_by_name():
 def test_a_backup_alone_is_one_and_a_foreign_disk_does_not_count_as_a_voter():
     merged = merge([seed()])
     assert (merged.is_backup, merged.is_whole, merged.salvaged) == (True, False, ())
-    foreign = merge([seed(tail=TAIL), seed("b", tail=Tail(CLUSTER, "", 3, 99))])
+    foreign = merge([seed(tail=TAIL), seed("b", tail=SeedTail(CLUSTER, "", 3, 99))])
     assert (foreign.is_backup, foreign.salvaged) == (False, (2,))
     unformed = merge([seed(genesis=NOT_FORMED, tail=TAIL)])
     assert (unformed.is_whole, unformed.salvaged, unformed.voters) == (False, (2,), ())
@@ -182,7 +182,7 @@ def test_at_the_border_of_an_era_a_majority_of_both_is_needed(border):
     eras = Eras(Era(1, 1, 1, old), Era(2, border, 3, new))
 
     def merged(*voters):
-        tails = [Tail(CLUSTER, "", each, 10 + each, 9, RUNS) for each in voters]
+        tails = [SeedTail(CLUSTER, "", each, 10 + each, 9, RUNS) for each in voters]
         found = Snapshot(7, b"c" * 32, GENESIS, NO_SESSIONS, b"", eras)
         return merge([Seed(f"{tail.voter}.seed", found, tail) for tail in tails])
 
@@ -200,4 +200,4 @@ def test_a_new_life_begins_above_every_slot_that_was_known():
         (2 * LIFE_SLOTS + 5, 3 * LIFE_SLOTS),
     ):
         assert merge([seed(slot=last)]).first_slot == first
-        assert merge([seed(tail=Tail(CLUSTER, last_slot=last))]).first_slot == first
+        assert merge([seed(tail=SeedTail(CLUSTER, last_slot=last))]).first_slot == first

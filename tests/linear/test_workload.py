@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     ConfigEntry,
     ConfigPut,
-    Rejected,
+    RejectedResult,
     TxnDone,
     decode_result,
     encode_command,
@@ -44,9 +44,9 @@ def test_a_pair_does_what_one_key_does():
         if isinstance(done, TxnDone) and done.held:
             assert first.slot == slot and len(changes) == 2
         elif isinstance(done, TxnDone):
-            assert isinstance(first, Rejected) and whole(KEY, done.results)[1] == first.slot
+            assert isinstance(first, RejectedResult) and whole(KEY, done.results)[1] == first.slot
         else:
-            assert isinstance(first, Rejected) and done.reason == first.reason
+            assert isinstance(first, RejectedResult) and done.reason == first.reason
 
 
 def test_a_part_of_a_transaction_is_told():

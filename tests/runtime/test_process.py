@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from trex_paxos.core.cluster import ConfigError, parse_cluster
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.runtime.net.sockets import NotYetError
+from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.runtime.process import SERVICE_WAIT_S, START_WAIT_S, look_up, missing, start_wait_s
 
 
@@ -26,7 +26,7 @@ def caused(number: int, file: str | None = None) -> ConfigError:
 @pytest.mark.parametrize(
     ("error", "comes"),
     [
-        (NotYetError("no such name"), True),
+        (AddressError("no such name"), True),
         (NotYetValidError("not valid before tomorrow"), True),
         (ExpiredError("expired yesterday"), False),
         (caused(errno.ENOSPC, "/journal"), True),
@@ -68,5 +68,5 @@ async def test_a_start_waits_for_the_interface_of_a_stream_that_needs_one(mode):
     if mode != "multicast":
         await asked
         return
-    with pytest.raises(NotYetError, match="eth99"):
+    with pytest.raises(AddressError, match="eth99"):
         await asked

@@ -13,7 +13,7 @@ from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.runtime.net import sockets
 from trex_paxos.runtime.net.sockets import (
-    NotYetError,
+    AddressError,
     address_of,
     addresses_of,
     interfaces,
@@ -82,7 +82,7 @@ def test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_
     ]
     assert addresses_of("db1") == ["10.0.0.1"]
     assert addresses_of("db6") == ["2001:db8::1"]
-    with pytest.raises(NotYetError, match=r"db2 has no address here.* /etc/hosts"):
+    with pytest.raises(AddressError, match=r"db2 has no address here.* /etc/hosts"):
         address_of("db2")
     ip("route del default dev v0")
     assert addresses_of("db1") == ["10.0.0.1", "2001:db8::1"], "there is a way to neither"
@@ -174,7 +174,7 @@ def test_what_each_form_of_interface_means_here(interface, address):
 
 @pytest.mark.parametrize("interface", ["203.0.113.0/24", "eth99"])
 def test_an_interface_that_is_not_here_is_an_error_that_says_what_is(interface):
-    with pytest.raises(NotYetError) as caught:
+    with pytest.raises(AddressError) as caught:
         stream_address(cluster("127.0.0.1", interface=interface))
     for part in (f'no interface "{interface}"', "lo 127.0.0.1", "[stream]", '"auto"'):
         assert part in str(caught.value)
@@ -183,7 +183,9 @@ def test_an_interface_that_is_not_here_is_an_error_that_says_what_is(interface):
 def test_one_file_finds_the_interface_of_each_machine(names):
     hosts = ("10.9.0.1", "10.9.0.2", "db3")
     with own_network():
-        with pytest.raises(NotYetError, match=r"no way .* to a voter\. 10\.9\.0\.1: Network is un"):
+        with pytest.raises(
+            AddressError, match=r"no way .* to a voter\. 10\.9\.0\.1: Network is un"
+        ):
             stream_address(cluster(*hosts, interface="auto"))
         ip("link add w0 type veth peer name w1")
         ip("address add 192.168.7.1/24 dev w0")
@@ -196,7 +198,7 @@ def test_one_file_finds_the_interface_of_each_machine(names):
         assert stream_address(cluster(*hosts, interface="0.0.0.0")) == "0.0.0.0", "as always"
         # Not the loopback address for as long as a voter elsewhere is not known yet.
         names["db1"] = "127.0.1.1"
-        with pytest.raises(NotYetError, match="db2"):
+        with pytest.raises(AddressError, match="db2"):
             stream_address(cluster("db1", "db2", "db4", interface="auto"))
 
 
@@ -242,7 +244,7 @@ def test_the_interface_that_leads_to_the_voters_is_found_for_either_kind_of_grou
 @pytest.mark.usefixtures("network")
 @pytest.mark.parametrize("interface", ["lo", "fd00::9", "auto"])
 def test_an_interface_without_ipv6_multicast_is_an_error_that_says_so(interface):
-    with pytest.raises(NotYetError, match="the loopback interface does not have") as caught:
+    with pytest.raises(AddressError, match="the loopback interface does not have") as caught:
         stream_address(cluster("::1", interface=interface, group=GROUP_IPV6))
     assert "v0 fd00::1" in str(caught.value)
 

@@ -18,7 +18,7 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     Ballot,
-    CatchUp,
+    Catchup,
     ChainReport,
     HandOver,
     Heartbeat,
@@ -379,7 +379,7 @@ def long_plan_is_found_again(core: ModuleType, check_steps: bool = True) -> None
     for _ in range(4 * SETTLE_TICKS):
         table.tick(*rest)
         for _ in range(20):
-            table.drop(of(CatchUp))
+            table.drop(of(Catchup))
             table.drop(lambda x: x.target not in rest)
             if not table.deliver():
                 break

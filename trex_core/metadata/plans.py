@@ -31,7 +31,7 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberLeave,
     MemberUpdate,
-    Rejected,
+    RejectedResult,
     decode_result,
     encode_command,
 )
@@ -116,7 +116,7 @@ def member_after(
     rows = [] if member is None else [msgspec.structs.replace(member, lease=0)]
     _, result, changes = apply(state_of(0, rows), 1, encode_command(command))
     outcome = decode_result(result)
-    if isinstance(outcome, Rejected):
+    if isinstance(outcome, RejectedResult):
         raise PlanError(outcome.detail)
     (change,) = changes
     assert change.new is None or isinstance(change.new, Member)

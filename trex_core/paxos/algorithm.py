@@ -63,8 +63,8 @@ from trex_paxos.core.paxos.state import (
     Ack,
     Beat,
     Candidate,
-    CatchUpFailed,
-    Chase,
+    CatchupFailed,
+    CatchupState,
     Config,
     DiskRoom,
     Effects,
@@ -106,9 +106,8 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     Ballot,
-    CatchUp,
+    Catchup,
     ChainReport,
-    Fenced,
     Fetch,
     Fetched,
     Genesis,
@@ -123,6 +122,7 @@ from trex_paxos.core.wire.messages import (
     Prepare,
     Promise,
     Refused,
+    StaleJournal,
     Tip,
     Value,
     encode_value,
@@ -170,7 +170,7 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
             turn.on_beat()
         case Learn():
             turn.on_learn(event)
-        case CatchUpFailed(voter=voter):
+        case CatchupFailed(voter=voter):
             turn.on_catch_up_failed(voter)
         case Install():
             turn.on_install(event)
@@ -183,7 +183,7 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
     return turn.state, Effects(tuple(turn.records), tuple(turn.sends), tuple(turn.fixed))
 
 
-def room(state: State) -> tuple[int, int]:
+def window_left(state: State) -> tuple[int, int]:
     """How many slots and bytes of values a Propose may carry now; (0, 0) unless leading, not
     draining, and with window and slots of its era to spare."""
     role = state.role
@@ -349,7 +349,7 @@ class _Turn:
             if disk == incarnation:
                 known = boot
         if event.boot < known:
-            self.send(sender, Fenced(2, known, incarnation))
+            self.send(sender, StaleJournal(2, known, incarnation))
             return False
         if event.boot > known:
             kept = tuple(heard for heard in self.state.boots if heard[1] != incarnation)
@@ -394,12 +394,12 @@ class _Turn:
                 self.on_hand_over(sender, message)
             case ChainReport():
                 self.on_chain_report(sender, message)
-            case Fenced():
+            case StaleJournal():
                 self.on_fenced(message)
-            case CatchUp():  # pragma: no branch - there is no other message
+            case Catchup():  # pragma: no branch - there is no other message
                 pass  # an instruction to one's own shell; from outside it means nothing
 
-    def on_fenced(self, message: Fenced) -> None:
+    def on_fenced(self, message: StaleJournal) -> None:
         config = self.config
         if (
             message.reason == 2
@@ -832,7 +832,7 @@ class _Turn:
     # --- phase 2 ----------------------------------------------------------------------------
 
     def on_propose(self, values: tuple[bytes, ...]) -> None:
-        slots, size = room(self.state)
+        slots, size = window_left(self.state)
         if values and len(values) <= slots and size > 0:
             self.propose(values)
 
@@ -936,7 +936,7 @@ class _Turn:
         between and wait for the election only."""
         eras, flying = self.state.eras, self.leading().next_slot - self.state.fixed
         if eras is not None and eras.coming is not None and flying <= FILL_SLOTS:
-            self.propose_noops(min(room(self.state)[0], FILL_SLOTS))
+            self.propose_noops(min(window_left(self.state)[0], FILL_SLOTS))
 
     # --- fixing -----------------------------------------------------------------------------
 
@@ -1091,7 +1091,7 @@ class _Turn:
     def fill_up(self, last_accepted: int) -> None:
         """Somebody holds an accept above one's last slot: fix all up to there, with no-ops."""
         role = self.leading()
-        slots, _ = room(self.state)
+        slots, _ = window_left(self.state)
         self.propose_noops(min(last_accepted - role.next_slot + 1, slots, RUN_SLOTS_MAX))
 
     def propose_noops(self, count: int) -> None:
@@ -1169,21 +1169,21 @@ class _Turn:
             return
         if chase is None:
             due = self.state.tick + CHASE_PATIENCE_TICKS
-            self.set(chase=Chase(0, hint, goal, 0, due))
+            self.set(chase=CatchupState(0, hint, goal, 0, due))
         elif goal > chase.goal:
             self.set(chase=_replace(chase, goal=goal))
 
     def learn_news(self) -> None:
         """E7: ask an archive whether there is something newer."""
         if self.state.chase is None:
-            self.set(chase=Chase(0, 0, self.state.fixed + 1, 0, self.state.tick))
+            self.set(chase=CatchupState(0, 0, self.state.fixed + 1, 0, self.state.tick))
 
     def tick_chase(self) -> None:
         chase = self.state.chase
         if chase is not None and self.state.tick >= chase.until_tick:
             self.ask(chase)
 
-    def ask(self, chase: Chase) -> None:
+    def ask(self, chase: CatchupState) -> None:
         """Ask the next voter in turn: first who told, then the others. A follower without room on
         its disk waits for room: what it learned would be journalled as what it accepts is."""
         if not self.state.has_room and not isinstance(self.state.role, Leader):
@@ -1201,7 +1201,7 @@ class _Turn:
         voter = peers[(start + chase.attempt) % len(peers)]
         until = self.state.tick + CHASE_ROUNDS_MAX * self.config.election_ticks_max
         self.set(chase=_replace(chase, asked=voter, attempt=chase.attempt + 1, until_tick=until))
-        self.send(voter, CatchUp(self.state.fixed + 1))
+        self.send(voter, Catchup(self.state.fixed + 1))
 
     def on_catch_up_failed(self, voter: int) -> None:
         chase = self.state.chase

@@ -178,7 +178,7 @@ class Leader(msgspec.Struct, frozen=True):
 Role: TypeAlias = Follower | Polling | Candidate | Leader
 
 
-class Chase(msgspec.Struct, frozen=True):
+class CatchupState(msgspec.Struct, frozen=True):
     """A catch-up under way. ``goal`` is a slot known to be fixed; ``hint`` is who told. Until
     somebody is asked ``asked`` is 0; at ``until_tick`` the next voter is asked."""
 
@@ -216,7 +216,7 @@ class State(msgspec.Struct, frozen=True):
     """Elections tried since a leader was heard; grows the back-off."""
     boots: tuple[tuple[int, int, int], ...] = ()
     """(voter, incarnation, highest boot number heard)"""
-    chase: Chase | None = None
+    chase: CatchupState | None = None
     has_room: bool = True
     """Whether the own journal disk has room for accepts."""
     halted: str = ""
@@ -283,7 +283,7 @@ class Learn(msgspec.Struct, frozen=True, gc=False):
     tip_slot: int
 
 
-class CatchUpFailed(msgspec.Struct, frozen=True, gc=False):
+class CatchupFailed(msgspec.Struct, frozen=True, gc=False):
     """The catch-up conversation with ``voter`` failed or was sent away: try another."""
 
     voter: int
@@ -326,7 +326,7 @@ Event: TypeAlias = (
     | Receive
     | Propose
     | Learn
-    | CatchUpFailed
+    | CatchupFailed
     | Install
     | StartHandOver
     | DiskRoom

@@ -63,7 +63,7 @@ class LearnerConfig(msgspec.Struct, frozen=True):
     far_behind_slots: int = 2000
 
 
-class Piece(msgspec.Struct, frozen=True, gc=False):
+class EarlyRun(msgspec.Struct, frozen=True, gc=False):
     """A run that came too early: slots from ``first``, the chain before it."""
 
     first: int
@@ -118,7 +118,7 @@ class LearnerState(msgspec.Struct, frozen=True):
     slot: int
     chain: bytes
     tip: int = 0
-    buffer: tuple[Piece, ...] = ()
+    buffer: tuple[EarlyRun, ...] = ()
     gap: Gap | None = None
     catching: CatchingUp | None = None
     heard: tuple[Heard, ...] = ()
@@ -179,18 +179,18 @@ class Installed(msgspec.Struct, frozen=True, gc=False):
     now_ms: int
 
 
-class Clock(msgspec.Struct, frozen=True, gc=False):
+class TimeIs(msgspec.Struct, frozen=True, gc=False):
     """It is ``now_ms``; a wake-up asked for, or the start."""
 
     now_ms: int
 
 
 LearnerEvent: TypeAlias = (
-    StreamIn | RepairHeard | HelperHeard | CatchupIn | CatchupFailed | Installed | Clock
+    StreamIn | RepairHeard | HelperHeard | CatchupIn | CatchupFailed | Installed | TimeIs
 )
 
 
-class CatchUpFrom(msgspec.Struct, frozen=True, gc=False):
+class CatchupFrom(msgspec.Struct, frozen=True, gc=False):
     """Ask ``helper`` (the archive of a voter, or above VOTER_ID_MAX a listener) for entries from
     ``first``; report CatchupIn, CatchupFailed or Installed, always. At most one is outstanding."""
 
@@ -204,7 +204,7 @@ class LearnEffects(msgspec.Struct, frozen=True, gc=False):
 
     deliver: tuple[FixedRun, ...] = ()
     requests: tuple[RepairRequest, ...] = ()
-    catchup: tuple[CatchUpFrom, ...] = ()
+    catchup: tuple[CatchupFrom, ...] = ()
     wake_ms: int | None = None
     counters: tuple[str, ...] = ()
 
@@ -218,7 +218,7 @@ def learn(
     config: LearnerConfig, state: LearnerState, event: LearnerEvent
 ) -> tuple[LearnerState, LearnEffects]:
     """Take one event; return the next state and what the shell must do. Pure and total."""
-    turn = _Turn(config, state, event.now_ms)
+    turn = _LearnerTurn(config, state, event.now_ms)
     match event:
         case StreamIn(sender=sender, message=message):
             turn.on_stream(sender, message)
@@ -232,7 +232,7 @@ def learn(
             turn.on_catchup_failed(helper)
         case Installed(slot=slot, chain=chain):
             turn.on_installed(slot, chain)
-        case Clock():  # pragma: no branch - there is no other event
+        case TimeIs():  # pragma: no branch - there is no other event
             pass
     turn.after()
     return turn.state, LearnEffects(
@@ -258,7 +258,7 @@ def _hash(config: LearnerConfig, *what: object) -> int:
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big")
 
 
-class _Turn:
+class _LearnerTurn:
     """One event under way. Dies with it."""
 
     __slots__ = ("catchup", "config", "counters", "deliver", "now", "requests", "source", "state")
@@ -270,7 +270,7 @@ class _Turn:
         self.source = "stream"
         self.deliver: list[FixedRun] = []
         self.requests: list[RepairRequest] = []
-        self.catchup: list[CatchUpFrom] = []
+        self.catchup: list[CatchupFrom] = []
         self.counters: list[str] = []
 
     def set(self, **changes: Any) -> None:  # noqa: ANN401 - fields of the state
@@ -332,7 +332,7 @@ class _Turn:
             self.counters.append("duplicate")
             return True
         if first > self.state.slot + 1:
-            self.keep(Piece(first, chain_before, values))
+            self.keep(EarlyRun(first, chain_before, values))
             return True
         if not self.extend(first, chain_before, values):
             return False
@@ -350,7 +350,7 @@ class _Turn:
         if taken:
             self.set(buffer=held[taken:])
 
-    def count_kept(self, piece: Piece, sign: int) -> None:
+    def count_kept(self, piece: EarlyRun, sign: int) -> None:
         self.set(
             buffer_slots=self.state.buffer_slots + sign * len(piece.values),
             buffer_bytes=self.state.buffer_bytes + sign * sum(map(len, piece.values)),
@@ -367,7 +367,7 @@ class _Turn:
         self.set(slot=run.last, chain=run.chains[-1], tip=max(self.state.tip, run.last))
         return True
 
-    def keep(self, piece: Piece) -> None:
+    def keep(self, piece: EarlyRun) -> None:
         held = self.state.buffer
         at = bisect_right(held, piece.first, key=lambda each: each.first)
         if at and piece.last <= held[at - 1].last:
@@ -553,7 +553,7 @@ class _Turn:
 
     def ask(self, helper: int, attempt: int) -> None:
         self.set(catching=CatchingUp(helper, 0, attempt))
-        self.catchup.append(CatchUpFrom(helper, self.state.slot + 1))
+        self.catchup.append(CatchupFrom(helper, self.state.slot + 1))
 
     def wake_ms(self) -> int:
         """When to look again: the nearest of the gap, the catch-up and the silence."""

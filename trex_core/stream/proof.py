@@ -68,7 +68,7 @@ def tip_of(message: StreamRun | StreamTip) -> SignedTip:
     )
 
 
-class _Waiting:
+class _Unproven:
     __slots__ = ("bytes", "chains", "last", "run", "sender")
 
     def __init__(self, sender: int, run: StreamRun, chains: tuple[bytes, ...]) -> None:
@@ -91,7 +91,7 @@ class Proof:
         self._tips: dict[int, SignedTip] = {}
         self.newest: SignedTip | None = None
         """The highest tip that was verified."""
-        self._waiting: dict[tuple[int, bytes, bytes], _Waiting] = {}
+        self._waiting: dict[tuple[int, bytes, bytes], _Unproven] = {}
         self._covering: dict[int, dict[tuple[int, bytes, bytes], None]] = {}
         """Slot -> the runs that wait and have it."""
         self._slots = self._bytes = 0
@@ -213,7 +213,7 @@ class Proof:
         out.sort(key=lambda each: each[1].first)
         return out
 
-    def _told(self, waiting: _Waiting, count: int) -> StreamRun:
+    def _told(self, waiting: _Unproven, count: int) -> StreamRun:
         """The first ``count`` slots of a run that waited. If its tip is not one that was verified,
         the last of these slots is told as the tip: that much is proven, and a newer tip would have
         what follows in the same batch taken for lost."""
@@ -252,7 +252,7 @@ class Proof:
         if key in self._waiting:
             self._count("duplicate")
             return
-        waiting = _Waiting(sender, run, chains)
+        waiting = _Unproven(sender, run, chains)
         self._waiting[key] = waiting
         for slot in range(run.first, waiting.last + 1):
             self._covering.setdefault(slot, {})[key] = None

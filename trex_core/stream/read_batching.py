@@ -19,7 +19,7 @@ ALONE_MAX: Final = 4
 long as there are, nothing is read alone."""
 
 
-class Silence:
+class ReadBatching:
     """What is known of one socket, on which reads less than ``alone_s`` apart are of one burst."""
 
     __slots__ = ("_alone_left", "_alone_s", "_read_s", "_room")

@@ -56,7 +56,7 @@ Tell: TypeAlias = Callable[[Piece], int]
 """Says a piece again; returns how many bytes left for that."""
 
 
-class Shelf:
+class RepairCache:
     """At most ``slots_max`` slots and ``bytes_max`` bytes of values. ``repair_bytes_per_s`` caps
     repairs, ``count`` counts by name what happens to requests."""
 

@@ -157,7 +157,7 @@ class Reporter:
         return True
 
 
-class _Entry:
+class _KnownListener:
     """A listener that is known. ``interval_ms`` is its mean interval as of its newest report: it is
     not silent sooner because there are fewer since, nor (``mean_ms``, as of now) because there are
     more and it waits its turn."""
@@ -201,11 +201,11 @@ class Roster:
     or counts itself."""
 
     def __init__(self) -> None:
-        self._entries: dict[tuple[str, int], _Entry] = {}
+        self._entries: dict[tuple[str, int], _KnownListener] = {}
         """The one unheard for longest first."""
         self._newcomers_ms: deque[int] = deque(maxlen=LISTENERS_MAX // _NEW_COUNTS)
         """When those were heard that are new."""
-        self._turns: deque[_Entry] = deque()
+        self._turns: deque[_KnownListener] = deque()
         """Whose row is shown next; some may be gone."""
         self._surveyed_ms: int | None = None
         self._counts = ListenerDigest()
@@ -222,7 +222,7 @@ class Roster:
         if entry is None:
             if len(self._entries) >= LISTENERS_MAX and not self._make_room(now_ms):
                 return False
-            entry = _Entry()
+            entry = _KnownListener()
             self._newcomers_ms.append(now_ms)
             self._turns.append(entry)
             if len(self._turns) > 2 * LISTENERS_MAX:

@@ -358,7 +358,7 @@ class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False
     chain: bytes
 
 
-class Fenced(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
+class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
     """The receiver of this must stop: its journal is older than one the cluster has heard of.
     ``reason``: 2 boot number below ``expected``, the one known (a rolled-back disk); 1 foreign
     incarnation, which only older versions send. ``incarnation`` is the journal that is meant (0:
@@ -388,7 +388,7 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
 
 
-class CatchUp(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
+class Catchup(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     """An instruction to the sender's own shell: catch up from ``first`` at voter ``Send.to``
     over TCP. It never crosses the wire."""
 
@@ -409,8 +409,8 @@ PeerMessage: TypeAlias = (
     | Fetched
     | HandOver
     | ChainReport
-    | Fenced
-    | CatchUp
+    | StaleJournal
+    | Catchup
 )
 
 Vote: TypeAlias = Prepare | Promise | Accepted
@@ -682,7 +682,7 @@ class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
     own: bool = False
 
 
-class Followed(msgspec.Struct, frozen=True, array_like=True, tag=67):
+class FollowAccepted(msgspec.Struct, frozen=True, array_like=True, tag=67):
     """You follow. ``path`` is who stands between you and the voters, the sender first: instances of
     listeners, last the id of a voter. Sent again when it changes."""
 
@@ -722,7 +722,7 @@ CatchupMessage: TypeAlias = (
     | SnapshotChunk
     | AskOther
     | Follow
-    | Followed
+    | FollowAccepted
     | Carried
     | AcceptedRequest
     | AcceptedSlot

@@ -25,7 +25,7 @@ from trex_paxos.core.wire.crypto import KeyRing, StreamOpener
 from trex_paxos.core.wire.frames import FrameError, Identity, decode_stream
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import Allowance, Fanout, Feed, open_feed
+from trex_paxos.runtime.net.fanout import Allowance, Fanout, FollowerFeed, open_feed
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, waiting
 
@@ -80,7 +80,7 @@ class Carrier:
         """When the last of them left."""
         self._archives: Mapping[int, Places] = {}
         self._moved = asyncio.Event()
-        self._feeds: dict[int, tuple[Feed, Holder]] = {}
+        self._feeds: dict[int, tuple[FollowerFeed, Holder]] = {}
         self._revoked: frozenset[str] = frozenset()
         self._up = Allowance(UP_PER_S_MAX, self._loop.time())
         self._roster = Roster()
@@ -155,7 +155,7 @@ class Carrier:
                 await asyncio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads tries
                 pause_s = min(AGAIN_S_MAX, 2 * pause_s)
 
-    async def _open(self, voter: int, places: Places) -> tuple[Feed, Holder]:
+    async def _open(self, voter: int, places: Places) -> tuple[FollowerFeed, Holder]:
         shown: list[Holder] = []
 
         def why_not(holder: Holder) -> str:

@@ -112,7 +112,7 @@ def done(outcome: Outcome) -> Done:
     match _read(decode_result, outcome.body, "The command was carried out, but its result"):
         case Done() as result:
             return result
-        case rows.Rejected(reason=reason, detail=detail, slot=slot):
+        case rows.RejectedResult(reason=reason, detail=detail, slot=slot):
             raise Rejected(reason, detail, slot)
 
 

@@ -40,7 +40,7 @@ from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.forks import keep_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
-from trex_paxos.runtime.net.sockets import NotYetError, addresses_of
+from trex_paxos.runtime.net.sockets import AddressError, addresses_of
 from trex_paxos.voters.driver.errors import (
     NoQuorum,
     Rejected,
@@ -220,7 +220,7 @@ async def _connect_in_time(
             await _connect(link, entry, credentials)
     except TimeoutError as error:
         raise _LinkLost(f"no connection in {timeout_s:g} s") from error
-    except NotYetError as error:
+    except AddressError as error:
         raise _LinkLost(str(error)) from error
     except RuntimeError as error:  # a host name takes a thread, and an ending program starts none
         raise _LinkLost(f"no connection: {error}") from error

@@ -1,7 +1,7 @@
 """Catch-up of a voter that fell behind, from the archive of another.
 
 One request at a time: ``paxos`` says which voter to ask and from which slot
-(:meth:`CatchUpClient.ask`); the answer comes back as an event (``Learn``, or ``CatchUpFailed`` when
+(:meth:`CatchupClient.ask`); the answer comes back as an event (``Learn``, or ``CatchupFailed`` when
 there is no usable answer) or as a verified snapshot that is durable on disk.  An interrupted
 download goes on at the voter that is asked next, if that one offers the same bytes.
 """
@@ -16,7 +16,7 @@ from typing import Final
 
 from trex_paxos.core.access import why_not_voter
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.paxos.state import CatchUpFailed, Event, Learn
+from trex_paxos.core.paxos.state import CatchupFailed, Event, Learn
 from trex_paxos.core.snapshot import Snapshot, SnapshotError
 from trex_paxos.core.wire.frames import (
     Channel,
@@ -87,7 +87,7 @@ class _Archive:
         self._writer.close()
 
 
-class CatchUpClient:
+class CatchupClient:
     """Does what ``paxos`` asks for. ``learn`` and ``install`` take the results."""
 
     def __init__(
@@ -169,7 +169,7 @@ class CatchUpClient:
         except (OSError, TimeoutError, FrameError, SnapshotError, ConfigError) as error:
             self._hang_up()
             self._warn(voter, first, tls_trouble(error) or str(error) or type(error).__name__)
-            self._learn(CatchUpFailed(voter))
+            self._learn(CatchupFailed(voter))
 
     def _warn(self, voter: int, first: int, why: str) -> None:
         """The same problem is logged once in WARN_AGAIN_S seconds."""

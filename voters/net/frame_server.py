@@ -29,7 +29,7 @@ from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
-from trex_paxos.runtime.net.sockets import NotYetError, address_of, server_socket
+from trex_paxos.runtime.net.sockets import AddressError, address_of, server_socket
 from trex_paxos.voters.config import StartError
 
 STRANGER_S_MAX: Final = 10.0
@@ -64,14 +64,14 @@ Count = Callable[[str], None]
 """Counts one occurrence of a named thing."""
 
 
-class NotYetStartError(StartError, NotYetError):
+class NotYetStartError(StartError, AddressError):
     """The voter cannot start now, but may later: a name or an address is missing."""
 
 
 def bind_error(error: OSError, host: str, port: int, key: str) -> StartError:
     """What to tell the operator when a port of the cluster file cannot be bound."""
     where = f"{key} = {port}: {with_port(host, port)}"
-    if isinstance(error, NotYetError):
+    if isinstance(error, AddressError):
         return NotYetStartError(f"{key} = {port}: {error}")
     if error.errno == errno.EADDRNOTAVAIL:
         return NotYetStartError(

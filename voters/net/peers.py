@@ -47,7 +47,7 @@ from trex_paxos.core.cluster import (
 )
 from trex_paxos.core.credentials import Keys
 from trex_paxos.core.paxos.state import Receive
-from trex_paxos.core.stream.read_batching import Silence
+from trex_paxos.core.stream.read_batching import ReadBatching
 from trex_paxos.core.stream.roster import sane
 from trex_paxos.core.wire.address_marks import Marks
 from trex_paxos.core.wire.crypto import (
@@ -74,7 +74,7 @@ from trex_paxos.core.wire.frames import (
 from trex_paxos.core.wire.messages import (
     LISTENER_REPORT_TAG,
     Accept,
-    CatchUp,
+    Catchup,
     ChainReport,
     Fetch,
     Fetched,
@@ -92,7 +92,7 @@ from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import (
     ANY_INTERFACE,
     JOIN_AGAIN_S,
-    NotYetError,
+    AddressError,
     join,
     join_again,
     loopback_trouble,
@@ -452,7 +452,7 @@ class _Link(asyncio.Protocol):
                 await asyncio.get_running_loop().create_connection(
                     lambda: self, *address, ssl=self._credentials.client
                 )
-        except NotYetError as error:
+        except AddressError as error:
             self._count("peer_udp.host_unknown")
             if self._said != str(error):
                 self._said = str(error)
@@ -534,7 +534,7 @@ class Transport:
         self._me = cluster.voter(identity.sender)
         self._inbox: list[Receive] = []
         self._udp_ready = False
-        self._udp_silence = Silence(0.0)  # votes come one by one, however close they follow
+        self._udp_silence = ReadBatching(0.0)  # votes come one by one, however close they follow
         self.repairs_ready = False
         """Whether :meth:`drain_repairs` may have something."""
         self._reassembler = Reassembler()
@@ -824,7 +824,7 @@ class Transport:
         return False
 
     def _received(self, part: Frame, message: PeerMessage) -> Receive:
-        if type(message) is CatchUp:
+        if type(message) is Catchup:
             raise FrameError("body")
         return Receive(part.sender, part.incarnation, part.boot, message)
 

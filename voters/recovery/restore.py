@@ -19,7 +19,7 @@ from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.state import MetadataMachine
-from trex_paxos.core.seed import Merged, Tail, encode_seed, split_seed
+from trex_paxos.core.seed import Merged, SeedTail, encode_seed, split_seed
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
     Snapshot,
@@ -65,7 +65,7 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
         )
 
     data = b"".join(capture(chain_start(cluster.cluster_id_bytes)).encode())
-    tail = Tail(cluster.cluster_id_bytes, cluster.name)
+    tail = SeedTail(cluster.cluster_id_bytes, cluster.name)
     yield from encode_seed(capture(snapshot_digest(data)).encode(), tail)
 
 

@@ -22,7 +22,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.state import MetadataMachine
 from trex_paxos.core.paxos.state import State, first_state, replay
-from trex_paxos.core.seed import Tail, encode_seed
+from trex_paxos.core.seed import SeedTail, encode_seed
 from trex_paxos.core.snapshot import Snapshot, SnapshotError
 from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
 from trex_paxos.voters.config import VoterPaths
@@ -91,7 +91,7 @@ def salvage(
                 f"this snapshot is intact and holds all up to slot {snapshot.slot}. Give it to "
                 f"`trex init --seed` as it is. What came later cannot be salvaged here: {error}",
             ) from error
-    tail = Tail(
+    tail = SeedTail(
         cluster.cluster_id_bytes,
         cluster.name,
         voter,

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from trex_paxos.core.cluster import VoterEntry
-from trex_paxos.runtime.supervisor import Child
+from trex_paxos.runtime.supervisor import Supervisor
 from trex_paxos.voters.config import Setup
 from trex_paxos.voters.logs import LOG
 from trex_paxos.voters.net.archive_channel import Pair, Places, Told
@@ -23,7 +23,7 @@ async def check_port(entry: VoterEntry) -> None:
     (await port_in_time(entry.bind_host, entry.archive_port, key)).close()
 
 
-class ArchiveChild(Child):
+class ArchiveChild(Supervisor):
     """The archive process of one voter. ``run`` keeps it running. Who uses ``pair`` closes it."""
 
     def __init__(self, setup: Setup) -> None:

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.metadata.state import MetadataMachine
-from trex_paxos.core.paxos.algorithm import room
+from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Propose, State
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.frames import encode_body
@@ -109,7 +109,7 @@ class LevelRaiser:
             for caller, request, until_ms in waiting:
                 if caller.open and self._is_due(state, caller, request, until_ms):
                     wanted = max(wanted, request.level)
-        if wanted <= replica.level or not isinstance(role, Leader) or not room(state)[0]:
+        if wanted <= replica.level or not isinstance(role, Leader) or not window_left(state)[0]:
             return None
         ballot, reached, _ = self._proposed
         if ballot == role.ballot and wanted <= reached:

@@ -25,7 +25,7 @@ import msgspec
 from trex_paxos.core.access import Holder
 from trex_paxos.core.machine import QueryFailed
 from trex_paxos.core.metadata.commands import LeaseExpire, encode_command
-from trex_paxos.core.paxos.algorithm import room
+from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, State, voters_now
 from trex_paxos.core.quorum import Tally
 from trex_paxos.core.sessions import LEADER, Delivered
@@ -372,7 +372,7 @@ class Leadership:
             or self.lease_session >= role.counted  # under way; what was learned is another's
             or self._replica.applied < self.barrier
             or not self._replica.lease_times_ms()
-            or room(state)[0] == 0
+            or window_left(state)[0] == 0
             or not self.quorum_has_room(state, role)
         ):
             return None

@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun
-from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, Piece, Shelf
+from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, Piece, RepairCache
 from trex_paxos.core.stream.roster import DIGEST_BYTES
 from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Signer
@@ -71,7 +71,7 @@ class Publisher:
         self._send = send
         self._count = count
         self._burst_datagrams = burst_datagrams
-        self._shelf = Shelf(
+        self._shelf = RepairCache(
             count, repair_bytes_per_s, slots_max=RECENT_SLOTS_MAX, bytes_max=RECENT_BYTES_MAX
         )
         self._queue: deque[tuple[int, int]] = deque()

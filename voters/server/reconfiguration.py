@@ -19,7 +19,7 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.eras import ERA_SLOTS, era_value, why_no_effect
-from trex_paxos.core.paxos.algorithm import room
+from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import (
     Ack,
     Candidate,
@@ -122,7 +122,11 @@ class Membership:
             if state.fixed >= eras.now.first:
                 asked.caller.reply(Answer(request.id, state.fixed, encode_body(eras)))
                 return None, True
-            if isinstance(role, Leader) and role.next_slot == eras.now.first and room(state)[0]:
+            if (
+                isinstance(role, Leader)
+                and role.next_slot == eras.now.first
+                and window_left(state)[0]
+            ):
                 return Propose((encode_value(Value(Kind.NOOP, role.ballot)),)), False
             return None, False
         if isinstance(role, Candidate) or role.handover is not None:
@@ -142,7 +146,7 @@ class Membership:
             asked.handed = True
             if heir := self._heir(state, role, change.seats):
                 return StartHandOver(heir), False
-        if not room(state)[0]:
+        if not window_left(state)[0]:
             return None, False
         asked.ballot, asked.slot = role.ballot, role.next_slot
         return self._proposal(role, change), False
@@ -272,7 +276,7 @@ class Membership:
             or eras.coming is not None
             or self._config.quorum is not None
             or not all(ack.knows_eras for ack in heard)  # who is too old would have to stop
-            or not room(state)[0]
+            or not window_left(state)[0]
         ):
             return None
         self._moved_s = None

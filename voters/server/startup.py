@@ -27,7 +27,7 @@ from trex_paxos.core.paxos.state import Config, State, first_state
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.http.binding import Options, bound
+from trex_paxos.runtime.http.binding import HttpOptions, bound
 from trex_paxos.voters.config import Setup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.peers import check_sockets
@@ -130,7 +130,7 @@ async def open_voter(
     *,
     credentials: Path | str | None = None,
     journal_directory: Path | str | None = None,
-    web: Options | None = None,
+    web: HttpOptions | None = None,
 ) -> AsyncIterator[Voter]:
     """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
 
@@ -185,7 +185,7 @@ async def open_voter(
         # Before the journal is written: a voter that tries again and again would use up a boot
         # number and a segment each time.
         await check_port(entry)
-        asked = web or Options(entry.http, entry.health)
+        asked = web or HttpOptions(entry.http, entry.health)
         site = sockets.enter_context(bound(asked, cluster, held.folder))
         await check_sockets(cluster, voter_id)
         snapshots = Snapshots(paths.snapshots)

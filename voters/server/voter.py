@@ -37,7 +37,7 @@ from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.state import MetadataMachine
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
-from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, room, step
+from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step, window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation, check_step
 from trex_paxos.core.paxos.state import (
     Candidate,
@@ -72,7 +72,7 @@ from trex_paxos.core.wire.messages import (
     AppliedWait,
     Await,
     AwaitEnd,
-    CatchUp,
+    Catchup,
     ChainReport,
     Genesis,
     HandOverRequest,
@@ -98,7 +98,7 @@ from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import Seats, seat_of
-from trex_paxos.voters.net.catchup import CatchUpClient
+from trex_paxos.voters.net.catchup import CatchupClient
 from trex_paxos.voters.net.clients import Client, Gateway
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.accept_batching import Spares
@@ -292,7 +292,7 @@ class Voter:
         """Bind all ports. Raises ``StartError`` naming the port and its key."""
         stream = self.cluster.stream
         entry = self.cluster.voter(self._me)
-        self._catchup = CatchUpClient(
+        self._catchup = CatchupClient(
             self._seats,
             self.identity,
             self._credentials,
@@ -591,7 +591,7 @@ class Voter:
             message = send.message
             if type(message) in VOTES:
                 self._hold(send)
-            elif type(message) is CatchUp:
+            elif type(message) is Catchup:
                 self._catchup.ask(send.to, message.first)
             elif send.to == self._me:
                 self._events.append(self._to_myself(send))
@@ -783,7 +783,7 @@ class Voter:
         expired = leadership.expired_leases(role)
         if not gateway.submits and not expired:
             return
-        slots, size = room(self.state)
+        slots, size = window_left(self.state)
         if not leadership.quorum_has_room(self.state, role):
             self._refuse_submits(RefusalReason.DISK_FULL, "the disks of too many voters are full")
             slots = 0

@@ -38,7 +38,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.net.sockets import NotYetError, address_of, stream_address
+from trex_paxos.runtime.net.sockets import AddressError, address_of, stream_address
 from trex_paxos.runtime.systemd import feed_watchdog, notify
 from trex_paxos.version import VERSION
 
@@ -112,7 +112,7 @@ def missing(error: BaseException | None) -> Missing | None:
                 return _CLOCK
             case ExpiredError():
                 return _CERTIFICATE
-            case NotYetError():
+            case AddressError():
                 return _NETWORK
             case ssl.SSLError():
                 return None  # its numbers are those of another library
@@ -131,7 +131,7 @@ def start_wait_s(parent: int, environment: Mapping[str, str]) -> float:
 
 
 async def look_up(cluster: ClusterConfig, host: str = "") -> None:
-    """Raise :class:`NotYetError` if ``host``, on which a process listens, is not known now, or the
+    """Raise :class:`AddressError` if ``host``, on which a process listens, is not known now, or the
     interface of a stream that needs multicast. A name server that does not answer takes many
     seconds; the thread that asks it is left alone, so that SIGTERM ends the process meanwhile."""
     loop = asyncio.get_running_loop()

@@ -25,7 +25,7 @@ END_S_MAX: Final = 2.0
 """How long a child may take to end once its standard input has ended, in seconds."""
 
 
-class Child:
+class Supervisor:
     """``python -m`` with ``arguments``; :meth:`run` keeps it running. ``name`` begins its events in
     ``logger``, and all have ``fields``. It inherits the files ``fds``."""
 

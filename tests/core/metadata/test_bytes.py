@@ -36,7 +36,7 @@ from trex_paxos.core.metadata.commands import (
     LeaseGrant,
     LevelRaise,
     Reason,
-    Rejected,
+    RejectedResult,
     Txn,
     TxnDone,
     cas_of,
@@ -81,7 +81,7 @@ def test_bytes_come_back_as_they_were():
     read = log.do(Txn(then=(ConfigGet("k"), ConfigRange("", ""))))
     assert read == TxnDone(3, True, (entry, ConfigPage((entry, text), False)))
     assert log.do(BytesCas("k", 1, b"\xfe")) == Done(4)
-    assert log.do(BytesCas("k", 1, b"\xfe")) == Rejected(
+    assert log.do(BytesCas("k", 1, b"\xfe")) == RejectedResult(
         Reason.CAS_FAILED, "the key was written by another slot", 4
     )
     assert log.do(ConfigCas("k", 4, "text")) == Done(6)

@@ -36,7 +36,7 @@ from trex_paxos.core.metadata.commands import (
     LeaseRevoke,
     MemberJoin,
     Reason,
-    Rejected,
+    RejectedResult,
     Txn,
     decode_row,
     describe_command,
@@ -100,7 +100,7 @@ def test_shared_ones_hold_together_and_nobody_overtakes():
 def test_a_semaphore_has_so_many_holders():
     log = Locks()
     assert [log.lock(permits=2).token for _ in range(4)] == [3, 4, 0, 0]
-    assert log.lock(permits=3) == Rejected(
+    assert log.lock(permits=3) == RejectedResult(
         Reason.INVALID, "permits: must be 2, as the other claims of this name say"
     )
     log.do(ClaimEnd(3, "a"))

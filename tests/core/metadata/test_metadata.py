@@ -41,7 +41,7 @@ from trex_paxos.core.metadata.commands import (
     MemberUpdate,
     Placement,
     Reason,
-    Rejected,
+    RejectedResult,
     RingOwner,
     Unreadable,
     decode_command,
@@ -85,7 +85,7 @@ class Log:
     def reason(self, command):
         before = self.state
         result = self.do(command)
-        assert isinstance(result, Rejected) and self.changes == ()
+        assert isinstance(result, RejectedResult) and self.changes == ()
         assert msgspec.structs.replace(self.state, slot=before.slot) == before
         return result.reason
 
@@ -112,12 +112,12 @@ def test_put_get_delete():
 
 def test_compare_and_set():
     log = Log()
-    assert log.do(ConfigCas("k", 5, "v")) == Rejected(
+    assert log.do(ConfigCas("k", 5, "v")) == RejectedResult(
         Reason.CAS_FAILED, "the key was written by another slot", 0
     )
     assert log.do(ConfigCas("k", 0, "one")) == Done(2)
     failed = log.do(ConfigCas("k", 0, "two"))
-    assert isinstance(failed, Rejected) and (failed.reason, failed.slot) == ("cas_failed", 2)
+    assert isinstance(failed, RejectedResult) and (failed.reason, failed.slot) == ("cas_failed", 2)
     assert log.do(ConfigCas("k", 2, "two")) == Done(4)
     assert log.do(ConfigCas("k", 4, None)) == Done(5)
     assert log.state.config.get("k") is None
@@ -194,7 +194,7 @@ def test_members_are_refused_with_a_reason():
     log = Log()
     log.do(MemberJoin("m"))
     again = log.do(MemberJoin("m"))
-    assert again == Rejected(Reason.EXISTS, "a member with this id is there", 1)
+    assert again == RejectedResult(Reason.EXISTS, "a member with this id is there", 1)
     assert log.reason(MemberUpdate("x")) == Reason.NOT_FOUND
     assert log.reason(MemberLeave("x")) == Reason.NOT_FOUND
     for bad in (
@@ -430,7 +430,7 @@ def test_any_bytes_in_any_slot_change_nothing_or_are_commands(tail, tag, framed)
     if data[:1] == b"\xc1" and data[1:2] > bytes((LEVEL,)):
         return
     after, result, changes = apply(EMPTY, 1, data)
-    if isinstance(decode_result(result), Rejected):
+    if isinstance(decode_result(result), RejectedResult):
         assert changes == () and after == msgspec.structs.replace(EMPTY, slot=1)
     assert isinstance(answer(EMPTY, data), bytes)
     answer(EMPTY, data[2:])

@@ -60,7 +60,7 @@ from trex_paxos.core.metadata.commands import (
     MemberRangeCompare,
     MemberUpdate,
     Reason,
-    Rejected,
+    RejectedResult,
     Txn,
     TxnDone,
     decode_command,
@@ -178,7 +178,7 @@ def test_a_cluster_is_raised_once_and_never_lowered():
     machine = MetadataMachine()
     assert (machine.level, machine.level_known) == (1, LEVEL)
     early = decode_result(machine.apply(1, encode_command(Txn())))
-    assert isinstance(early, Rejected) and early.reason == Reason.LEVEL
+    assert isinstance(early, RejectedResult) and early.reason == Reason.LEVEL
     assert "trex upgrade raise" in early.detail
     for slot in (2, 3):
         assert decode_result(machine.apply(slot, machine.level_command(2))) == Done(slot)
@@ -260,9 +260,9 @@ def test_all_or_nothing_and_the_result_names_what_failed():
         (ConfigPut("", ""), "invalid", "key: must not be empty", 0),
     ):
         parts = (ConfigPut("a", "1"), MemberUpdate("m", weight=2), operation, ConfigDelete("y"))
-        assert log.txn(*parts) == Rejected(reason, f"then[2]: {detail}", slot)
+        assert log.txn(*parts) == RejectedResult(reason, f"then[2]: {detail}", slot)
         never = ConfigCompare("a", exists=True)
-        assert log.txn(compare=[never], otherwise=parts) == Rejected(
+        assert log.txn(compare=[never], otherwise=parts) == RejectedResult(
             reason, f"else[2]: {detail}", slot
         )
         assert log.changes == ()
@@ -319,7 +319,7 @@ def test_a_comparison_that_compares_nothing_is_refused():
         log = Raised()
         false = ConfigCompare("k", exists=True)
         result = log.txn(compare=[false, empty])
-        assert result == Rejected("invalid", "compare[1]: it does not say what to compare")
+        assert result == RejectedResult("invalid", "compare[1]: it does not say what to compare")
 
 
 @settings(max_examples=200, deadline=None)
@@ -347,7 +347,7 @@ def test_as_many_parts_as_promised_and_no_more():
         ("then", Txn((), (*puts, one))),
         ("else", Txn((), (), (*puts, one))),
     ):
-        assert log.do(txn) == Rejected("quota", f"{part}: over {TXN_COMPARES_MAX}")
+        assert log.do(txn) == RejectedResult("quota", f"{part}: over {TXN_COMPARES_MAX}")
 
 
 def test_results_are_refused_before_they_are_too_large():
@@ -355,7 +355,7 @@ def test_results_are_refused_before_they_are_too_large():
     log.do(ConfigPut("a", "x" * (RESULT_BYTES_MAX - 200)))
     log.do(ConfigPut("b", "y" * 150))
     read = ConfigRange("", "")
-    assert log.txn(ConfigGet("a"), read) == Rejected(
+    assert log.txn(ConfigGet("a"), read) == RejectedResult(
         "quota",
         f"then[1]: the results have over {RESULT_BYTES_MAX - 64} bytes; read less at once",
     )
@@ -373,7 +373,7 @@ def test_a_transaction_touches_a_limited_number_of_rows(monkeypatch):
     log = Raised()
     log.txn(*(ConfigPut(str(n), "") for n in range(4)))
     log.txn(*(ConfigPut(str(n), "") for n in range(4, 8)), LeaseGrant(1000))
-    over = Rejected("quota", "then[0]: over 5 rows in one transaction; do it in several")
+    over = RejectedResult("quota", "then[0]: over 5 rows in one transaction; do it in several")
     assert log.txn(ConfigRange("", "")) == log.txn(ConfigDeleteRange("1", "")) == over
     assert log.txn(*[ConfigPut("k", "")] * 6).detail.startswith("then[5]: over 5 rows")
     assert log.txn(compare=[ConfigRangeCompare("", "", slot_max=9)]).reason == "quota"
@@ -674,7 +674,7 @@ class History(RuleBasedStateMachine):
         except No as reason:
             after, expected = before, reason.args[0]
         told = decode_result(result)
-        assert expected == (told.reason if isinstance(told, Rejected) else told)
+        assert expected == (told.reason if isinstance(told, RejectedResult) else told)
         self.model = after
         self.check_changes(before.rows(), after.rows())
         assert self.restored.apply(self.slot, data) == result
@@ -726,8 +726,8 @@ def test_damaged_transactions_never_raise():
         before = log.state
         log.state, result, changes = apply(before, before.slot + 1, bytes(damaged))
         result = decode_result(result)
-        kinds.add(result.reason if isinstance(result, Rejected) else "done")
-        if isinstance(result, Rejected):
+        kinds.add(result.reason if isinstance(result, RejectedResult) else "done")
+        if isinstance(result, RejectedResult):
             assert not changes and msgspec.structs.replace(log.state, slot=before.slot) == before
     assert kinds >= {"done", "malformed", "invalid", "not_found"}
     check(log.state)

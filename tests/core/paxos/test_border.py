@@ -119,7 +119,7 @@ def messages(before: st.State, sender: int) -> Iterator[m.PeerMessage]:
     yield from (m.HeartbeatAck(OWN, 7, fixed, 16, True, True) for fixed in (10, 11))
     yield m.Fetched(OWN, 11, BEFORE, (value("a"), value("b")))
     yield m.ChainReport(1024, CHAIN)
-    yield m.Fenced(2, 5, 777)
+    yield m.StaleJournal(2, 5, 777)
 
 
 def test_messages_where_voters_change():
@@ -201,7 +201,7 @@ def test_other_events_where_voters_change():
         "Leader->Follower",
         "Candidate->Follower",
         "Follower->Polling",
-        "CatchUp",
+        "Catchup",
         "LearnedRecord",
         "AcceptRecord",
     )
@@ -230,7 +230,7 @@ def test_a_plan_longer_than_the_window(promised_at):
             if isinstance(after.role, st.Leader):
                 assert after.role.next_slot <= FIXED + 4
                 assert after.role.barrier >= last
-                assert algorithm.room(after)[0] == max(0, 13 - after.role.barrier)
+                assert algorithm.window_left(after)[0] == max(0, 13 - after.role.barrier)
     product.report("Cut plans", 600, "Candidate->Leader", "Fetch")
 
 
@@ -307,7 +307,7 @@ class Walk:
                 sender, disk, boot, to, message = self.letters[number]
                 if rng.random() < 0.9:
                     del self.letters[number]
-                if not isinstance(message, m.CatchUp):
+                if not isinstance(message, m.Catchup):
                     self.take(to, st.Receive(sender, disk, boot, message))
 
 

@@ -201,7 +201,7 @@ FOLLOWERS: tuple[RoleCase, ...] = (
     (
         "catching up",
         Follower(),
-        {"chase": st.Chase(3, 3, 12, 1, 500), "leader": BEFORE, "heard_tick": 76},
+        {"chase": st.CatchupState(3, 3, 12, 1, 500), "leader": BEFORE, "heard_tick": 76},
         None,
     ),
     ("polling", Polling(90, ((2, False),), BEFORE), {"attempt": 1}, None),
@@ -215,7 +215,7 @@ CANDIDATES: tuple[RoleCase, ...] = (
     (
         "candidate, lacks a value",
         candidate(part(1, (11, 12, BEFORE)), part(3), plan=((11, 12, BEFORE),)),
-        {"chase": st.Chase(0, 1, 12, 0, 102)},
+        {"chase": st.CatchupState(0, 1, 12, 0, 102)},
         ((12, OLDER, "b"),),
     ),
     ("candidate, silent holder", candidate(part(3), silent=(1,)), {}, None),
@@ -243,7 +243,7 @@ LEADERS: tuple[RoleCase, ...] = (
     (
         "drained",
         leader(handover=(1, 120), announced=9, quorum_tick=95),
-        {"leader": OWN, "chase": st.Chase(1, 1, 11, 1, 300)},
+        {"leader": OWN, "chase": st.CatchupState(1, 1, 11, 1, 300)},
         (),
     ),
     ("leader without room", leader(flight(11, 11)), {"has_room": False}, IN_FLIGHT[:1]),
@@ -361,8 +361,8 @@ EVERY_MESSAGE: tuple[m.PeerMessage, ...] = (
     m.Fetched(OWN, 11, BEFORE, (value("a"), value("b"))),
     m.HandOver(Ballot(1, 6, 3)),
     m.ChainReport(1024, CHAIN),
-    m.Fenced(2, 5),
-    m.CatchUp(11),
+    m.StaleJournal(2, 5),
+    m.Catchup(11),
 )
 
 
@@ -384,9 +384,9 @@ def test_admission():
                 assert after is before and effects == st.Effects()
             elif sender != ME and boot < 4 and not wrong:
                 assert after is before
-                assert [type(each.message) for each in effects.sends] == [m.Fenced]
+                assert [type(each.message) for each in effects.sends] == [m.StaleJournal]
                 assert effects.sends[0].to == sender and not effects.records and not effects.fixed
-    product.report("Admission", 12_000, "Fenced", "nothing", "halted")
+    product.report("Admission", 12_000, "StaleJournal", "nothing", "halted")
 
 
 def test_a_halted_voter_takes_nothing():
@@ -407,9 +407,9 @@ def test_fenced():
     for before, sender, reason, expected, disk in itertools.product(
         worlds(), (1, 3), (0, 1, 2, 3), (0, 3, 4, 5, 102), (0, 102, 777)
     ):
-        after, _ = product.receive(before, sender, m.Fenced(reason, expected, disk))
+        after, _ = product.receive(before, sender, m.StaleJournal(reason, expected, disk))
         assert bool(after.halted) == (reason == 2 and expected > 4 and disk != 777)
-    product.report("Fenced", 8_000, "nothing", "halted")
+    product.report("StaleJournal", 8_000, "nothing", "halted")
 
 
 # --- pre-vote (R9) --------------------------------------------------------------------------
@@ -985,10 +985,10 @@ def test_ended():
 
 CHASES = (
     None,
-    st.Chase(0, 1, 12, 0, 101),
-    st.Chase(1, 1, 12, 1, 400),
-    st.Chase(3, 1, 14, 2, 400),
-    st.Chase(3, 3, 11, 5, 400),
+    st.CatchupState(0, 1, 12, 0, 101),
+    st.CatchupState(1, 1, 12, 1, 400),
+    st.CatchupState(3, 1, 14, 2, 400),
+    st.CatchupState(3, 3, 11, 5, 400),
 )
 
 
@@ -1038,7 +1038,7 @@ def test_learn():
             assert not accepts, "R8: what is learned is no accept"
             assert after.promised == before.promised, "R8: nothing reads a ballot from it"
     product.report(
-        "Learn", 13_000, "LearnedRecord", "fixed", "CatchUp", "Prepare", "chase", "nothing"
+        "Learn", 13_000, "LearnedRecord", "fixed", "Catchup", "Prepare", "chase", "nothing"
     )
 
 
@@ -1063,7 +1063,7 @@ def test_install():
         "Install",
         13_000,
         "InstallRecord",
-        "CatchUp",
+        "Catchup",
         "Prepare",
         "FixedRecord",
         "Candidate->Follower",
@@ -1075,8 +1075,8 @@ def test_install():
 def test_catch_up_failed():
     product = Product()
     for before, voter in itertools.product(with_chases(), (0, 1, 3)):
-        product.play(before, st.CatchUpFailed(voter))
-    product.report("CatchUpFailed", 1_000, "chase", "nothing")
+        product.play(before, st.CatchupFailed(voter))
+    product.report("CatchupFailed", 1_000, "chase", "nothing")
 
 
 # --- chain check ----------------------------------------------------------------------------
@@ -1239,7 +1239,7 @@ def test_tick():
         "Accepted",
         "Heartbeat",
         "HandOver",
-        "CatchUp",
+        "Catchup",
     )
 
 
@@ -1303,5 +1303,5 @@ def test_votes_of_other_sizes(quorum):
                     )
     product.play(msgspec.structs.replace(base, deadline=101), st.Tick())
     product.play(with_role(leader()), st.Beat())
-    product.play(msgspec.structs.replace(base, chase=st.Chase(0, 9, 12, 0, 101)), st.Tick())
+    product.play(msgspec.structs.replace(base, chase=st.CatchupState(0, 9, 12, 0, 101)), st.Tick())
     product.report(f"{quorum.name} of {len(voters)}", 5 if others else 3, "Candidate->Leader")

@@ -23,7 +23,7 @@ import trex_paxos.core
 from tests.core.scenarios import play
 from tests.simulator.schedules import begin
 from tests.simulator.table import Table, of
-from trex_paxos.core.paxos.algorithm import highest_named, room, step
+from trex_paxos.core.paxos.algorithm import highest_named, step, window_left
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
     Candidate,
@@ -293,7 +293,7 @@ def test_what_was_missed_is_asked_for():
     """Because of message loss a value could be chosen with no learner ever finding out; the learner
     could ask the acceptors. PMS §2.3."""
     got = one_step({"chase": [0, 1, 12, 0, 101]}, {"Tick": []}, "chase")
-    assert got.sends == [[1, "CatchUp", 11]]
+    assert got.sends == [[1, "Catchup", 11]]
 
 
 # --- progress -------------------------------------------------------------------------------
@@ -451,7 +451,7 @@ def test_the_leader_may_run_ahead_within_a_window():
     assert got.then == {"role.next_slot": 14, "fixed": 10}, "before 11 and 12 are chosen"
     table = begin()
     table.propose(1, "x", "y")
-    assert room(table.seats[1].state)[0] == free, "and no further"
+    assert window_left(table.seats[1].state)[0] == free, "and no further"
 
 
 def test_commands_are_executed_in_order():
@@ -522,7 +522,7 @@ def test_a_candidate_that_was_behind_stands_again_under_its_ballot():
     """The candidate catches up and stands again, under the same ballot with a higher first_slot as
     long as it proposed nothing under it. DESIGN §3."""
     got = one_step(standing(), {"from": 1, "Refused": ["6.2", "5.1", 11]}, "role", "chase")
-    assert got.then == {"role": "candidate", "chase": ["Chase", 0, 1, 11, 0, 102]}
+    assert got.then == {"role": "candidate", "chase": ["CatchupState", 0, 1, 11, 0, 102]}
     given = {**standing(), "chase": [1, 1, 11, 1, 999]}
     got = one_step(given, {"Learn": [1, 11, "@10", ["a"], 11]}, "role.first", "role.ballot")
     assert got.then == {"role.first": 12, "role.ballot": "6.2"}
@@ -650,7 +650,7 @@ def test_an_accept_at_or_below_fixed_is_refused_and_the_leader_catches_up():
     got = one_step({}, {"from": 1, "Accept": ["5.1", 10, ["b"], [9, "@9", 9]]}, "fixed", "accepted")
     assert got.sends == [[1, "Refused", "5.1", "5.1", 10]] and not got.records
     got = one_step(leading(), {"from": 1, "Refused": ["6.2", "6.2", 12]}, "role", "chase")
-    assert got.then == {"role": "leader", "chase": ["Chase", 0, 1, 12, 0, 102]}
+    assert got.then == {"role": "leader", "chase": ["CatchupState", 0, 1, 12, 0, 102]}
     given = {**leading(), "chase": [1, 1, 12, 1, 999]}
     got = one_step(
         given, {"Learn": [1, 11, "@10", ["a", "b"], 12]}, "role", "fixed", "role.counted"

@@ -14,12 +14,12 @@ from trex_paxos.core.stream.learner import (
     REPAIR_ROUNDS_MAX,
     CatchupFailed,
     CatchupIn,
-    Clock,
     HelperHeard,
     Installed,
     LearnerConfig,
     RepairHeard,
     StreamIn,
+    TimeIs,
     learn,
 )
 from trex_paxos.core.wire.messages import (
@@ -69,7 +69,7 @@ class Driven:
         self.start = slot
         self.delivered: list[bytes] = []
         self.requests: list[RepairRequest] = []
-        self.catchup: list[learner.CatchUpFrom] = []
+        self.catchup: list[learner.CatchupFrom] = []
         self.counters: dict[str, int] = {}
         self.wake_ms: int | None = None
 
@@ -123,7 +123,7 @@ def test_a_gap_asks_a_voter_that_does_not_lead_then_another_then_tcp() -> None:
     while not one.catchup:
         assert one.wake_ms is not None and one.wake_ms > now and now < 500
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     assert [(r.first, r.last) for r in one.requests] == [(2, 3), (2, 3)]
     assert {r.responder for r in one.requests} == {2, 3}
     assert one.catchup[0].first == 2
@@ -141,7 +141,7 @@ def test_a_lost_last_datagram_is_noticed_by_the_heartbeat() -> None:
     one = Driven()
     one.take(StreamIn(1, run(1, 1), 0))
     one.take(StreamIn(1, tip(2), 100))
-    one.take(Clock(100 + CONFIG.backoff_ms_max))
+    one.take(TimeIs(100 + CONFIG.backoff_ms_max))
     assert [(r.first, r.last) for r in one.requests] == [(2, 2)]
 
 
@@ -149,7 +149,7 @@ def test_hearing_anothers_request_suppresses_ones_own() -> None:
     one = Driven()
     one.take(StreamIn(1, run(3, 3), 0))
     one.take(RepairHeard(RepairRequest("two", 2, 1, 2), 1))
-    one.take(Clock(CONFIG.backoff_ms_max + 1))
+    one.take(TimeIs(CONFIG.backoff_ms_max + 1))
     assert not one.requests
     assert one.counters["repair_suppressed"] == 1
     one.take(StreamIn(2, run(1, 2, repair=True), 12))
@@ -175,7 +175,7 @@ def test_far_behind_or_cold_goes_to_tcp_in_chunks_and_back_to_the_stream() -> No
     voter = one.catchup[0].helper
     one.take(StreamIn(1, run(2901, 2902), 1))
     one.take(CatchupIn(voter, entries(1, 1500, 2902), 2))
-    assert one.catchup[-1] == learner.CatchUpFrom(voter, 1501)
+    assert one.catchup[-1] == learner.CatchupFrom(voter, 1501)
     one.take(CatchupIn(voter, entries(1501, 2900, 2902), 3))
     assert tuple(one.delivered) == VALUES[:2902]
     assert one.state.catching is None
@@ -200,20 +200,20 @@ def test_whatever_a_voter_answers_another_is_asked(answer: str) -> None:
         assert one.wake_ms is not None
         assert len(asked) < 9, "one that knows no more is asked for ever"
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
         assert len(one.catchup) == len(asked) + 1, "asks again when it said it would"
         asked.append(one.catchup[-1].helper)
 
 
 def test_a_silent_stream_is_replaced_by_tcp() -> None:
     one = Driven()
-    one.take(Clock(0))
+    one.take(TimeIs(0))
     assert one.wake_ms == CONFIG.silence_ms
-    one.take(Clock(CONFIG.silence_ms))
+    one.take(TimeIs(CONFIG.silence_ms))
     assert len(one.catchup) == 1
     one.take(CatchupIn(one.catchup[0].helper, entries(1, 0, 0), CONFIG.silence_ms + 5))
     assert one.state.catching is None
-    one.take(Clock(2 * CONFIG.silence_ms + 5))
+    one.take(TimeIs(2 * CONFIG.silence_ms + 5))
     assert len(one.catchup) == 2
 
 
@@ -233,7 +233,7 @@ def test_a_snapshot_jump_continues_where_it_ends() -> None:
     one.take(StreamIn(1, tip(2900), 0))
     voter = one.catchup[0].helper
     state, effects = learn(one.config, one.state, Installed(2500, CHAINS[2500], 9))
-    assert effects.catchup == (learner.CatchUpFrom(voter, 2501),)
+    assert effects.catchup == (learner.CatchupFrom(voter, 2501),)
     assert state.slot == 2500
 
 
@@ -319,7 +319,7 @@ def test_a_catch_up_of_another_chain_is_asked_for_elsewhere() -> None:
     one.take(CatchupIn(asked, forged, 1))
     assert not one.delivered and one.state.catching.helper == 0
     assert one.wake_ms is not None
-    one.take(Clock(one.wake_ms))
+    one.take(TimeIs(one.wake_ms))
     assert one.catchup[-1].helper != asked
 
 
@@ -335,8 +335,8 @@ def test_a_snapshot_of_what_is_known_changes_nothing() -> None:
 
 def test_a_stream_that_speaks_again_ends_a_catch_up_that_waits() -> None:
     one = Driven()
-    one.take(Clock(0))
-    one.take(Clock(CONFIG.silence_ms))
+    one.take(TimeIs(0))
+    one.take(TimeIs(CONFIG.silence_ms))
     asked = one.catchup[0].helper
     one.take(StreamIn(1, run(1, 1), CONFIG.silence_ms + 1))
     assert one.state.catching.helper == asked, "who was asked will answer"
@@ -393,7 +393,7 @@ def test_random_loss_duplication_and_reorder_converge(seed: int) -> None:
                     CatchupIn(ask.helper, entries(ask.first, min(sent, ask.first + 40), sent), now)
                 )
         if one.wake_ms is not None and now >= one.wake_ms:
-            one.take(Clock(now))
+            one.take(TimeIs(now))
         if len(one.delivered) == 600:
             break
     assert tuple(one.delivered) == VALUES[:600]
@@ -424,7 +424,7 @@ def test_the_second_request_for_a_repair_names_a_listener_that_helps() -> None:
     while len(one.requests) < 2:
         assert one.wake_ms is not None and not one.catchup
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     first, second = one.requests
     assert first.responder in CONFIG.voters and second.responder == KIND[0]
     one.take(StreamIn(0, run(1, 2, repair=True), now))
@@ -444,7 +444,7 @@ def test_without_a_helper_another_voter_is_named(why: str) -> None:
     while len(one.requests) < 2:
         assert one.wake_ms is not None and not one.catchup
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     assert {r.responder for r in one.requests} <= set(CONFIG.voters)
 
 
@@ -466,7 +466,7 @@ def test_catch_up_asks_all_voters_first_and_then_listeners_in_between() -> None:
         assert one.wake_ms is not None
         now = one.wake_ms
         one.take(HelperHeard(KIND[0], True, now))
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     asked = [ask.helper for ask in one.catchup]
     assert set(asked[:3]) == {1, 2, 3}
     assert asked[3::2] == [KIND[0]] * 3 and set(asked[4::2]) == {1, 2, 3}
@@ -486,7 +486,7 @@ def test_nobody_who_could_help_is_left_out(voters: int, helpers: int) -> None:
         one.take(CatchupFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     assert {ask.helper for ask in one.catchup[voters:]} == everybody
 
 
@@ -500,7 +500,7 @@ def test_a_listener_gives_one_answer_and_then_it_is_a_voters_turn() -> None:
         one.take(CatchupFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     one.take(CatchupIn(KIND[0], entries(1, 1, 2900), now))
     assert one.catchup[-1].helper in CONFIG.voters and one.catchup[-1].first == 2
     one.take(CatchupIn(one.catchup[-1].helper, entries(2, 500, 2900), now))
@@ -527,7 +527,7 @@ def test_a_snapshot_offered_by_a_listener_is_one_answer_too() -> None:
         one.take(CatchupFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
-        one.take(Clock(now))
+        one.take(TimeIs(now))
     one.take(Installed(100, CHAINS[100], now))
     assert one.catchup[-1].helper in CONFIG.voters and one.catchup[-1].first == 101
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from trex_paxos.core.stream.read_batching import ALONE_MAX, ALONE_S, Silence
+from trex_paxos.core.stream.read_batching import ALONE_MAX, ALONE_S, ReadBatching
 
 ROOM = 64
 
@@ -17,7 +17,7 @@ class Socket:
     def __init__(self):
         self.waiting = self.asked_in_vain = self.reads = 0
         self.now_s = 100.0
-        self._silence = Silence()
+        self._silence = ReadBatching()
 
     def turn(self, came, took_s):
         """``came`` datagrams arrived in the ``took_s`` since the last turn."""
@@ -44,7 +44,7 @@ def test_in_a_quiet_cluster_few_datagrams_cost_a_second_look():
 
 def test_where_every_read_counts_as_after_a_silence_a_burst_is_still_read_at_once():
     sock = Socket()
-    sock._silence = Silence(0.0)
+    sock._silence = ReadBatching(0.0)
     for _ in range(ALONE_MAX):
         sock.turn(1, 0.0)
     assert (sock.waiting, sock.asked_in_vain) == (0, 0)
@@ -77,7 +77,7 @@ def test_in_turns_that_take_long_nothing_is_left_behind_for_long(seed):
 
 
 def test_a_read_that_was_cut_short_is_not_taken_for_silence():
-    silence = Silence()
+    silence = ReadBatching()
     now_s = 100.0
     for _ in range(ALONE_MAX):
         assert silence.room(now_s, ROOM) == 1

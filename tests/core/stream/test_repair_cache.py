@@ -8,7 +8,7 @@ import pytest
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.stream import repair_cache
-from trex_paxos.core.stream.repair_cache import RUN_VALUES_BYTES_MAX, Piece, Shelf
+from trex_paxos.core.stream.repair_cache import RUN_VALUES_BYTES_MAX, Piece, RepairCache
 
 START = chain_start(bytes(16))
 
@@ -18,7 +18,7 @@ class Filled:
 
     def __init__(self, *sizes: int, rate: int = 1 << 20, slots_max=1000, bytes_max=1 << 20):
         self.counted: Counter[str] = Counter()
-        self.shelf = Shelf(
+        self.shelf = RepairCache(
             lambda name: self.counted.update([name]), rate, slots_max=slots_max, bytes_max=bytes_max
         )
         self.values: list[bytes] = []

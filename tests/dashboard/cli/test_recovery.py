@@ -10,7 +10,7 @@ from tests.dashboard.cli.test_cli import Ran
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.state import MetadataMachine
 from trex_paxos.core.paxos.state import Run
-from trex_paxos.core.seed import LIFE_SLOTS, Tail, encode_seed
+from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS, Session, sessions_of
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, Value, encode_value
@@ -41,11 +41,11 @@ def write(tmp_path):
 
 def salvaged(voter, *values):
     runs = (Run(8, Ballot(0, 1, 1), values),) if values else ()
-    return Tail(CLUSTER, "old", voter, 10 + voter, 7 + len(values), runs)
+    return SeedTail(CLUSTER, "old", voter, 10 + voter, 7 + len(values), runs)
 
 
 def test_verify_says_what_is_in_a_file(write, tmp_path):
-    found = Ran("snapshot", "verify", write("b", Tail(CLUSTER, "old")), "--json").rows
+    found = Ran("snapshot", "verify", write("b", SeedTail(CLUSTER, "old")), "--json").rows
     assert found == [
         {
             "file": str(tmp_path / "b"), "cluster": "old", "cluster_id": CLUSTER.hex(), "slot": 7,
@@ -60,7 +60,7 @@ def test_verify_says_what_is_in_a_file(write, tmp_path):
 
 
 def test_verify_refuses_what_is_damaged_and_what_is_not_there(write, tmp_path):
-    path = write("b", Tail(CLUSTER, "old"))
+    path = write("b", SeedTail(CLUSTER, "old"))
     data = bytearray((tmp_path / "b").read_bytes())
     data[90] ^= 1
     (tmp_path / "b").write_bytes(data)
@@ -92,7 +92,7 @@ def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monk
     assert not out.exists()
     assert save("here").rows[0]["keys"] == 1
     voters = b"".join(encode_snapshot(7, b"c" * 32, GENESIS, sessions, held.snapshot()))
-    tail = Tail(cluster.cluster_id_bytes, "trex")
+    tail = SeedTail(cluster.cluster_id_bytes, "trex")
     assert out.read_bytes() == b"".join(encode_seed([voters], tail))
 
 
@@ -134,7 +134,7 @@ def test_accepted_commands_are_applied_and_voters_here_are_formatted(write, tmp_
 
 
 def test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written(write, tmp_path):
-    good, other = write("good", salvaged(2)), write("other", Tail(bytes(16), "else", 3, 13))
+    good, other = write("good", salvaged(2)), write("other", SeedTail(bytes(16), "else", 3, 13))
     (tmp_path / "text").write_text("no seed at all")
     for seeds, words in (
         ([good, other], f"{good} and {other} are from different clusters"),

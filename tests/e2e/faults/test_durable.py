@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.commands import (
     ConfigCas,
     Done,
     Reason,
-    Rejected,
+    RejectedResult,
     decode_result,
     encode_command,
 )
@@ -81,7 +81,7 @@ async def increment(driver, key):
         match decode_result(outcome.body):
             case Done():
                 return tries
-            case Rejected(reason=Reason.CAS_FAILED):
+            case RejectedResult(reason=Reason.CAS_FAILED):
                 continue
             case other:
                 raise AssertionError(other)

@@ -28,7 +28,7 @@ from trex_paxos.listeners.http import events, launcher, service
 from trex_paxos.listeners.http.launcher import Setup
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import auth, binding, connection
-from trex_paxos.runtime.http.binding import Options, Site
+from trex_paxos.runtime.http.binding import HttpOptions, Site
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 
 pytestmark = pytest.mark.anyio
@@ -333,16 +333,16 @@ def test_what_is_wrong_with_its_address_or_files_is_an_error_at_once(tmp_path):
     (tmp_path / "taken").write_text("a file")
     with listening() as taken:
         for options, says in (
-            (Options("8270"), "HOST:PORT"),
-            (Options("::1:8270"), "HOST:PORT"),
-            (Options("127.0.0.1:0"), "HOST:PORT"),
-            (Options("unix:"), "HOST:PORT"),
-            (Options(health="8270"), "--health 8270: write HOST:PORT"),
-            (Options(f"127.0.0.1:{taken.getsockname()[1]}"), "in use"),
-            (Options(f"unix:{tmp_path}/taken"), "in use"),
-            (Options("nowhere.invalid:80"), "nowhere.invalid"),
-            (Options(f"unix:{tmp_path}/new", token=exposed), "must be secret"),
-            (Options(f"unix:{tmp_path}/new", certificate=exposed), "other machines"),
+            (HttpOptions("8270"), "HOST:PORT"),
+            (HttpOptions("::1:8270"), "HOST:PORT"),
+            (HttpOptions("127.0.0.1:0"), "HOST:PORT"),
+            (HttpOptions("unix:"), "HOST:PORT"),
+            (HttpOptions(health="8270"), "--health 8270: write HOST:PORT"),
+            (HttpOptions(f"127.0.0.1:{taken.getsockname()[1]}"), "in use"),
+            (HttpOptions(f"unix:{tmp_path}/taken"), "in use"),
+            (HttpOptions("nowhere.invalid:80"), "nowhere.invalid"),
+            (HttpOptions(f"unix:{tmp_path}/new", token=exposed), "must be secret"),
+            (HttpOptions(f"unix:{tmp_path}/new", certificate=exposed), "other machines"),
         ):
             with pytest.raises(ConfigError, match=says), launcher.service(options, setup):
                 pass

@@ -25,7 +25,7 @@ from trex_paxos.core.chain import chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, VoterEntry, parse_cluster
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
-    CatchUpFailed,
+    CatchupFailed,
     FixedRecord,
     InstallRecord,
     Learn,
@@ -58,7 +58,7 @@ from trex_paxos.core.wire.messages import (
     CatchupMessage,
     CatchupRequest,
     Follow,
-    Followed,
+    FollowAccepted,
     Genesis,
     Seat,
     SnapshotChunk,
@@ -73,7 +73,7 @@ from trex_paxos.voters.archive.server import ArchiveServer
 from trex_paxos.voters.config import Setup, StartError, VoterPaths
 from trex_paxos.voters.net.address_book import Seats
 from trex_paxos.voters.net.archive_channel import Pair, Told
-from trex_paxos.voters.net.catchup import CatchUpClient
+from trex_paxos.voters.net.catchup import CatchupClient
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.storage.journal import Journal, format_journal
 from trex_paxos.voters.storage.segments import segment_name
@@ -871,9 +871,9 @@ def test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good
             carrier = stage.server.carrier
             carrying = asyncio.create_task(carrier.run())
             follower = await stage.follower()
-            assert await follower.ask(Follow("f", 1 << 20)) == Followed((VOTER,))
+            assert await follower.ask(Follow("f", 1 << 20)) == FollowAccepted((VOTER,))
             voter = await stage.follower("voter-2")
-            assert await voter.ask(Follow("a", 2, own=True)) == Followed((VOTER,))
+            assert await voter.ask(Follow("a", 2, own=True)) == FollowAccepted((VOTER,))
             other = await stage.follower()
             assert (await other.entries(1)).values  # there is room for it
             carrier.fanout.carry([b"said"], own=True)
@@ -938,7 +938,7 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
             )
             me = next(each for each in CONFIG.voter_ids if each != VOTER)
             heard: asyncio.Queue[object] = asyncio.Queue()
-            client = CatchUpClient(
+            client = CatchupClient(
                 Seats(replace(CONFIG, voters=tuple(entries)), Seat(me, 5), None),
                 Identity(CLUSTER, me, 5, 1),
                 papers(CONFIG, voter_name(me)),
@@ -963,10 +963,10 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
             await asked.wait()
             client.revoke(frozenset({HELD.holder.serial}))
             go.set()
-            assert await heard.get() == CatchUpFailed(VOTER)
+            assert await heard.get() == CatchupFailed(VOTER)
             # ... and when asked again
             client.ask(VOTER, 1)
-            assert await heard.get() == CatchUpFailed(VOTER)
+            assert await heard.get() == CatchupFailed(VOTER)
             client.revoke(frozenset())
             client.ask(VOTER, 1)
             assert isinstance(await heard.get(), Learn)

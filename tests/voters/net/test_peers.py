@@ -34,10 +34,9 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     Ballot,
-    CatchUp,
+    Catchup,
     Era,
     Eras,
-    Fenced,
     Fetch,
     Heartbeat,
     ListenerReport,
@@ -45,12 +44,13 @@ from trex_paxos.core.wire.messages import (
     RepairRequest,
     SealTold,
     Seat,
+    StaleJournal,
     StreamTip,
     Tip,
     VoterDigest,
 )
 from trex_paxos.runtime.net import keepalive
-from trex_paxos.runtime.net.sockets import NotYetError
+from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import archive_channel, frame_server
 from trex_paxos.voters.net import peers as transport
@@ -316,7 +316,7 @@ async def test_what_is_no_message_of_a_peer_is_counted_by_reason(peers):
         "replay": good,
         "receiver": say(body, receiver=3)[0],
     }
-    catch_up = say(encode_body(CatchUp(1)))[0]
+    catch_up = say(encode_body(Catchup(1)))[0]
     told = say(encode_body(SealTold(1, bytes(32), 1)))[0]
     udp_to(cluster, 2, good, *bad.values(), catch_up, told, again)
     await two.until(lambda: len(two.heard) == 2)
@@ -387,14 +387,14 @@ async def test_what_is_said_to_one_voter_is_nothing_to_another(peers):
     await met(one, two, three)
     recorded = []
     one.transport._udp = Recorded(one.transport._udp, recorded)
-    one.transport.send(3, Fenced(2, 9))
+    one.transport.send(3, StaleJournal(2, 9))
     one.transport.send(3, BEAT)
     await three.until(lambda: len(three.heard) == 2)
     udp_to(peers.cluster, 2, *recorded)
     await two.until(lambda: len(two.heard) + len(udp(two)) > 1)
     assert two.heard == [Receive(1, 101, 1, BEAT)], "a heartbeat is for everybody"
     assert udp(two) == {"peer_udp.dropped.receiver": 1}
-    again = Fenced(2, 9)  # the same object to two: sealed for each
+    again = StaleJournal(2, 9)  # the same object to two: sealed for each
     for voter in (2, 3):
         one.transport.send(voter, again)
     await two.until(lambda: len(two.heard) == 2)
@@ -660,7 +660,7 @@ async def test_a_host_that_is_not_here_yet_is_told_apart_and_named(peers):
         voters = (msgspec.structs.replace(one, **changed), *others)
         with pytest.raises(NotYetStartError) as caught:
             await check_sockets(msgspec.structs.replace(cluster, voters=voters), 1)
-        assert isinstance(caught.value, StartError) and isinstance(caught.value, NotYetError)
+        assert isinstance(caught.value, StartError) and isinstance(caught.value, AddressError)
         return str(caught.value)
 
     assert "`listen_host`" in await why(host="203.0.113.7")

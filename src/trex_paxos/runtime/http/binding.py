@@ -26,7 +26,7 @@ BACKLOG: Final = 512
 """Most connections that wait to be accepted."""
 
 
-class Options(msgspec.Struct, frozen=True):
+class HttpOptions(msgspec.Struct, frozen=True):
     """What ``--http``, ``--health``, ``--http-token`` and ``--http-certificate`` say."""
 
     http: str = ""
@@ -52,7 +52,7 @@ class Site(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def bound(options: Options, cluster: ClusterConfig, credentials: Path) -> Iterator[Site]:
+def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> Iterator[Site]:
     """Sockets as ``options`` say, while the block runs. ``credentials`` is the folder of the node.
     Raises :class:`ConfigError`."""
     with ExitStack() as stack:

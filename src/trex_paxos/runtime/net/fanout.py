@@ -5,7 +5,7 @@ sent the very datagrams that voters multicast, sealed as they are, and what it w
 voters goes up the same way. Nobody on the way opens them or has to be trusted.
 
 :class:`Fanout` is the serving half, in a voter's archive and in a listener that relays;
-:func:`open_feed` and :class:`Feed` are the following half. A subscription is a lease: a follower
+:func:`open_feed` and :class:`FollowerFeed` are the following half. A subscription is a lease: a follower
 that sends nothing for FOLLOW_LEASE_S has left. Nobody is waited for: a follower that does not take
 what it is sent loses datagrams, as on any network, and after STUCK_S its connection.
 """
@@ -39,7 +39,7 @@ from trex_paxos.core.wire.messages import (
     Carried,
     CatchupMessage,
     Follow,
-    Followed,
+    FollowAccepted,
 )
 from trex_paxos.runtime.credentials import other_end, tls_trouble
 from trex_paxos.runtime.net.sockets import resolved
@@ -209,7 +209,7 @@ class Fanout:
         sock = writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, FOLLOWER_BYTES_MAX)
         follower = _Follower(writer.transport, follow, self._loop.time())
-        writer.write(self._framed(Followed(path)))
+        writer.write(self._framed(FollowAccepted(path)))
         self._followers[follower] = None
         self._tell()
         try:
@@ -252,7 +252,7 @@ class Fanout:
     def moved(self) -> None:
         """``path()`` is another now: tell followers, or have them leave if there is none."""
         path = self._path()
-        answer = Followed(path) if path is not None else AskOther(0, "its own stream ended")
+        answer = FollowAccepted(path) if path is not None else AskOther(0, "its own stream ended")
         self._write(list(self._followers), self._framed(answer))
 
     def _write(self, to: Sequence[_Follower], data: bytes) -> None:
@@ -272,7 +272,7 @@ class Fanout:
 # --- who follows ----------------------------------------------------------------------------
 
 
-class Feed:
+class FollowerFeed:
     """What a follower is sent. Made by :func:`open_feed`; for one task at a time."""
 
     def __init__(
@@ -331,7 +331,7 @@ class Feed:
                 match decode_catchup(whole.body):
                     case Carried(datagrams=datagrams):
                         found += datagrams
-                    case Followed(path=path):
+                    case FollowAccepted(path=path):
                         self.path = path
                     case AskOther() as answer:
                         raise AskedOtherError(answer)
@@ -370,7 +370,7 @@ async def open_feed(
     check: Callable[[Holder], str],
     identity: Identity,
     follow: Follow,
-) -> Feed:
+) -> FollowerFeed:
     """Follow who serves catch-up at ``host`` and ``port``. ``check`` says why not to, if whoever
     shows that certificate is there; "" to go on. Raises ``ConnectionError``, which says why it is
     not possible, and :class:`AskedOtherError` if it knows others to ask."""
@@ -379,7 +379,7 @@ async def open_feed(
             reader, writer = await asyncio.open_connection(await resolved(host), port, ssl=context)
     except OSError as error:
         raise ConnectionError(_why(error)) from error
-    feed = Feed(identity, reader, writer)
+    feed = FollowerFeed(identity, reader, writer)
     try:
         if why := check(other_end(writer.get_extra_info("ssl_object"), identity.cluster_id)):
             raise ConnectionError(why)

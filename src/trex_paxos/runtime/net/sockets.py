@@ -40,14 +40,14 @@ _ENTRY_BYTES: Final = 16 + struct.calcsize("LLHBBB0L")
 """Size of one of them (``struct ifreq``): a name of 16 bytes, then the largest of a union."""
 
 
-class NotYetError(OSError):
+class AddressError(OSError):
     """A name, an address or an interface is missing now and may appear later: try again."""
 
 
 def addresses_of(host: str) -> list[str]:
     """The addresses of a host name: first those that this machine has a way to, and of these first
     those of IPv4. An address is returned as it is. Blocks as long as the name service takes. Raises
-    :class:`NotYetError` if the name is not known now."""
+    :class:`AddressError` if the name is not known now."""
     if is_address(host):
         return [host]
     found, trouble = _looked_up(host, socket.AF_INET)
@@ -58,7 +58,7 @@ def addresses_of(host: str) -> list[str]:
         # The name service may have come up a moment ago: then it knows the first ones by now.
         found, _ = _looked_up(host, socket.AF_INET)
     if not found and not others:
-        raise NotYetError(
+        raise AddressError(
             f"The host name {host} has no address here ({trouble}). Check the name in the cluster "
             "file, and DNS or /etc/hosts on this machine"
         )
@@ -100,7 +100,7 @@ def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
     entry = cluster.voter(voter)
     try:
         address = address_of(entry.host)
-    except NotYetError:
+    except AddressError:
         return ""
     all_local = all(_means_loopback(each.host) for each in cluster.voters)
     if entry.listen_host or all_local or not _means_loopback(address):
@@ -205,7 +205,7 @@ def _ipv6_interfaces() -> list[tuple[str, str]]:
 
 def stream_address(cluster: ClusterConfig) -> str:
     """The address of the interface that ``[stream] interface`` means on this machine, now; of the
-    same kind as the group. Raises :class:`NotYetError`, which says what there is. Blocks for "auto"
+    same kind as the group. Raises :class:`AddressError`, which says what there is. Blocks for "auto"
     as :func:`addresses_of` does."""
     wanted, group = cluster.stream.interface, cluster.stream.group
     if wanted in (ANY_INTERFACE, _ANY_IPV6):
@@ -229,20 +229,20 @@ def stream_address(cluster: ClusterConfig) -> str:
     raise _no_interface(cluster)
 
 
-def missing_interface(cluster: ClusterConfig, error: OSError) -> NotYetError | None:
+def missing_interface(cluster: ClusterConfig, error: OSError) -> AddressError | None:
     """What to say of an error of the stream's sockets if ``[stream] interface`` is missing on this
     machine now; None if it is another error."""
-    if isinstance(error, NotYetError):
+    if isinstance(error, AddressError):
         return error
     return _no_interface(cluster) if error.errno in _MISSING else None
 
 
-def _no_interface(cluster: ClusterConfig) -> NotYetError:
+def _no_interface(cluster: ClusterConfig) -> AddressError:
     here = ", ".join(f"{name} {address}" for name, address in interfaces()) or "none"
     address = "IPv4 address"
     if is_ipv6(cluster.stream.group):
         address = "IPv6 address for multicast, which the loopback interface does not have"
-    return NotYetError(
+    return AddressError(
         f'This machine has no interface "{cluster.stream.interface}" with an {address}. It has: '
         f"{here}. Write one of these names or addresses as `interface` in [stream], or "
         f'"10.0.0.0/24" for the interface in that network, or "{AUTO}" for the one that leads to '
@@ -260,7 +260,7 @@ def source_towards(address: str) -> str:
 
 def way_to_voters(cluster: ClusterConfig) -> str:
     """The address from which this machine reaches the first voter that it reaches over a network; a
-    loopback address only if all of them are on this machine. Raises :class:`NotYetError`. Blocks as
+    loopback address only if all of them are on this machine. Raises :class:`AddressError`. Blocks as
     :func:`addresses_of` does."""
     local, trouble = "", ""
     for host in [voter.host for voter in cluster.voters]:
@@ -273,7 +273,7 @@ def way_to_voters(cluster: ClusterConfig) -> str:
             return address
         local = address
     if trouble or not local:
-        raise NotYetError(
+        raise AddressError(
             f'[stream] interface = "{AUTO}" finds no way from this machine to a voter. {trouble}'
         )
     return local

@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of the files in ``trex_core/metadata/``."""
 
 from tests.mutants.tree import Mutant, one

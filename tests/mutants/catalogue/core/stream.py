@@ -22,7 +22,7 @@ MUTANTS = (
         "early-run-is-delivered",
         "slots are delivered in order: what came early waits",
         LEARNER,
-        "        if first > self.state.slot + 1:\n            self.keep(Piece(first, chain_before, values))\n            return True\n",
+        "        if first > self.state.slot + 1:\n            self.keep(EarlyRun(first, chain_before, values))\n            return True\n",
         "        if first > self.state.slot + 1:\n            self.set(slot=first - 1, chain=chain_before)\n",
         "core/stream/test_learner.py::test_an_early_run_waits_and_follows_the_one_it_needs",
     ),

@@ -413,7 +413,7 @@ MUTANTS = (
         "Accepts and what is fixed need no local disk",
         VOTER,
         "            if type(message) in VOTES:\n                self._hold(send)\n            elif",
-        "            if not isinstance(message, CatchUp):\n                self._hold(send)\n            elif",
+        "            if not isinstance(message, Catchup):\n                self._hold(send)\n            elif",
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
