@@ -25,10 +25,10 @@ from trex_paxos.runtime.net.catchup_requests import read_request, request_reader
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.voters.archive.answers import LOG_S, Archive
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
-from trex_paxos.voters.archive.stream_relay import Carrier
+from trex_paxos.voters.archive.stream_relay import StreamRelay
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.archive_channel import Told
-from trex_paxos.voters.net.frame_server import Greeter, port_in_time
+from trex_paxos.voters.net.archive_channel import ArchiveSettings
+from trex_paxos.voters.net.frame_server import TlsAcceptor, port_in_time
 from trex_paxos.voters.storage.reader import Cursor
 
 CONNECTIONS_MAX: Final = 128
@@ -62,7 +62,7 @@ class ArchiveServer:
     ) -> None:
         self.archive = archive
         self.counters: Counter[str] = Counter()
-        self.carrier: Final = Carrier(
+        self.carrier: Final = StreamRelay(
             voter_of(credentials.grant), cluster_id, credentials, pair, self.count
         )
         self._credentials = credentials
@@ -76,7 +76,7 @@ class ArchiveServer:
         self._tasks: set[asyncio.Task[None] | None] = set()
         self._holders: dict[asyncio.StreamWriter, Holder] = {}
         self._revoked: frozenset[str] = frozenset()
-        self._greeter: Greeter | None = None
+        self._greeter: TlsAcceptor | None = None
         self._bandwidth = Bandwidth()
         self._closing = asyncio.Event()
         self._logged_at = 0.0
@@ -85,7 +85,9 @@ class ArchiveServer:
         """Begin to accept. Raises :class:`StartError` when the port stays taken: the archive of a
         voter that was killed, which had only begun, may bind it once more before it ends."""
         sock = await port_in_time(host, port, "archive_port")
-        self._greeter = Greeter("tcp", sock, self._credentials.server, self._protocol, self.count)
+        self._greeter = TlsAcceptor(
+            "tcp", sock, self._credentials.server, self._protocol, self.count
+        )
 
     def _protocol(self) -> asyncio.StreamReaderProtocol:
         reader = request_reader()
@@ -107,7 +109,7 @@ class ArchiveServer:
         """The serials of certificates that are no longer good, as the voter last told."""
         return self._revoked
 
-    def take(self, told: Told) -> None:
+    def take(self, told: ArchiveSettings) -> None:
         """The voter tells who is revoked, whose connections are closed, and where others are."""
         serials = frozenset(told.revoked)
         self._revoked = serials

@@ -45,7 +45,7 @@ AGAIN_S_MAX: Final = 2.0
 """Pauses between two tries to follow another archive, in seconds."""
 
 
-class Carrier:
+class StreamRelay:
     """Of ``voter``, whose end of the pair is the file descriptor ``inherited`` (-1: there is none,
     and nobody can follow). ``count`` counts what is lost or refused."""
 

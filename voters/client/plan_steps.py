@@ -88,7 +88,7 @@ class InTheWayError(Rejected):
 # --- what there is -----------------------------------------------------------------------------
 
 
-class View(msgspec.Struct, frozen=True):
+class RingView(msgspec.Struct, frozen=True):
     """The ring and its plans. What was written after ``slot`` may be missing."""
 
     slot: int
@@ -148,7 +148,9 @@ def _places(members: Iterable[Member]) -> list[tuple[object, ...]]:
     return [(each.id, each.state, each.weight, each.zone, each.tokens) for each in members]
 
 
-async def look(client: Client, deadline_s: float | None = None, before: View | None = None) -> View:
+async def look(
+    client: Client, deadline_s: float | None = None, before: RingView | None = None
+) -> RingView:
     """Read the ring and its plans. ``before`` was read earlier: if its ring is still the same, it
     is not worked out again. Raises Rejected if a plan cannot be read."""
     settings = await client.list(SETTING_PREFIX, deadline_s=deadline_s)
@@ -168,7 +170,7 @@ async def look(client: Client, deadline_s: float | None = None, before: View | N
         ring = before.ring
     else:
         ring = _ring(settings, members)
-    return View(
+    return RingView(
         settings.slot,
         ring,
         versions,
@@ -182,7 +184,7 @@ async def look(client: Client, deadline_s: float | None = None, before: View | N
 # --- the steps ---------------------------------------------------------------------------------
 
 
-def prepared(view: View, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
+def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
     """Write down what ``asked`` moves. A plan that is there is written again only if the ring has
     changed past it. ``given`` is what a member that joins is to be."""
     member = asked.member
@@ -224,7 +226,7 @@ def prepared(view: View, asked: Plan, given: MemberUpdate | None = None) -> Plan
     return plan, compare, edits
 
 
-def started(view: View, given: Plan | str) -> Plan | Edit:
+def started(view: RingView, given: Plan | str) -> Plan | Edit:
     """Have those that gain ranges fetch them, by the plan ``given``, or by that for a member as it
     is now."""
     plan = _current(view, given if isinstance(given, str) else given.member)
@@ -240,7 +242,7 @@ def started(view: View, given: Plan | str) -> Plan | Edit:
     )
 
 
-def finished(view: View, member: str) -> Edit:
+def finished(view: RingView, member: str) -> Edit:
     """Change the ring, if it would still change as the plan says. (The comparison of all members
     does not notice those that have gone.)"""
     plan = _current(view, member)
@@ -262,7 +264,7 @@ def finished(view: View, member: str) -> Edit:
     return plan, compare, [plan.last, *_gone(plan)]
 
 
-def cancelled(view: View, member: str) -> Edit:
+def cancelled(view: RingView, member: str) -> Edit:
     """End the plan. A member that it made is removed."""
     plan, row = view.plan(member), view.members.get(member)
     edits = _gone(plan)
@@ -275,7 +277,7 @@ def _same(member: str, row: Member | None) -> Compare:
     return when.member(member, slot=row.updated_slot if row is not None else 0)
 
 
-def _near(view: View, plan: Plan) -> list[str]:
+def _near(view: RingView, plan: Plan) -> list[str]:
     """The members without which ``plan`` would move other ranges."""
     if len(view.members) <= ALL_MAX:
         return sorted(view.members)
@@ -339,7 +341,7 @@ def refused(why: str) -> Rejected:
     return Rejected("refused", why)
 
 
-def _current(view: View, member: str) -> Plan:
+def _current(view: RingView, member: str) -> Plan:
     """The plan for ``member``, if the ring would still change as it says."""
     plan = view.plan(member)
     if member not in view.members:
@@ -380,7 +382,7 @@ def _checked(
     return row
 
 
-def _check_others(view: View, member: str, effect: Effect) -> None:
+def _check_others(view: RingView, member: str, effect: Effect) -> None:
     """Refuse what depends on the same tokens as another plan. One that the ring has changed past
     has to be prepared again, so it is in nobody's way."""
     for other in view.plans.values():
@@ -389,7 +391,7 @@ def _check_others(view: View, member: str, effect: Effect) -> None:
             raise InTheWayError(member, other)
 
 
-def _check_enough(view: View, member: str) -> None:
+def _check_enough(view: RingView, member: str) -> None:
     have, wanted = view.ring.members, view.ring.settings.replication_factor
     if have <= wanted:
         raise refused(
@@ -398,7 +400,7 @@ def _check_enough(view: View, member: str) -> None:
         )
 
 
-def _check_size(view: View, plan: Plan, text: str) -> None:
+def _check_size(view: RingView, plan: Plan, text: str) -> None:
     if len(view.members) > MEMBERS_MAX:
         raise Rejected("quota", f"Plans work in a cluster of at most {MEMBERS_MAX} members")
     if len(text.encode()) > PLAN_BYTES_MAX or len(_near(view, plan)) > NEAR_MAX:

@@ -22,7 +22,7 @@ from trex_paxos.voters.client.plan_steps import (
     Edit,
     InTheWayError,
     NotYetError,
-    View,
+    RingView,
     cancelled,
     finished,
     look,
@@ -234,13 +234,13 @@ class Plans:
                 await self._client.wait_changed(other.key, other.slot, deadline_s=left_s)
 
     async def _step(
-        self, decide: Callable[[View], Plan | Edit], deadline_s: float | None = None
+        self, decide: Callable[[RingView], Plan | Edit], deadline_s: float | None = None
     ) -> Plan:
         """Write what ``decide`` makes of the ring and its plans, unless it is done already."""
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         said: Rejected | None = None
-        view: View | None = None
+        view: RingView | None = None
         while True:
             left_s = ends - anyio.current_time()
             if view is not None and left_s <= 0:

@@ -50,7 +50,7 @@ class Deadlines:
         self._wake_at(min((ends for ends in self.ends.values() if ends > now), default=math.inf))
 
 
-class Once(msgspec.Struct, eq=False):
+class OneShot(msgspec.Struct, eq=False):
     """Happens once. Any number of tasks may wait for it, each for a time of its own.
 
     An event of anyio and a deadline around it do the same, and cost a write as much as all the rest

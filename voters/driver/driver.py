@@ -85,7 +85,7 @@ from trex_paxos.voters.driver.connection import (
     _refused,
 )
 from trex_paxos.voters.driver.connection_state import ConnectionState, StateRecord, States
-from trex_paxos.voters.driver.deadlines import Deadlines, Once
+from trex_paxos.voters.driver.deadlines import Deadlines, OneShot
 from trex_paxos.voters.driver.errors import (
     Compacted,
     Failed,
@@ -153,7 +153,7 @@ class Ticket(msgspec.Struct, eq=False):
     """A command under way: what :meth:`Driver.begin` gives and :meth:`Driver.finish` takes."""
 
     call: Call
-    done: Once
+    done: OneShot
     since: float
     closed: bool = False
 
@@ -163,7 +163,7 @@ class _Ask:
     """A request that may be sent any number of times: a read, a renewal, a question."""
 
     make: Callable[[int], ClientRequest]
-    done: Once = field(default_factory=Once)
+    done: OneShot = field(default_factory=OneShot)
     id: int = 0
     given_up: bool = False
     reply: ClientReply | None = None
@@ -314,7 +314,7 @@ class Driver:
         self._check_process()
         if not self._watched:
             self._watched = True
-            self._stir()
+            self._schedule_send()
         if self._states.is_stale:
             self._states.suspended()
             self._doubt()
@@ -334,7 +334,7 @@ class Driver:
     def _doubt(self) -> None:
         """Ask the leader now. Only its answer to that is a sign that it leads."""
         self._doubted = self._ping = self._pipeline.new_id()
-        self._stir()
+        self._schedule_send()
 
     def _check_process(self, *, begun: bool = False) -> None:
         """Raises Unavailable in a process that was forked after the driver was made; if the request
@@ -376,9 +376,9 @@ class Driver:
         except anyio.WouldBlock:
             await self._acquire(self._room, deadline_s, since)
         call = Call(Kind.COMMAND, command, self._ended)
-        ticket = self._live[call] = Ticket(call, Once(), since)
+        ticket = self._live[call] = Ticket(call, OneShot(), since)
         self._pipeline.add(call)
-        self._stir()
+        self._schedule_send()
         return ticket
 
     def _ended(self, call: Call) -> None:
@@ -420,7 +420,7 @@ class Driver:
         sure = self._pipeline.give_up(call)
         if sure and self._live.pop(call, None) is not None:
             self._room.release()
-            self._stir()  # a SKIP may be to be sent
+            self._schedule_send()  # a SKIP may be to be sent
         return sure
 
     def _settled(self, ticket: Ticket) -> Outcome:
@@ -544,14 +544,14 @@ class Driver:
             await self._reach_level(AWAIT_LEVEL, min(deadline_s, self.deadline_s))
         ask = _Ask(lambda number: Await(number, table, key, version), patient=True)
         self._asks.append(ask)
-        self._stir()
+        self._schedule_send()
         try:
             await ask.done.wait(self._deadlines, since + deadline_s)
         finally:
             ask.given_up = True
             if self._awaited.pop(ask.id, None) is not None:
                 self._unawaited.append(ask.id)
-                self._stir()
+                self._schedule_send()
         if isinstance(ask.reply, Refusal):
             raise _refused(ask.reply)
         if ask.reply is None:
@@ -629,7 +629,7 @@ class Driver:
         ends = _now() + deadline_s
         reply = await self._ask_one(voter, StatusRequest(1), ends - _now())
         assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
-        self._heed(reply)
+        self._update_topology(reply)
         if reply.seat is None or self.eras is None or voter not in self.eras.now.voters:
             return reply
         today = self.cluster.voter(voter)
@@ -683,7 +683,7 @@ class Driver:
         """The caller of a request that may have been sent was cancelled."""
         self.uncertain |= not isinstance(request, _READS)
 
-    def _heed(self, status: Status) -> None:
+    def _update_topology(self, status: Status) -> None:
         """Take the voters of today, and where they are, from what one of them says."""
         self._level = max(self._level, status.level)
         eras, known = status.eras, self.eras
@@ -902,7 +902,7 @@ class Driver:
                 raise
             raise OutcomeUnknown(
                 f"no answer in {_now() - since:.1f} s ({self._trouble}). {doubt}",
-                Ticket(Call(kind, b""), Once(), since),
+                Ticket(Call(kind, b""), OneShot(), since),
                 advice,
             ) from error
         assert isinstance(reply, Answer), f"an Answer was expected, not {type(reply)}"
@@ -917,7 +917,7 @@ class Driver:
         await self._acquire(self._ask_room, deadline_s, since)
         ask = ask if isinstance(ask, _Ask) else _Ask(ask)
         self._asks.append(ask)
-        self._stir()
+        self._schedule_send()
         try:
             await ask.done.wait(self._deadlines, since + deadline_s)
         except asyncio.CancelledError:
@@ -1064,7 +1064,7 @@ class Driver:
             self._reached = _now()
             self._look_at = self._reached + LOOK_S
             self._cut_off = False
-            self._heed(reply)
+            self._update_topology(reply)
             return reply
         raise _LinkLost("it does not answer")
 
@@ -1081,8 +1081,8 @@ class Driver:
         self._link = link
         self._serving = True
         self._states.connected()
-        link.attend(self._heard, self._stir)
-        self._stir()
+        link.attend(self._heard, self._schedule_send)
+        self._schedule_send()
         try:
             hint = await self._stay(link)
         except _LinkLost as lost:
@@ -1103,7 +1103,7 @@ class Driver:
         self._unawaited.clear()
         return hint
 
-    def _stir(self) -> None:
+    def _schedule_send(self) -> None:
         """There is something to do: to send, once for all that this turn of the loop brings, or to
         look for a voter."""
         if not self._serving:
@@ -1134,7 +1134,7 @@ class Driver:
         if batch:
             link.write(batch)
             if self._pipeline.unsent:
-                self._stir()
+                self._schedule_send()
 
     def _gather(self, now: float) -> list[ClientRequest]:
         batch: list[ClientRequest] = []
@@ -1182,7 +1182,7 @@ class Driver:
                     return self._hint
             elif not self._owed:
                 if self._is_look_due(busy=False):
-                    self._stir()
+                    self._schedule_send()
             elif silent_s < half_s:
                 wait_s = half_s - silent_s
             elif not self._pinged:
@@ -1190,7 +1190,7 @@ class Driver:
                 # answers that came meanwhile have not been read yet.
                 self._pinged = True
                 self._ping = self._pipeline.new_id()
-                self._stir()
+                self._schedule_send()
             elif silent_s < self._silence_s:
                 wait_s = self._silence_s - silent_s
             else:
@@ -1212,7 +1212,7 @@ class Driver:
         if self._leaving and self._link is not None:
             self._link.wake()
         elif self._pipeline.unsent or self._asks:
-            self._stir()
+            self._schedule_send()
 
     def _take(self, reply: ClientReply) -> int | None:
         """Take one reply. Returns None to stay with this voter, else the leader that it names (0:
@@ -1220,7 +1220,7 @@ class Driver:
         if type(reply) is Status:
             if reply.role == "leader" and reply.id >= self._doubted and not self._leaving:
                 self._states.connected()
-            self._heed(reply)
+            self._update_topology(reply)
             return None if reply.role == "leader" else reply.leader
         ask = self._asked.pop(reply.id, None) or self._awaited.pop(reply.id, None)
         if ask is not None:
@@ -1262,7 +1262,7 @@ class Driver:
 
     def _go_on(self) -> None:
         self._pausing = None
-        self._stir()
+        self._schedule_send()
 
     # --- beginning and end ------------------------------------------------------------------
 

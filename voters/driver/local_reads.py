@@ -27,7 +27,7 @@ PAUSE_S: Final = 0.05
 
 
 @dataclass(slots=True, eq=False)
-class _Read:
+class _LocalRead:
     query: Query
     done: anyio.Event = field(default_factory=anyio.Event)
     reply: ClientReply | None = None
@@ -47,7 +47,7 @@ class LocalReads:
         self._places = places
         self._linked = linked
         self._silence_s = silence_s
-        self._reads: dict[int, _Read] = {}
+        self._reads: dict[int, _LocalRead] = {}
         self._asked = 0
         self._link: _Link | None = None
         self._owes = False
@@ -59,7 +59,7 @@ class LocalReads:
         """The answer of some voter. Raises Unavailable, or what its refusal means."""
         self._owes = True
         self._asked += 1
-        read = self._reads[self._asked] = _Read(Query(self._asked, question, False))
+        read = self._reads[self._asked] = _LocalRead(Query(self._asked, question, False))
         try:
             with anyio.move_on_after(deadline_s):
                 if self._link is None:

@@ -44,7 +44,7 @@ def why_no_seat(seat: Seat) -> str:
     return ""
 
 
-class Seats:
+class AddressBook:
     """The voters of now and soon, and their addresses. ``me`` is how this voter sees itself."""
 
     def __init__(self, cluster: ClusterConfig, me: Seat, eras: Eras | None) -> None:

@@ -40,7 +40,7 @@ def waiting(sock: socket.socket, datagrams_max: int) -> Iterator[bytes]:
             yield sock.recv(_RECEIVE_BYTES)
 
 
-class Pair:
+class ArchiveChannel:
     """The voter's end, and the other one for its archive to inherit. A voter keeps both: archives
     may come and go."""
 
@@ -70,7 +70,7 @@ class Pair:
         self._other.close()
 
 
-class Told(msgspec.Struct, frozen=True):
+class ArchiveSettings(msgspec.Struct, frozen=True):
     """What a voter tells its archive: the serials of revoked certificates, and where the archives
     of the other voters are."""
 
@@ -82,11 +82,11 @@ class Told(msgspec.Struct, frozen=True):
         return msgspec.json.encode(self) + b"\n"
 
 
-def decode_told(line: bytes) -> Told:
-    """The inverse of :meth:`Told.encode`. Raises :class:`ConfigError`. A voter that began to run
+def decode_told(line: bytes) -> ArchiveSettings:
+    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError`. A voter that began to run
     before this version was installed tells the serials alone."""
     try:
-        told = msgspec.json.decode(line, type=Told | tuple[str, ...])
+        told = msgspec.json.decode(line, type=ArchiveSettings | tuple[str, ...])
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"the voter tells its archive something else: {error}") from error
-    return told if isinstance(told, Told) else Told(told)
+    return told if isinstance(told, ArchiveSettings) else ArchiveSettings(told)

@@ -40,7 +40,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.sockets import resolved
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.address_book import Seats
+from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.storage.snapshots import Download, Snapshots
 
 ANSWER_S_MAX: Final = 5.0
@@ -92,7 +92,7 @@ class CatchupClient:
 
     def __init__(
         self,
-        seats: Seats,
+        seats: AddressBook,
         identity: Identity,
         credentials: Credentials,
         snapshots: Snapshots,

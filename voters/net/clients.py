@@ -33,7 +33,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
-from trex_paxos.voters.net.write_batching import Gathering
+from trex_paxos.voters.net.write_batching import WriteBatcher
 
 CONNECTIONS_MAX: Final = 2048
 """Most client connections of one voter."""
@@ -81,7 +81,7 @@ class Inbox(Generic[R]):
     """Requests that wait: of each certificate in the order they came, one of each in turn."""
 
     def __init__(self) -> None:
-        self._queues: dict[str, deque[tuple[Client, R]]] = {}
+        self._queues: dict[str, deque[tuple[ClientConnection, R]]] = {}
         """By serial; whose turn is next comes first."""
         self._count = 0
         self.bytes = 0
@@ -90,7 +90,7 @@ class Inbox(Generic[R]):
     def __len__(self) -> int:
         return self._count
 
-    def __iter__(self) -> Iterator[tuple[Client, R]]:
+    def __iter__(self) -> Iterator[tuple[ClientConnection, R]]:
         return chain.from_iterable(self._queues.values())
 
     @property
@@ -98,11 +98,11 @@ class Inbox(Generic[R]):
         """How many certificates have requests here."""
         return len(self._queues)
 
-    def waiting(self, client: Client) -> int:
+    def waiting(self, client: ClientConnection) -> int:
         """How many wait under the certificate of ``client``."""
         return len(self._queues.get(client.holder.serial, ()))
 
-    def add(self, client: Client, request: R, size_bytes: int) -> bool:
+    def add(self, client: ClientConnection, request: R, size_bytes: int) -> bool:
         """Have a request wait, which has that :func:`bytes_of`; False if too many wait. A client
         that fills the inbox is held."""
         serial = client.holder.serial
@@ -122,7 +122,7 @@ class Inbox(Generic[R]):
         """What :meth:`take` gives next. Requires that there is something."""
         return next(iter(self._queues.values()))[0][1]
 
-    def take(self) -> tuple[Client, R]:
+    def take(self) -> tuple[ClientConnection, R]:
         """The next request. Requires that there is one."""
         queues = self._queues
         serial, queue = next(iter(queues.items()))
@@ -136,27 +136,27 @@ class Inbox(Generic[R]):
         self.bytes -= bytes_of(request)
         return client, request
 
-    def take_all(self) -> list[tuple[Client, R]]:
+    def take_all(self) -> list[tuple[ClientConnection, R]]:
         """All that wait."""
-        taken: list[tuple[Client, R]] = []
+        taken: list[tuple[ClientConnection, R]] = []
         for queue in self._queues.values():
             taken += queue
         self._queues.clear()
         self._count = self.bytes = 0
         return taken
 
-    def roomy(self, client: Client) -> bool:
+    def roomy(self, client: ClientConnection) -> bool:
         """Whether a client that was held is to be read again."""
         few = self.waiting(client) < INBOX_REQUESTS_MAX // 2
         return few and self.bytes < INBOX_BYTES_MAX // 2
 
 
-class Client(FrameConnection):
+class ClientConnection(FrameConnection):
     """One client's connection."""
 
-    server: Gateway
+    server: ClientServer
 
-    def __init__(self, server: Gateway) -> None:
+    def __init__(self, server: ClientServer) -> None:
         super().__init__(server)
         self._replies: list[bytes] = []
         self.is_dirty = False
@@ -230,7 +230,7 @@ class Client(FrameConnection):
             self.transport.resume_reading()
 
 
-class Gateway(FrameServer):
+class ClientServer(FrameServer):
     """The server of clients' connections. ``on_input`` is called when a request came."""
 
     def __init__(
@@ -260,19 +260,19 @@ class Gateway(FrameServer):
         """Commands to be proposed."""
         self.others: Inbox[ClientRequest] = Inbox()
         """All other requests; the server takes them from here."""
-        self.gathering: Final = Gathering()
+        self.gathering: Final = WriteBatcher()
         self._gather_timer: asyncio.TimerHandle | None = None
-        self.dirty: list[Client] = []
+        self.dirty: list[ClientConnection] = []
         """Who got a reply since the last flush."""
         self.reply_bytes = 0
         """Of all replies since the last flush."""
-        self.held: list[Client] = []
+        self.held: list[ClientConnection] = []
         self._entry = entry
         self._names = names
         self._on_input = on_input
         self.on_alone = on_input
         """Called instead of ``on_input`` for commands of the only client that writes."""
-        self.on_gone: Callable[[Client], None] = lambda _client: None
+        self.on_gone: Callable[[ClientConnection], None] = lambda _client: None
         """Called with each client whose connection has ended."""
         self._revoked_before: frozenset[str] = frozenset()
 
@@ -285,7 +285,7 @@ class Gateway(FrameServer):
         names: Names,
         count: Count,
         on_input: Callable[[], None],
-    ) -> Gateway:
+    ) -> ClientServer:
         """Bind and listen; ``names`` says of a command what it would change. Raises
         ``StartError`` naming the port and its key."""
         self = cls(identity, entry, credentials, names, count, on_input)
@@ -295,7 +295,7 @@ class Gateway(FrameServer):
 
     def connection(self) -> FrameConnection:
         """A new client."""
-        return Client(self)
+        return ClientConnection(self)
 
     def refused(self, error: ssl.SSLError) -> None:
         """Count clients that come too early."""
@@ -315,12 +315,15 @@ class Gateway(FrameServer):
         """Close connections that are overdue, and those of certificates that were revoked before
         the last sweep: their clients had time to send a request and to get the reason."""
         for connection in list(self.connections):
-            if isinstance(connection, Client) and connection.holder.serial in self._revoked_before:
+            if (
+                isinstance(connection, ClientConnection)
+                and connection.holder.serial in self._revoked_before
+            ):
                 connection.turn_away(0)
         self._revoked_before = self.revoked
         super().sweep()
 
-    def take_in(self, client: Client, requests: list[ClientRequest]) -> None:
+    def take_in(self, client: ClientConnection, requests: list[ClientRequest]) -> None:
         """Queue the requests of one read. Those that can never be proposed are answered here."""
         if client.holder.serial in self.revoked:
             client.turn_away(requests[0].id)
@@ -370,11 +373,11 @@ class Gateway(FrameServer):
             self._gather_timer.cancel()
             self._gather_timer = None
 
-    def take_submits(self, slots_max: int, bytes_max: int) -> list[tuple[Client, Submit]]:
+    def take_submits(self, slots_max: int, bytes_max: int) -> list[tuple[ClientConnection, Submit]]:
         """The next waiting commands, as many as fit both bounds; none while more are gathered."""
         if self._gathers():
             return []
-        taken: list[tuple[Client, Submit]] = []
+        taken: list[tuple[ClientConnection, Submit]] = []
         submits = self.submits
         if len(submits) <= slots_max and submits.bytes <= bytes_max and submits.holders == 1:
             return self.take_all_submits()
@@ -386,7 +389,7 @@ class Gateway(FrameServer):
         self._taken()
         return taken
 
-    def take_all_submits(self) -> list[tuple[Client, Submit]]:
+    def take_all_submits(self) -> list[tuple[ClientConnection, Submit]]:
         """All waiting commands, to be refused."""
         taken = self.submits.take_all()
         self._taken()

@@ -3,7 +3,7 @@
 Links of voters and connections of clients are bytes from outside, so a voter listens for both
 through :class:`FrameServer`: each connection is cut into frames as it comes, garbage is counted by
 reason and its connection closed, and nothing raises past it.  Without a certificate of the cluster
-nobody gets further than :class:`Greeter`, which TLS handshakes cannot occupy for long.  Bounds:
+nobody gets further than :class:`TlsAcceptor`, which TLS handshakes cannot occupy for long.  Bounds:
 at most ``connections_max`` connections, a quarter of them under one certificate (the oldest that
 never sent what it may makes room for a new one, or else one that was idle for IDLE_S_MIN),
 STRANGER_S_MAX seconds for the first such frame, FRAME_S_MAX for finishing one, UNFINISHED_BYTES_MAX
@@ -113,7 +113,7 @@ async def port_in_time(host: str, port: int, key: str) -> socket.socket:
         await asyncio.sleep(PORT_AGAIN_S)
 
 
-class Greeter(Acceptor):
+class TlsAcceptor(Acceptor):
     """Accepts connections on ``sock`` and has them prove who they are by TLS; each that can gets a
     protocol from ``factory``.  What fails is counted under ``name``; ``refused`` is called when TLS
     refuses a connection."""
@@ -299,7 +299,7 @@ class FrameServer:
         """Of all connections."""
         self.changed = asyncio.Event()
         """Set whenever a connection ended."""
-        self._greeter: Greeter | None = None
+        self._greeter: TlsAcceptor | None = None
 
     def connection(self) -> FrameConnection:
         """A new connection object. To be overridden."""
@@ -308,7 +308,7 @@ class FrameServer:
     async def listen(self, host: str, port: int, key: str) -> None:
         """Begin to accept. Raises :class:`StartError` naming ``key`` when the port is taken."""
         sock = listening_socket(host, port, key)
-        self._greeter = Greeter(
+        self._greeter = TlsAcceptor(
             self.name, sock, self.context, self.connection, self.count, self.refused
         )
 

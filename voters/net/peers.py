@@ -104,8 +104,8 @@ from trex_paxos.runtime.net.sockets import (
 )
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.address_book import Seats
-from trex_paxos.voters.net.archive_channel import RENEWAL, Pair, waiting
+from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.net.archive_channel import RENEWAL, ArchiveChannel, waiting
 from trex_paxos.voters.net.frame_server import (
     Count,
     FrameConnection,
@@ -309,7 +309,7 @@ class _LinkServer(FrameServer):
                     other.close("earlier_run")
 
 
-class _Link(asyncio.Protocol):
+class _PeerLink(asyncio.Protocol):
     """Our TLS link to one peer: a bounded queue and whatever connection there is now. ``where``
     gives the places at which to try it, the best first. Each connection begins with what
     ``greeting`` gives for who is at the other end. ``ended`` is called when the peer's process has
@@ -515,7 +515,7 @@ class Transport:
         self,
         identity: Identity,
         cluster: ClusterConfig,
-        seats: Seats,
+        seats: AddressBook,
         credentials: Credentials,
         count: Count,
         on_input: Callable[[], None],
@@ -558,7 +558,7 @@ class Transport:
         self._last_datagrams: list[bytes] | None = None
         self._last_frame = b""
         self._revoked: frozenset[str] = frozenset()
-        self._links: dict[int, _Link] = {}
+        self._links: dict[int, _PeerLink] = {}
         self._running: dict[int, asyncio.Task[None]] = {}
         """Of each link."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -567,7 +567,7 @@ class Transport:
         self._multicast: socket.socket | None = None
         self._repairs: socket.socket | None = None
         self._interface = ""
-        self._pair: Pair | None = None
+        self._pair: ArchiveChannel | None = None
         self._repairs_taken = 0
         """Datagrams that came to the repair port."""
         self._mute = False
@@ -579,7 +579,7 @@ class Transport:
         cls,
         identity: Identity,
         cluster: ClusterConfig,
-        seats: Seats,
+        seats: AddressBook,
         credentials: Credentials,
         count: Count,
         on_input: Callable[[], None],
@@ -626,7 +626,7 @@ class Transport:
             self._opened.callback(sock.close)
         self._hear(self._repairs, self._on_repairs)
 
-    def use_pair(self, pair: Pair) -> None:
+    def use_pair(self, pair: ArchiveChannel) -> None:
         """Hand the archive process what is said on the stream, from now on, and hear its followers.
         The pair is closed with these sockets."""
         self._pair = pair
@@ -652,7 +652,7 @@ class Transport:
         for link in self._links.values():
             link.move()
         for peer in peers - self._links.keys():
-            link = self._links[peer] = _Link(
+            link = self._links[peer] = _PeerLink(
                 self._me.id,
                 peer,
                 self._identity.cluster_id,

@@ -22,7 +22,7 @@ _REGULAR: Final = (0b011, 0b101, 0b110, 0b111)
 """A regular was back in time for two of its last three commands."""
 
 
-class Gathering:
+class WriteBatcher:
     """Who is waited for, and how long."""
 
     def __init__(self) -> None:

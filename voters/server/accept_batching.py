@@ -35,7 +35,7 @@ BUSY_S: Final = 0.020
 """An Accept is held only if it follows the one before within so many seconds."""
 
 
-class Spares:
+class AcceptBatcher:
     """What a leader sends to others passes through here, and reaches ``send`` in its order.
     :meth:`flush` is to be called at each tick."""
 

@@ -35,7 +35,7 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
-from trex_paxos.voters.net.address_book import Seats
+from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.leadership import Caller, Refuse
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import wall_ms
@@ -54,7 +54,7 @@ class LevelRaiser:
         self,
         config: Config,
         replica: Replica,
-        seats: Seats,
+        seats: AddressBook,
         roster: Roster,
         is_heard: Callable[[int], bool],
         now_ms: Callable[[], int],

@@ -51,7 +51,7 @@ from trex_paxos.voters.net.clients import bytes_of
 from trex_paxos.voters.server.lease_clock import LeaseClock
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import percentiles_us, wall_ms
-from trex_paxos.voters.server.watches import Awaits
+from trex_paxos.voters.server.watches import Watches
 
 READS_MAX: Final = 8192
 """Most reads and renewals waiting for a heartbeat round; further ones are refused as busy."""
@@ -136,7 +136,7 @@ class Leadership:
         self.reads_bytes = 0
         self.renewals: Final[list[_Read]] = []
         """Those that wait until this leadership counts leases."""
-        self.awaits: Final[Awaits[Caller]] = Awaits()
+        self.awaits: Final[Watches[Caller]] = Watches()
         """Who waits for a change of a row."""
         self.leases: LeaseClock | None = None
         self.lease_session = 0

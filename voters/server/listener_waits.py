@@ -41,7 +41,7 @@ class _Group:
     waits: dict[tuple[Caller, int], asyncio.TimerHandle] = field(default_factory=dict)
 
 
-class AppliedWaits:
+class ListenerWaits:
     """Requests that wait at one voter. ``answered`` is called after replies that were not given in
     :meth:`take`."""
 

@@ -44,7 +44,7 @@ from trex_paxos.core.wire.messages import (
     VoterRequest,
     encode_value,
 )
-from trex_paxos.voters.net.address_book import Seats, why_no_seat
+from trex_paxos.voters.net.address_book import AddressBook, why_no_seat
 from trex_paxos.voters.server.leadership import Caller, Refuse
 from trex_paxos.voters.server.status import wall_ms
 
@@ -52,7 +52,7 @@ MOVED_S: Final = 10.0
 """An address that changed for so many seconds is written into the log."""
 
 
-class _Asked(msgspec.Struct):
+class _PendingChange(msgspec.Struct):
     """A request that waits, and what was done for it."""
 
     caller: Caller
@@ -64,7 +64,7 @@ class _Asked(msgspec.Struct):
     """Under which ballot the change was proposed, and where."""
 
 
-class Membership:
+class Reconfiguration:
     """What one voter was asked to change. ``public`` gives the voters' public keys as its
     credentials have them; ``is_heard`` says whether a voter was heard a moment ago."""
 
@@ -72,7 +72,7 @@ class Membership:
         self,
         config: Config,
         cluster: ClusterConfig,
-        seats: Seats,
+        seats: AddressBook,
         public: Callable[[], dict[int, bytes]],
         is_heard: Callable[[int], bool],
         refuse: Refuse,
@@ -83,7 +83,7 @@ class Membership:
         self._public = public
         self._is_heard = is_heard
         self._refuse = refuse
-        self._asked: list[_Asked] = []
+        self._asked: list[_PendingChange] = []
         self._moved_s: float | None = None
         """Since when some voter is reached elsewhere than the log says."""
 
@@ -94,7 +94,7 @@ class Membership:
 
     def take(self, caller: Caller, request: VoterRequest) -> None:
         """Have a request wait for :meth:`go_on`."""
-        self._asked.append(_Asked(caller, request))
+        self._asked.append(_PendingChange(caller, request))
 
     def go_on(self, state: State) -> Propose | StartHandOver | None:
         """Answer who can be answered. Returns what is to be done next for the others, if anything;
@@ -112,7 +112,9 @@ class Membership:
                 break
         return event
 
-    def _next(self, state: State, asked: _Asked) -> tuple[Propose | StartHandOver | None, bool]:
+    def _next(
+        self, state: State, asked: _PendingChange
+    ) -> tuple[Propose | StartHandOver | None, bool]:
         """What to do for one request, and whether it is over."""
         role, eras, request = state.role, state.eras, asked.request
         if eras is None or not isinstance(role, Leader | Candidate):

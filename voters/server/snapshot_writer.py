@@ -14,7 +14,7 @@ from trex_paxos.voters.storage.journal import Journal
 
 if TYPE_CHECKING:  # the archive process does without them
     from trex_paxos.voters.server.replica import Capture, Replica
-    from trex_paxos.voters.server.status import Report
+    from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 CAPTURES_MAX: Final = 4
@@ -45,7 +45,7 @@ class SnapshotWriter:
         snapshots: Snapshots,
         kept: int,
         journal: Journal,
-        report: Report,
+        report: StatusReporter,
         voter: int,
         on_done: Callable[[], None],
     ) -> None:

@@ -28,7 +28,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import HttpOptions, bound
-from trex_paxos.voters.config import Setup, StartError, VoterPaths, voter_paths
+from trex_paxos.voters.config import ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.peers import check_sockets
 from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
@@ -209,7 +209,7 @@ async def open_voter(
         )
         voter = Voter(cluster, config, state, journal, replica, snapshots, snapshot_slot, held)
         await voter.bind()
-        setup = Setup(
+        setup = ArchiveSetup(
             cluster,
             voter_id,
             str(paths.directory),

@@ -1,7 +1,7 @@
 """What a voter reports: its status to who asks, a digest of it in the tips of the stream, and why
 its role changed.
 
-:class:`Report` counts and measures. It decides nothing and sends nothing.
+:class:`StatusReporter` counts and measures. It decides nothing and sends nothing.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.process import product_version
-from trex_paxos.voters.net.address_book import Seats
+from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import Journal
 
@@ -107,7 +107,7 @@ def percentiles_us(samples: Iterable[tuple[int, int]]) -> tuple[int, int]:
     return found[0], found[1]
 
 
-class Report:
+class StatusReporter:
     """The figures of one running voter, and what it tells of them."""
 
     def __init__(
@@ -118,7 +118,7 @@ class Report:
         journal: Journal,
         replica: Replica,
         credentials: Credentials,
-        seats: Seats,
+        seats: AddressBook,
         snapshot_slot: int,
     ) -> None:
         self.counters: Final[dict[str, int]] = {}

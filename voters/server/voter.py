@@ -97,20 +97,20 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.logs import LOG, log
-from trex_paxos.voters.net.address_book import Seats, seat_of
+from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.catchup import CatchupClient
-from trex_paxos.voters.net.clients import Client, Gateway
+from trex_paxos.voters.net.clients import ClientConnection, ClientServer
 from trex_paxos.voters.net.peers import Transport
-from trex_paxos.voters.server.accept_batching import Spares
+from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.feature_levels import LevelRaiser
 from trex_paxos.voters.server.leadership import READS_MAX, Caller, Leadership, Read, answer_query
-from trex_paxos.voters.server.listener_waits import AppliedWaits
+from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.publisher import Publisher
-from trex_paxos.voters.server.reconfiguration import Membership
+from trex_paxos.voters.server.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.snapshot_writer import SnapshotWriter
-from trex_paxos.voters.server.status import Report, RoleChange, difference
+from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
@@ -192,8 +192,8 @@ class Voter:
             credentials.keys.signing, cluster.cluster_id_bytes, config.voter, address_mark(cluster)
         )
         me = seat_of(cluster.voter(config.voter), config.incarnation, self._signer.public)
-        self._seats = Seats(cluster, me, state.eras)
-        self._report = Report(
+        self._seats = AddressBook(cluster, me, state.eras)
+        self._report = StatusReporter(
             cluster, config, state, journal, replica, credentials, self._seats, snapshot_slot
         )
         self.counters: Final = self._report.counters
@@ -228,7 +228,7 @@ class Voter:
         self._reads: list[tuple[Caller, Read]] = []
         """That wait for the end of an election."""
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
-        self._membership = Membership(
+        self._membership = Reconfiguration(
             config,
             cluster,
             self._seats,
@@ -237,7 +237,7 @@ class Voter:
             self._refuse,
         )
         self._roster = Roster()
-        self._applied_waits = AppliedWaits(self._roster, self._schedule)
+        self._applied_waits = ListenerWaits(self._roster, self._schedule)
         self._levels = LevelRaiser(
             config,
             replica,
@@ -310,7 +310,7 @@ class Voter:
             lambda voter: self.inject(Ended(voter)),
             self._turn_now,
         )
-        self._spares = Spares(self._send)
+        self._spares = AcceptBatcher(self._send)
         self._publisher = Publisher(
             self._transport.publish,
             self.count,
@@ -322,7 +322,7 @@ class Voter:
         self._publisher.reset(self.state.fixed, self.state.chain)
         # Of another machine's commands nobody here knows what they change.
         names = what_changes if isinstance(self.replica.machine, MetadataMachine) else nothing_named
-        self._gateway = await Gateway.open(
+        self._gateway = await ClientServer.open(
             self.identity, entry, self._credentials, names, self.count, self._schedule
         )
         self._gateway.on_alone = self._on_alone
@@ -860,7 +860,7 @@ class Voter:
         else:
             leadership.take_read(self.state, role, client, request)
 
-    def _forget(self, client: Client) -> None:
+    def _forget(self, client: ClientConnection) -> None:
         """The connection of ``client`` has ended: it waits for nothing any more."""
         if self._leadership is not None:
             self._leadership.awaits.gone(client)
@@ -905,7 +905,7 @@ class Voter:
             self._fold(event)
             self._fold_all()
 
-    def _answering(self, client: Client, request_id: int) -> Reply:
+    def _answering(self, client: ClientConnection, request_id: int) -> Reply:
         def reply(done: bool, detail: str) -> None:
             if done:
                 body = encode_body(detail)
@@ -915,7 +915,7 @@ class Voter:
 
         return reply
 
-    def _take_hand_over(self, client: Client, request: HandOverRequest) -> None:
+    def _take_hand_over(self, client: ClientConnection, request: HandOverRequest) -> None:
         if not isinstance(self.state.role, Leader):
             self._refuse(client, request.id, RefusalReason.NOT_LEADER)
             return

@@ -1,6 +1,6 @@
 """Who waits for a change of which row.
 
-A leader keeps one :class:`Awaits`. A slot looks up the rows that it changed, and nothing else is
+A leader keeps one :class:`Watches`. A slot looks up the rows that it changed, and nothing else is
 done for whoever waits: not in a tick, and not for a slot that changes other rows.
 """
 
@@ -22,7 +22,7 @@ Row: TypeAlias = tuple[str, str]
 C = TypeVar("C")
 
 
-class Awaits(Generic[C]):
+class Watches(Generic[C]):
     """Requests that wait, by row and by caller."""
 
     def __init__(self) -> None:

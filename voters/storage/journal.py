@@ -192,7 +192,7 @@ class _Kept(msgspec.Struct, frozen=True):
     last_slot_before: int
 
 
-class _Job(msgspec.Struct, frozen=True):
+class _SyncJob(msgspec.Struct, frozen=True):
     """A batch, encoded. ``last_slot_before`` is the highest slot named before it."""
 
     batch: int
@@ -235,7 +235,7 @@ class Journal:
         self._handed = 0
         self._done = 0
         self._failure: JournalFailedError | None = None
-        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
+        self._jobs: queue.SimpleQueue[_SyncJob | None] = queue.SimpleQueue()
         self._sync_us: deque[tuple[float, int]] = deque(maxlen=SYNC_SAMPLES)
         """When each of the newest syncs ended, and how long it took."""
         self._trial = QUICK_SYNCS
@@ -388,7 +388,7 @@ class Journal:
                 assert self._failure is not None
                 raise self._failure from error
 
-    def _next_job(self) -> _Job:
+    def _next_job(self) -> _SyncJob:
         """Encode the batch that waits. The loop does it: a thread that has just woken is slower."""
         assert self._waiting is not None
         assert self._tail is not None
@@ -398,7 +398,7 @@ class Journal:
         self._handed += 1
         write, self._tail = place(self._identity, tail, records, self._before, self._segment_bytes)
         self._before = after
-        return _Job(self._handed, write, tail.last_slot)
+        return _SyncJob(self._handed, write, tail.last_slot)
 
     def completed(self) -> int:
         """Take the wakeup and return the newest durable batch; hands the next one to the sync
@@ -530,7 +530,7 @@ class Journal:
         except BaseException as error:  # noqa: BLE001 - the loop raises it; no thread dies in silence
             self._fail(error)
 
-    def _do(self, job: _Job) -> None:
+    def _do(self, job: _SyncJob) -> None:
         """Write a batch, and sync it. In one thread at a time."""
         started_s, write = time.monotonic(), job.write
         opened, end = write.offset == 0, write.offset + len(write.data)

@@ -70,9 +70,9 @@ from trex_paxos.voters.archive import answers as answers_module
 from trex_paxos.voters.archive import server as server_module
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.server import ArchiveServer
-from trex_paxos.voters.config import Setup, StartError, VoterPaths
-from trex_paxos.voters.net.address_book import Seats
-from trex_paxos.voters.net.archive_channel import Pair, Told
+from trex_paxos.voters.config import ArchiveSetup, StartError, VoterPaths
+from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.net.archive_channel import ArchiveChannel, ArchiveSettings
 from trex_paxos.voters.net.catchup import CatchupClient
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.storage.journal import Journal, format_journal
@@ -863,7 +863,7 @@ def test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good
 ) -> None:
     monkeypatch.setattr(server_module, "CONNECTIONS_MAX", 1)
     serial = papers(CONFIG, "listener").holder.serial
-    pair = Pair()
+    pair = ArchiveChannel()
 
     async def story() -> None:
         async with scene(tmp_path, os.dup(pair.inherited)) as stage:
@@ -881,7 +881,7 @@ def test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good
                 assert await each.receive() == Carried((b"said",))
             other.writer.write(frame(WHO, Channel.CATCHUP, encode_body(Follow("f", 2, own=True))))
             assert await other.closed()  # it is no voter
-            stage.server.take(Told((serial,)))
+            stage.server.take(ArchiveSettings((serial,)))
             assert await follower.closed()
             carrier.fanout.carry([b"more"], own=True)
             assert await voter.receive() == Carried((b"more",))
@@ -939,7 +939,7 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
             me = next(each for each in CONFIG.voter_ids if each != VOTER)
             heard: asyncio.Queue[object] = asyncio.Queue()
             client = CatchupClient(
-                Seats(replace(CONFIG, voters=tuple(entries)), Seat(me, 5), None),
+                AddressBook(replace(CONFIG, voters=tuple(entries)), Seat(me, 5), None),
                 Identity(CLUSTER, me, 5, 1),
                 papers(CONFIG, voter_name(me)),
                 Snapshots(tmp_path / "mine"),
@@ -1135,7 +1135,7 @@ def test_ctrl_c_at_the_voter_does_not_interrupt_the_process(
             return process
 
         monkeypatch.setattr(asyncio, "create_subprocess_exec", noted)
-        child = ArchiveChild(Setup(cluster, VOTER, *map(str, places)))
+        child = ArchiveChild(ArchiveSetup(cluster, VOTER, *map(str, places)))
         running = asyncio.create_task(child.run())
         process = await started
         assert os.getsid(process.pid) != os.getsid(0)

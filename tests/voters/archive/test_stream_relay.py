@@ -28,7 +28,13 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
 from trex_paxos.voters.archive import stream_relay as module
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.net.archive_channel import RENEWAL, Pair, Told, decode_told, waiting
+from trex_paxos.voters.net.archive_channel import (
+    RENEWAL,
+    ArchiveChannel,
+    ArchiveSettings,
+    decode_told,
+    waiting,
+)
 
 pytestmark = pytest.mark.e2e
 LISTENER = 1 << 20
@@ -191,9 +197,9 @@ async def test_a_voter_says_each_datagram_once_more_however_many_follow(tmp_path
 
 
 async def test_an_archive_follows_another_where_that_is_now():
-    pair, cluster_id = Pair(), CLUSTER.cluster_id_bytes
+    pair, cluster_id = ArchiveChannel(), CLUSTER.cluster_id_bytes
     who = papers(CLUSTER, "voter-2")
-    carrier = module.Carrier(2, cluster_id, who, os.dup(pair.inherited), str)
+    carrier = module.StreamRelay(2, cluster_id, who, os.dup(pair.inherited), str)
     running = asyncio.create_task(carrier.run())
     async with node() as here, node() as before, node() as now:
         here.fanout = carrier.fanout
@@ -216,9 +222,9 @@ async def test_an_archive_follows_another_where_that_is_now():
 
 
 def test_an_archive_understands_a_voter_that_began_before_it_was_installed():
-    told = Told(("17",), {2: (("here", 4),)})
+    told = ArchiveSettings(("17",), {2: (("here", 4),)})
     assert decode_told(told.encode()) == told
-    assert decode_told(b'["17"]\n') == Told(("17",))
+    assert decode_told(b'["17"]\n') == ArchiveSettings(("17",))
     with pytest.raises(ConfigError, match="something else"):
         decode_told(b'{"archives": 7}')
 
@@ -231,9 +237,9 @@ async def test_what_an_archive_passes_on_goes_to_the_voter_and_no_further():
         def send(self, datagrams):
             self.sent += datagrams
 
-    pair, other, who = Pair(), Other(), papers(CLUSTER, "voter-1")
+    pair, other, who = ArchiveChannel(), Other(), papers(CLUSTER, "voter-1")
     cluster_id = CLUSTER.cluster_id_bytes
-    carrier = module.Carrier(1, cluster_id, who, os.dup(pair.inherited), str)
+    carrier = module.StreamRelay(1, cluster_id, who, os.dup(pair.inherited), str)
     carrier._feeds[2] = other, who.holder
     carrier._take_up((b"from a listener",), False)
     carrier._take_up((b"from an archive",), True)
@@ -245,9 +251,9 @@ async def test_what_an_archive_passes_on_goes_to_the_voter_and_no_further():
 
 async def test_a_full_archive_names_listeners_that_relay(monkeypatch):
     monkeypatch.setattr(module, "FOLLOWERS_MAX", 1)
-    pair, counts = Pair(), Counter()
+    pair, counts = ArchiveChannel(), Counter()
     cluster_id = CLUSTER.cluster_id_bytes
-    carrier = module.Carrier(
+    carrier = module.StreamRelay(
         1,
         cluster_id,
         papers(CLUSTER, "voter-1"),

@@ -176,7 +176,7 @@ async def test_a_voter_that_is_removed_while_all_are_asked_is_left_out(monkeypat
 
             async def asked(voter, deadline_s):
                 if voter == 2:
-                    driver._heed(fake.status(1, 1))
+                    driver._update_topology(fake.status(1, 1))
                 return await status(voter, deadline_s)
 
             monkeypatch.setattr(driver, "status", asked)

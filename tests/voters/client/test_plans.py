@@ -359,7 +359,7 @@ class Asker:
 async def test_a_voter_answers_once_all_have_reported_or_time_is_over(monkeypatch):
     monkeypatch.setattr(listener_waits, "WAITS_MAX", 2)
     roster, wakes = Roster(), []
-    waits = listener_waits.AppliedWaits(roster, lambda: wakes.append(1))
+    waits = listener_waits.ListenerWaits(roster, lambda: wakes.append(1))
     asker = Asker()
 
     def hear(name, slot):

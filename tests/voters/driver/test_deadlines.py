@@ -7,7 +7,7 @@ import asyncio
 import anyio
 import pytest
 
-from trex_paxos.voters.driver.deadlines import Deadlines, Once
+from trex_paxos.voters.driver.deadlines import Deadlines, OneShot
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def after(seconds):
 
 
 async def test_all_who_wait_go_on_when_it_happens(deadlines):
-    once = Once()
+    once = OneShot()
     async with anyio.create_task_group() as group:
         for _ in range(3):
             group.start_soon(once.wait, deadlines, after(60))
@@ -32,7 +32,7 @@ async def test_all_who_wait_go_on_when_it_happens(deadlines):
 
 
 async def test_each_waits_for_its_own_time(deadlines):
-    once = Once()
+    once = OneShot()
     await once.wait(deadlines, after(0))
     await once.wait(deadlines, after(-1))
     assert not once.is_set()

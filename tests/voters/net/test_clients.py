@@ -41,7 +41,7 @@ from trex_paxos.dashboard.admin import authority
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import clients as gateway
 from trex_paxos.voters.net import frame_server
-from trex_paxos.voters.net.clients import CONNECTIONS_MAX, REQUEST_BODY_BYTES_MAX, Gateway
+from trex_paxos.voters.net.clients import CONNECTIONS_MAX, REQUEST_BODY_BYTES_MAX, ClientServer
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN, STRANGER_S_MAX
 
 pytestmark = pytest.mark.anyio
@@ -130,7 +130,7 @@ async def desk():
         cluster = stack.enter_context(some_cluster())
         held = Desk(cluster)
         held.stack = stack
-        held.gateway = await Gateway.open(
+        held.gateway = await ClientServer.open(
             Identity(cluster.cluster_id_bytes, 1, 5, 6),
             cluster.voter(1),
             papers(cluster, "voter-1"),
@@ -232,9 +232,11 @@ async def test_the_replies_of_a_turn_leave_in_one_write(desk, monkeypatch):
     held = desk.gateway
     await desk.until(lambda: len(held.submits) == 50)
     writes = []
-    real = gateway.Client.write
+    real = gateway.ClientConnection.write
     monkeypatch.setattr(
-        gateway.Client, "write", lambda self, data: writes.append(data) or real(self, data)
+        gateway.ClientConnection,
+        "write",
+        lambda self, data: writes.append(data) or real(self, data),
     )
     for connection, message in held.take_submits(50, 1 << 20):
         connection.reply(Answer(message.id, 1, b""))
@@ -582,7 +584,7 @@ async def test_a_port_in_use_is_named_with_its_key():
         taken.bind(("127.0.0.1", port))
         taken.listen()
         with pytest.raises(StartError, match=rf"client_port of voter 2 = {port}: .*in use"):
-            await Gateway.open(
+            await ClientServer.open(
                 Identity(bytes(16)),
                 cluster.voter(2),
                 papers(cluster, "voter-2"),

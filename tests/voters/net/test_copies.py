@@ -13,7 +13,7 @@ from trex_paxos.core.wire.address_marks import Marks
 from trex_paxos.core.wire.crypto import Sealer
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body
 from trex_paxos.core.wire.messages import ListenerReport, RepairRequest
-from trex_paxos.voters.net.address_book import Seats, seat_of
+from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.peers import Transport
 
 
@@ -35,7 +35,7 @@ async def test_a_voter_repairs_nothing_for_listeners_of_a_copy_and_does_not_list
         transport = await Transport.open(
             me,
             cluster,
-            Seats(cluster, seat_of(cluster.voter(1), 1), None),
+            AddressBook(cluster, seat_of(cluster.voter(1), 1), None),
             papers(cluster, "voter-1"),
             lambda name: counted.update([name]),
             on_input,

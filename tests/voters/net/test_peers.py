@@ -54,7 +54,7 @@ from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import archive_channel, frame_server
 from trex_paxos.voters.net import peers as transport
-from trex_paxos.voters.net.address_book import Seats, seat_of
+from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.frame_server import FRAME_S_MAX, STRANGER_S_MAX, NotYetStartError
 from trex_paxos.voters.net.peers import (
     Transport,
@@ -117,7 +117,7 @@ async def peers():
             peer.transport = await Transport.open(
                 identity,
                 cluster,
-                Seats(cluster, seat_of(cluster.voter(voter), 100 + voter, bytes(32)), eras),
+                AddressBook(cluster, seat_of(cluster.voter(voter), 100 + voter, bytes(32)), eras),
                 papers(cluster, voter_name(holder or voter)),
                 peer.count,
                 peer.on_input,
@@ -749,7 +749,7 @@ async def test_a_machine_without_multicast_begins_without_and_joins_later(
 async def test_an_archive_that_hangs_or_has_ended_costs_the_voter_nothing(peers, monkeypatch):
     monkeypatch.setattr(archive_channel, "DOWN_BYTES", 1 << 16)
     two = await peers(2)
-    link = archive_channel.Pair()
+    link = archive_channel.ArchiveChannel()
     two.transport.use_pair(link)
     two.transport.publish(b"nobody follows")
     link._other.send(archive_channel.RENEWAL)
@@ -915,13 +915,13 @@ async def test_the_loop_goes_on_between_the_handshakes_of_a_crowd(monkeypatch):
         begun[passes] += 1
         sock.close()
 
-    monkeypatch.setattr(frame_server.Greeter, "_connect", greet)
+    monkeypatch.setattr(frame_server.TlsAcceptor, "_connect", greet)
     async with AsyncExitStack() as stack, asyncio.timeout(SOON_S):
         listening = frame_server.listening_socket("127.0.0.1", 0, "port")
         for _ in range(crowd):
             stack.enter_context(socket.create_connection(listening.getsockname()))
         stack.push_async_callback(
-            frame_server.Greeter("client", listening, None, None, print).aclose
+            frame_server.TlsAcceptor("client", listening, None, None, print).aclose
         )
         while begun.total() < crowd:
             passes += 1

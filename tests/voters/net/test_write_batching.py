@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from trex_paxos.voters.net.write_batching import CLIENT_S, WAIT_S_MAX, Gathering
+from trex_paxos.voters.net.write_batching import CLIENT_S, WAIT_S_MAX, WriteBatcher
 
 TOOK_S = 0.004
 
 
 def answered(clients, *, think_s=0.0, took_s=TOOK_S):
     """After some rounds of these clients; the last commit was answered at time 0."""
-    gathering = Gathering()
+    gathering = WriteBatcher()
     for _ in range(4):
         for client in clients:
             gathering.came(client, think_s)

@@ -17,7 +17,7 @@ from trex_paxos.core.wire.messages import (
     Heartbeat,
     Tip,
 )
-from trex_paxos.voters.server.accept_batching import BUSY_S, Spares
+from trex_paxos.voters.server.accept_batching import BUSY_S, AcceptBatcher
 
 BALLOT, NEXT = Ballot(0, 1, 1), Ballot(0, 2, 1)
 
@@ -31,7 +31,7 @@ class Busy:
 
     def __init__(self):
         self.got = {voter: [] for voter in (2, 3, 4, 5)}
-        self.spares = Spares(lambda to, message: self.got[to].append(message))
+        self.spares = AcceptBatcher(lambda to, message: self.got[to].append(message))
         self.send(accept(1))
         self.decided(3)
         for each in self.got.values():

@@ -29,9 +29,9 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.logs import fields_of
 from trex_paxos.voters.client import connect
-from trex_paxos.voters.net.address_book import Seats
+from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server import reconfiguration
-from trex_paxos.voters.server.reconfiguration import Membership
+from trex_paxos.voters.server.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.startup import format_voter
 
 pytestmark = pytest.mark.anyio
@@ -283,7 +283,7 @@ async def test_voters_move_while_another_is_away_and_all_find_each_other(five, m
 def test_an_address_that_others_pass_on_comes_before_the_files():
     with some_cluster() as cluster:
         plain = tuple(Seat(voter, 10 + voter, KEY) for voter in (1, 2, 3))
-        seats = Seats(cluster, seat(1), Eras(Era(0, 1, 0, plain)))
+        seats = AddressBook(cluster, seat(1), Eras(Era(0, 1, 0, plain)))
         told = [seat(1), seat(2), seat(3, incarnation=9), replace(seat(3), host="no host")]
         seats.pass_on(told)
         assert seats.where(2)[0] == told[1] and len(seats.where(2)) == 2
@@ -366,14 +366,14 @@ def leads(voters=(1, 2, 3), heard=(2, 3), fixed=5000, **changes):
 def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=()):
     """What is done next, and what the admin is told."""
     with some_cluster() as cluster:
-        seats = Seats(cluster, seat(1), state.eras)
+        seats = AddressBook(cluster, seat(1), state.eras)
         admin = Admin()
         refused = []
 
         def refuse(_caller, _request, reason, detail=""):
             refused.append((reason, detail))
 
-        asked = Membership(CONFIG, cluster, seats, dict, lambda v: v in speaks, refuse)
+        asked = Reconfiguration(CONFIG, cluster, seats, dict, lambda v: v in speaks, refuse)
         asked.take(admin, VoterRequest(1, after, add, remove, learned[: len(add)]))
         event = asked.go_on(state)
     assert asked.waiting == (not refused)

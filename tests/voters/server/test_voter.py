@@ -86,7 +86,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.logs import fields_of
 from trex_paxos.voters import JournalError, StartError, VoterFailedError
 from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, connect
-from trex_paxos.voters.net.clients import CONNECTIONS_MAX, Client
+from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN
 from trex_paxos.voters.net.peers import multicast_receiver, multicast_sender
 from trex_paxos.voters.server import accept_batching, leadership, startup
@@ -991,13 +991,13 @@ async def test_a_lease_lives_while_it_is_renewed_and_ends_when_it_is_not(here):
 
 async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(here, monkeypatch):
     """Small requests for pages of a megabyte, one behind the other, from one who does not read."""
-    held, flush = [], Client.flush
+    held, flush = [], ClientConnection.flush
 
     def flush_noted(client):
         held.append(sum(map(len, client._replies)))
         flush(client)
 
-    monkeypatch.setattr(Client, "flush", flush_noted)
+    monkeypatch.setattr(ClientConnection, "flush", flush_noted)
     monkeypatch.setattr(server, "ANSWERS_S_PER_TURN", SOON_S)  # whatever the machine is worth
     await here.start()
     leader = await here.leader()

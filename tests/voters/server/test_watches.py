@@ -13,7 +13,7 @@ from trex_paxos.voters import connect
 from trex_paxos.voters.driver import driver as driver_module
 from trex_paxos.voters.server import voter
 from trex_paxos.voters.server import watches as awaits_module
-from trex_paxos.voters.server.watches import Awaits
+from trex_paxos.voters.server.watches import Watches
 
 pytestmark = pytest.mark.anyio
 HAPPENS_S = 30
@@ -126,7 +126,7 @@ async def test_many_that_wait_leave_room_for_other_requests(here):
 def test_the_leader_bounds_how_many_wait(monkeypatch):
     monkeypatch.setattr(awaits_module, "AWAITS_MAX", 3)
     monkeypatch.setattr(awaits_module, "AWAITS_OF_CALLER_MAX", 2)
-    awaits = Awaits()
+    awaits = Watches()
     first, second, third = (Await(number, "config", "a", 0) for number in (1, 2, 3))
     awaits.add("x", first)
     awaits.add("x", first)

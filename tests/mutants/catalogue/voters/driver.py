@@ -21,7 +21,7 @@ MUTANTS = (
         "only-the-first-status-says-who-votes",
         "a client that stays with one leader hears of new voters",
         DRIVER,
-        "            self._heed(reply)\n            return None if reply.role",
+        "            self._update_topology(reply)\n            return None if reply.role",
         "            return None if reply.role",
         "voters/client/test_change_voters.py::test_an_idle_client_asks_now_and_then",
         dies_of="TimeoutError",
