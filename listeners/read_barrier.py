@@ -31,7 +31,7 @@ import anyio.abc
 
 from trex_paxos.core.quorum import Majority, Tally
 from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOther, Era
-from trex_paxos.listeners.source.catchup import CatchupError, Conversation
+from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 
 KEEP_S: Final = 5.0
 """A connection to an archive is closed when nothing was asked for so long, in seconds: others may
@@ -61,14 +61,14 @@ class _Question:
         """Until then, from the answer on."""
 
 
-class Barrier:
+class ReadBarrier:
     """Asks the voters for all who wait at one listener: while one question is on its way, whoever
     comes waits for the next one.  ``conversation`` makes a connection, one for each voter.
     ``applied`` waits until a slot is applied.  ``counters`` counts "barriers", the questions."""
 
     def __init__(
         self,
-        conversation: Callable[[], Conversation],
+        conversation: Callable[[], CatchupConnection],
         applied: Callable[[int], Awaitable[None]],
         counters: Counter[str],
     ) -> None:
@@ -212,7 +212,7 @@ class Barrier:
             self._talking.discard(voter)
             await talk.hang_up()
 
-    async def _put(self, question: _Question, voter: int, talk: Conversation) -> str:
+    async def _put(self, question: _Question, voter: int, talk: CatchupConnection) -> str:
         """Ask ``voter``; why its answer does not count, or ""."""
         try:
             frame, answer = await talk.hear(voter, AcceptedRequest())

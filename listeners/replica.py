@@ -84,13 +84,13 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.listeners.changes import (
     CHANGES_BYTES_MAX,
     CHANGES_KEPT_MAX,
-    Kept,
+    ChangeLog,
     Reset,
     SlotChanges,
     difference,
 )
-from trex_paxos.listeners.read_barrier import Barrier
-from trex_paxos.listeners.source.catchup import CatchupError, Conversation
+from trex_paxos.listeners.read_barrier import ReadBarrier
+from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -98,7 +98,7 @@ from trex_paxos.runtime.logs import command_id
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.sql.queries import Queries
-    from trex_paxos.listeners.store.backfill import Filler
+    from trex_paxos.listeners.store.backfill import Backfill
     from trex_paxos.listeners.store.database import Store
     from trex_paxos.listeners.store.schema import AppliedSlot
     from trex_paxos.listeners.store.writer import StoreWriter
@@ -117,7 +117,7 @@ LOG: Final = logging.getLogger("trex.listener")
 _NO_CHANGES: Final[tuple[Change, ...]] = ()
 
 
-def say(level: int, event: str, **fields: object) -> None:
+def log(level: int, event: str, **fields: object) -> None:
     """Log ``event`` (part.noun.verb) with its fields."""
     if LOG.isEnabledFor(level):
         LOG.log(level, event, extra={"trex_fields": fields})
@@ -238,7 +238,7 @@ class SlotWaiters:
         self._waiting = []
 
 
-class Keeper:
+class Storage:
     """The store of a listener, its writer, and the queries on it. Only what is opened with a
     directory has one: this is where duckdb is imported."""
 
@@ -256,12 +256,12 @@ class Keeper:
         self.whole: Final = Stored
         self.rows: list[AppliedSlot] = []
         """Applied in this turn."""
-        self.filler: Filler | None = None
+        self.filler: Backfill | None = None
         """Adds what the store skipped."""
         store.relieve = self.queries.relieve
 
 
-class Told(Protocol):
+class ReplicaCallbacks(Protocol):
     """A listener, as what follows the cluster for it sees it."""
 
     def moved(self, *, plans_changed: bool) -> None:
@@ -273,7 +273,7 @@ class Told(Protocol):
         ...
 
 
-class Follower:
+class ListenerReplica:
     """Follows ``cluster`` for one or several listeners. ``name`` is the first one's."""
 
     def __init__(
@@ -299,7 +299,7 @@ class Follower:
         """What stopped it."""
         self.has_ended = False
         """Whether it follows no longer."""
-        self._listeners: list[Told] = []
+        self._listeners: list[ReplicaCallbacks] = []
         self._voters = Voters(cluster)
         self._observer = observer
         self._workers = workers
@@ -312,9 +312,9 @@ class Follower:
         self._genesis: Genesis | None = None
         self._eras: Eras | None = None
         self._learned = first_state(cluster.cluster_id_bytes)
-        self.keeper: Keeper | None = None
+        self.keeper: Storage | None = None
         if store is not None:
-            self.keeper = Keeper(store, lambda: self.kept.tip)
+            self.keeper = Storage(store, lambda: self.kept.tip)
             stored = store.load()
             if stored is not None:
                 self.state, self._sessions = stored.metadata, stored.sessions
@@ -323,7 +323,7 @@ class Follower:
                 self._voters = Voters(cluster, named=store.voters)
                 self._learned = first_state(cluster.cluster_id_bytes, stored.slot, stored.chain)
         self._chain = self._learned.chain
-        self.kept: Final = Kept(
+        self.kept: Final = ChangeLog(
             self._learned.slot, options.changes_kept_max, options.changes_bytes_max
         )
         self._ring = KeptRing()
@@ -352,13 +352,13 @@ class Follower:
         self.source: Final = network.stream(self.counters)
         self._archives = network.archives(self.counters, self.revoked)
         self._slots = SlotWaiters()
-        self.barrier: Final = Barrier(self._conversation, self._reach, self.counters)
+        self.barrier: Final = ReadBarrier(self._conversation, self._reach, self.counters)
         if self.keeper is not None and self.keeper.store.fills:
             assert isinstance(network, Remembering)
             assert directory is not None
-            from trex_paxos.listeners.store.backfill import Filler
+            from trex_paxos.listeners.store.backfill import Backfill
 
-            self.keeper.filler = Filler(
+            self.keeper.filler = Backfill(
                 cluster.cluster_id_bytes,
                 self.keeper.writer,
                 network.past(Counter(), self.revoked),
@@ -408,14 +408,14 @@ class Follower:
         heard = self._roster.expected(self.now_ms()) + max(1, len(self._listeners))
         return max(heard, self._listeners_told)
 
-    def join(self, listener: Told) -> None:
+    def join(self, listener: ReplicaCallbacks) -> None:
         """From now on ``listener`` is told."""
         self._listeners.append(listener)
         self._joined.set()
         if self.has_ended:
             listener.ended(self.failure)
 
-    def leave(self, listener: Told) -> None:
+    def leave(self, listener: ReplicaCallbacks) -> None:
         """It is told nothing more."""
         self._listeners.remove(listener)
 
@@ -441,13 +441,13 @@ class Follower:
             if self.keeper is not None:
                 await self._keep(self.keeper)
 
-    async def _keep(self, keeper: Keeper) -> None:
+    async def _keep(self, keeper: Storage) -> None:
         """Wait while the store is too far behind. Meanwhile datagrams wait in the kernel, and what
         is lost there is caught up. If its disk refuses, go on: it continues from a snapshot."""
         if not await keeper.writer.room():
             self._store_whole(keeper)
 
-    def _store_whole(self, keeper: Keeper) -> None:
+    def _store_whole(self, keeper: Storage) -> None:
         """Have all that is in memory stored in place of what the store holds."""
         keeper.rows = []
         genesis = self._genesis or NOT_FORMED
@@ -503,7 +503,7 @@ class Follower:
         for name in effects.counters:
             self.counters[name] += 1
             if name == "chain_mismatch":
-                say(logging.WARNING, "listener.chain.mismatch", slot=self._learned.slot)
+                log(logging.WARNING, "listener.chain.mismatch", slot=self._learned.slot)
         for run in effects.deliver:
             self._apply(run)
             self.source.delivered(run)
@@ -536,7 +536,7 @@ class Follower:
             self.kept.applied = slot
             if traced and value.sequence:
                 name = command_id(value.session, value.sequence)
-                say(logging.DEBUG, "listener.command.applied", command=name, slot=slot)
+                log(logging.DEBUG, "listener.command.applied", command=name, slot=slot)
         self._genesis = genesis_of(run.values, self._genesis)
         eras = eras_after(self._eras, self._genesis, run.first, run.values)
         if eras is not self._eras:
@@ -572,7 +572,7 @@ class Follower:
         self._slots.reached(applied)
         if self.first_tip is not None and applied >= self.first_tip and not self.ready.is_set():
             self.ready.set()
-            say(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
+            log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
         plans_changed, self._plans_changed = self._plans_changed, False
         for listener in self._listeners:
             listener.moved(plans_changed=plans_changed)
@@ -597,7 +597,7 @@ class Follower:
             self.kept.add(Reset(before, slot, changes), 0)
             self.kept.applied = slot
             self.counters["resets"] += 1
-            say(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
+            log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
             if self.keeper is not None:
                 self._store_whole(self.keeper)
             if self._observer is not None:
@@ -627,7 +627,7 @@ class Follower:
                 event = await self._converse(wanted.helper, wanted.first)
             except (CatchupError, SnapshotError) as error:
                 self.counters["catchup_failed"] += 1
-                say(
+                log(
                     logging.INFO,
                     "listener.catchup.failed",
                     helper=wanted.helper,
@@ -638,8 +638,8 @@ class Follower:
             self._arrived.append(event)
             self.source.wake()
 
-    def _conversation(self) -> Conversation:
-        """A connection for :class:`Barrier`."""
+    def _conversation(self) -> CatchupConnection:
+        """A connection for :class:`ReadBarrier`."""
         assert isinstance(self._network, Asked), "barrier() looked"
         return self._network.conversation(self.counters, self.revoked)
 
@@ -678,7 +678,7 @@ class Follower:
                         self.first_tip = answer.tip.slot
                 return CatchupIn(helper, answer, self.now_ms())
             case SnapshotOffer():
-                say(
+                log(
                     logging.INFO,
                     "listener.snapshot.offered",
                     helper=helper,
@@ -761,7 +761,7 @@ async def open_follower(
     public: Mapping[int, bytes],
     options: ListenerOptions,
     observer: Observer | None,
-) -> AsyncIterator[Follower]:
+) -> AsyncIterator[ListenerReplica]:
     """A follower that is to be run; with a store in ``directory`` if there is one. ``public`` are
     the keys of voters. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
     history_slots = _history_slots(options.history)
@@ -791,7 +791,7 @@ async def open_follower(
                 cluster.cluster_id_bytes,
                 name,
             )
-        yield Follower(
+        yield ListenerReplica(
             cluster,
             name,
             directory,
@@ -849,7 +849,7 @@ def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
             os.fsync(file.fileno())
         draft.replace(directory / EVIDENCE_FILE)
     except OSError as full:  # it is in the log, and the next start finds the contradiction again
-        say(logging.ERROR, "listener.evidence.failed", why=str(full))
+        log(logging.ERROR, "listener.evidence.failed", why=str(full))
 
 
 def _decode_jump(

@@ -13,18 +13,18 @@ from weakref import WeakKeyDictionary
 
 import anyio
 
-from trex_paxos.listeners.replica import Follower
+from trex_paxos.listeners.replica import ListenerReplica
 
 
-class _Running:
+class _SharedReplica:
     """A follower, its task, and the names of its listeners."""
 
-    def __init__(self, opened: AbstractAsyncContextManager[Follower]) -> None:
+    def __init__(self, opened: AbstractAsyncContextManager[ListenerReplica]) -> None:
         self.names: list[str] = []
-        self.follower: asyncio.Future[Follower] = asyncio.get_running_loop().create_future()
+        self.follower: asyncio.Future[ListenerReplica] = asyncio.get_running_loop().create_future()
         self._task = asyncio.create_task(self._run(opened))
 
-    async def _run(self, opened: AbstractAsyncContextManager[Follower]) -> None:
+    async def _run(self, opened: AbstractAsyncContextManager[ListenerReplica]) -> None:
         try:
             async with opened as follower:
                 self.follower.set_result(follower)
@@ -52,16 +52,16 @@ class _Running:
             self._task.result()
 
 
-_running: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, list[_Running]]]] = (
-    WeakKeyDictionary()
-)
+_running: Final[
+    WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, list[_SharedReplica]]]
+] = WeakKeyDictionary()
 """Of each event loop, by what listeners must have in common to share one."""
 
 
 @asynccontextmanager
 async def following(
-    key: object, name: str, opened: Callable[[], AbstractAsyncContextManager[Follower]]
-) -> AsyncIterator[Follower]:
+    key: object, name: str, opened: Callable[[], AbstractAsyncContextManager[ListenerReplica]]
+) -> AsyncIterator[ListenerReplica]:
     """What follows the cluster for the listener ``name``: that of others with the same ``key``, or
     a new one. With None it is not shared; nor do two listeners of one name share. Raises what
     ``opened`` raises."""
@@ -69,7 +69,7 @@ async def following(
     shared = here.setdefault(key, []) if key is not None else []
     running = next((each for each in shared if each.goes_on and name not in each.names), None)
     if running is None:
-        running = _Running(opened())
+        running = _SharedReplica(opened())
         shared.append(running)
     running.names.append(name)
     try:

@@ -8,14 +8,14 @@ import random
 from trex_paxos.core.metadata.commands import LEVEL
 from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport
-from trex_paxos.listeners.replica import Follower
+from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.process import product_version
 
 
 class Reports:
     """Of the listener ``name``, for which ``follower`` follows the cluster."""
 
-    def __init__(self, name: str, follower: Follower) -> None:
+    def __init__(self, name: str, follower: ListenerReplica) -> None:
         self._name = name
         self._follower = follower
         self._loop = asyncio.get_running_loop()

@@ -18,7 +18,7 @@ from trex_paxos.core.seed import Merged, Seed, SeedError, SeedTail, decode_seed,
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest
 from trex_paxos.listeners.replica import STORE_FILE
-from trex_paxos.listeners.source.catchup import CatchupError, Conversation
+from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.listeners.store.database import Store, StoreError
 from trex_paxos.runtime.credentials import Credentials
@@ -109,7 +109,9 @@ async def _written(driver: Driver, voter: int, least: int, deadline_s: float) ->
 
 async def _fetched(places: Voters, credentials: Credentials, voter: int, slot: int) -> bytes | None:
     """The snapshot of ``voter`` at ``slot``; None if it is no longer there."""
-    archive = Conversation(places.cluster, credentials, Counter(), {}, frozenset, lambda: places)
+    archive = CatchupConnection(
+        places.cluster, credentials, Counter(), {}, frozenset, lambda: places
+    )
     data = bytearray()
     try:
         while True:

@@ -23,7 +23,7 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.events import events
 from trex_paxos.listeners.http.openapi import Operation, document
 from trex_paxos.listeners.http.parameters import Level, Select, Since, asked, converted
-from trex_paxos.listeners.http.queries import Queries
+from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
@@ -100,7 +100,7 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
     """
     if sql is None and listener.directory is not None:
         sql = listener.directory / SOCKET_FILE
-    watch, query = Watch(listener), Queries(sql).answer
+    watch, query = Watch(listener), SqlSocketClient(sql).answer
     served: list[tuple[Operation, Answer]] = [
         (
             Operation("GET", each.path, each.content.__doc__, each.question, each.answer),

@@ -22,7 +22,7 @@ MODULE: Final = "trex_paxos.listeners.http.service"
 LOG: Final = logging.getLogger("trex.listener")
 
 
-class Setup(msgspec.Struct, frozen=True):
+class HttpSetup(msgspec.Struct, frozen=True):
     """All that the service must know, as one command line argument (JSON): of the listener ``name``
     its cluster, the folder of its credentials, and its SQL socket; and where it serves."""
 
@@ -34,7 +34,7 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def service(options: HttpOptions, setup: Setup) -> Iterator[Supervisor]:
+def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
     """The HTTP service with ``options``, to be run. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
@@ -43,6 +43,6 @@ def service(options: HttpOptions, setup: Setup) -> Iterator[Supervisor]:
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
 
 
-def decode_setup(text: str) -> Setup:
+def decode_setup(text: str) -> HttpSetup:
     """What :func:`service` gives to the process."""
-    return msgspec.json.decode(text, type=Setup, dec_hook=lambda kind, value: kind(value))
+    return msgspec.json.decode(text, type=HttpSetup, dec_hook=lambda kind, value: kind(value))

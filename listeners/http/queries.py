@@ -27,7 +27,7 @@ from trex_paxos.listeners.sql.queries import (
     SqlTooLargeError,
     SqlUnavailableError,
 )
-from trex_paxos.listeners.sql.unix_socket import ERRORS, Failure, answer_from
+from trex_paxos.listeners.sql.unix_socket import ERRORS, FailureReply, answer_from
 from trex_paxos.listeners.sql.unix_socket import Request as SqlRequest
 from trex_paxos.runtime.http.errors import RefusedError
 
@@ -57,7 +57,7 @@ _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
 
 
 class _Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """As :class:`trex_paxos.listeners.sql.unix_socket.Rows`, with its rows still encoded: there may
+    """As :class:`trex_paxos.listeners.sql.unix_socket.RowsReply`, with its rows still encoded: there may
     be so many that others would wait for them."""
 
     columns: tuple[str, ...]
@@ -67,11 +67,13 @@ class _Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     lag: int
 
 
-_answer: Final[msgspec.msgpack.Decoder[_Rows | Failure]] = msgspec.msgpack.Decoder(_Rows | Failure)
+_answer: Final[msgspec.msgpack.Decoder[_Rows | FailureReply]] = msgspec.msgpack.Decoder(
+    _Rows | FailureReply
+)
 _row: Final = msgspec.msgpack.Decoder(list[object])
 
 
-class Queries:
+class SqlSocketClient:
     """Asks the SQL socket at ``path`` (None: there is none)."""
 
     def __init__(self, path: Path | None) -> None:
@@ -116,7 +118,7 @@ class Queries:
         except (ValueError, RecursionError) as error:
             why = "its listener is of another version of TRex: start it again"
             raise SqlUnavailableError(f"{why} ({error})") from error
-        if isinstance(found, Failure):
+        if isinstance(found, FailureReply):
             raise ERRORS.get(found.error, SqlError)(found.message)
         size_bytes = len(message)
         if self._held_bytes and self._held_bytes + size_bytes > HELD_BYTES_MAX:

@@ -27,7 +27,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.vitals import decode_vitals
 from trex_paxos.listeners.http.app import application
-from trex_paxos.listeners.http.launcher import Setup, decode_setup
+from trex_paxos.listeners.http.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, open_listener
 from trex_paxos.listeners.replica import ListenerOptions
@@ -50,7 +50,7 @@ much more, probes would go unanswered on a busy machine."""
 @asynccontextmanager
 async def guarded(
     listener: Listener,
-    setup: Setup,
+    setup: HttpSetup,
     sock: socket.socket,
     tokens: Tokens | None,
     tls: Tls | None,
@@ -80,7 +80,7 @@ async def guarded(
         yield
 
 
-async def _run(setup: Setup) -> None:
+async def _run(setup: HttpSetup) -> None:
     loop = asyncio.get_running_loop()
     over, monitor, site = asyncio.Event(), Monitor(), setup.site
 

@@ -143,7 +143,7 @@ def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
     return ""
 
 
-class Conversation:
+class CatchupConnection:
     """One TLS connection at a time, to a voter's archive or another listener: one request, one
     answer. It is kept for the next request to the same helper. Each step has its deadline."""
 
@@ -261,7 +261,7 @@ class Conversation:
                 await anyio.aclose_forcefully(stream)
 
 
-class CatchupClient(Conversation):
+class CatchupClient(CatchupConnection):
     """Fetches what was missed from voters' archives and other listeners.
 
     ``addresses`` says where listeners help, ``revoked`` which certificates are no longer good.
@@ -413,7 +413,7 @@ class CatchupClient(Conversation):
         somebody who has its key was heard under the mark ``heard``, which is not known; or (0) it
         is new."""
         await asyncio.sleep(random.uniform(0, MARK_SPREAD_S))  # noqa: S311 - spreads questions
-        talk = Conversation(
+        talk = CatchupConnection(
             self._cluster, self._credentials, self._counters, {}, self._revoked, self._voters
         )
         reason = ""

@@ -23,7 +23,7 @@ SOON: Final = 6
 """Too soon is within so many times the time that it had to arrive for."""
 
 
-class Choice:
+class ModeSelector:
     """The choice of one listener, as ``[stream] mode`` allows it."""
 
     def __init__(self, mode: Literal["auto", "multicast", "unicast"], now_s: float) -> None:

@@ -16,7 +16,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     StreamMessage,
 )
-from trex_paxos.listeners.source.catchup import CatchupAnswer, Conversation
+from trex_paxos.listeners.source.catchup import CatchupAnswer, CatchupConnection
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.net.sockets import AddressError
@@ -160,7 +160,7 @@ class Signed(Protocol):
 class Asked(Protocol):
     """A network whose voters can be asked beside catch-up, each on a connection of its own."""
 
-    def conversation(self, counters: Counter[str], revoked: Revoked) -> Conversation:
+    def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
         """A new one, which connects when asked something."""
         ...
 

@@ -66,11 +66,11 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     message_tag,
 )
-from trex_paxos.listeners.source.catchup import CatchupClient, Conversation, values_good
+from trex_paxos.listeners.source.catchup import CatchupClient, CatchupConnection, values_good
 from trex_paxos.listeners.source.network import Heard, NotYetSourceError, SourceError
 from trex_paxos.listeners.source.relay import FOLLOWERS_MAX, Relay, Revoked
 from trex_paxos.listeners.source.trust import Trust
-from trex_paxos.listeners.source.unicast import Following
+from trex_paxos.listeners.source.unicast import UnicastSubscriber
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
@@ -206,11 +206,11 @@ class Sockets:
         """As :class:`trex_paxos.listeners.source.network.Remembering`."""
         return self.archives(counters, revoked, past=True)
 
-    def conversation(self, counters: Counter[str], revoked: Revoked) -> Conversation:
+    def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
         """As :class:`trex_paxos.listeners.source.network.Asked`."""
         assert self._source is not None, "stream() comes first"
         trust = self._source.trust
-        return Conversation(
+        return CatchupConnection(
             self._cluster, self._credentials, counters, {}, revoked, lambda: trust.voters
         )
 
@@ -356,7 +356,7 @@ class Source:
             others=self._others,
             changed=self._resume,
         )
-        self._following = Following(
+        self._following = UnicastSubscriber(
             cluster,
             credentials,
             name,

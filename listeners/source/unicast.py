@@ -21,7 +21,7 @@ from trex_paxos.core.stream.roster import helper_address
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, Follow
 from trex_paxos.listeners.source.catchup import why_not_ask
-from trex_paxos.listeners.source.mode import Choice
+from trex_paxos.listeners.source.mode import ModeSelector
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.waker import Waker
@@ -45,7 +45,7 @@ PAUSE_S_MAX: Final = 30.0
 LOG: Final = logging.getLogger("trex.listener")
 
 
-class _Place(NamedTuple):
+class _Upstream(NamedTuple):
     """Where to ask: the archive of ``voter``, or (0) a listener."""
 
     voter: int
@@ -60,10 +60,10 @@ class _Place(NamedTuple):
         )
 
 
-def _named(answer: ConnectionError) -> set[_Place]:
+def _named(answer: ConnectionError) -> set[_Upstream]:
     """The listeners that are to be asked instead."""
     found = answer.addresses if isinstance(answer, AskedOtherError) else ()
-    return {_Place(0, *place) for place in map(helper_address, found) if place is not None}
+    return {_Upstream(0, *place) for place in map(helper_address, found) if place is not None}
 
 
 def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
@@ -72,7 +72,7 @@ def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
         answer.leave()
 
 
-class Following:
+class UnicastSubscriber:
     """The way of the stream to listener ``name``, known to others as ``instance``. ``take`` is
     given the datagrams that come by unicast, and says whether all that came before was looked at.
     ``moved`` is called when ``path`` has changed."""
@@ -98,9 +98,9 @@ class Following:
         self._take = take
         self._moved = moved
         self._loop = asyncio.get_running_loop()
-        self._choice = Choice(cluster.stream.mode, self._loop.time())
+        self._choice = ModeSelector(cluster.stream.mode, self._loop.time())
         self._waker = Waker()
-        self._place = _Place(0, "", 0)
+        self._place = _Upstream(0, "", 0)
         """Who is followed, or was last."""
         self._fed_s = 0.0
         """When the last heartbeat came by unicast."""
@@ -135,7 +135,7 @@ class Following:
         return (own,) if self._choice.arrives(self._loop.time()) else None
 
     def heard(self, *, leader: bool) -> None:
-        """A voter was heard by multicast, as :meth:`Choice.heard` has it."""
+        """A voter was heard by multicast, as :meth:`ModeSelector.heard` has it."""
         self._choice.heard(self._loop.time(), leader=leader)
         if self._choice.unicast and self.feed is None and not self._is_unicast():
             self._waker.wake()
@@ -210,7 +210,7 @@ class Following:
         places = deque(self._archives())
         known = set(places)
         left = ASKED_MAX
-        asked: dict[asyncio.Task[FollowerFeed | ConnectionError], _Place] = {}
+        asked: dict[asyncio.Task[FollowerFeed | ConnectionError], _Upstream] = {}
         troubles = []
         try:
             while asked or (places and left):
@@ -237,7 +237,7 @@ class Following:
         self._trouble = "; ".join(troubles[: len(self._voters().ids)])
         return None
 
-    async def _ask(self, place: _Place, revoked: Revoked) -> FollowerFeed | ConnectionError:
+    async def _ask(self, place: _Upstream, revoked: Revoked) -> FollowerFeed | ConnectionError:
         """Follow whoever is there; or why not."""
         check = partial(why_not_ask, place.voter or VOTER_ID_MAX + 1, revoked)
         context, own = self._credentials.client, self._identity
@@ -246,11 +246,11 @@ class Following:
         except ConnectionError as error:
             return error
 
-    def _archives(self) -> list[_Place]:
+    def _archives(self) -> list[_Upstream]:
         """Those of the voters, in an order that differs from listener to listener. Who was followed
         last comes last: it has just failed."""
         voters = self._voters()
         at = self._follow.instance % max(1, len(voters.ids))
         ids = voters.ids[at:] + voters.ids[:at]
-        places = [_Place(voter, *place) for voter in ids for place in voters.archives(voter)]
+        places = [_Upstream(voter, *place) for voter in ids for place in voters.archives(voter)]
         return sorted(places, key=lambda place: place == self._place)

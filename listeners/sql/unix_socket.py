@@ -1,7 +1,7 @@
 """SQL on a local socket: the server, its clients and their messages.
 
 On the socket a message is 4 bytes length (big-endian), then a MessagePack array: a client sends
-:class:`Request`, the server answers each with one :class:`Rows` or :class:`Failure`, in order.
+:class:`Request`, the server answers each with one :class:`RowsReply` or :class:`FailureReply`, in order.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ ERRORS: Final[dict[str, type[SqlError]]] = {
         SqlUnavailableError,
     )
 }
-"""The class that a :class:`Failure` names."""
+"""The class that a :class:`FailureReply` names."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -87,7 +87,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
     read: ReadLevel = "local"
 
 
-class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The answer. Values are plain: texts, numbers, booleans, None, lists and maps; dates,
     decimals and integers over 64 bits are texts. ``read`` is how fresh they are: an older listener
     passes over what it is asked."""
@@ -100,14 +100,14 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     read: ReadLevel = "local"
 
 
-class Failure(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class FailureReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """No answer: ``error`` is the name of a class of the tree above, ``message`` its text."""
 
     error: str
     message: str
 
 
-Response: TypeAlias = Rows | Failure
+Response: TypeAlias = RowsReply | FailureReply
 RunQuery: TypeAlias = Callable[[Request], Awaitable[QueryResult]]
 """What the listener gives to :func:`serve_sql`; it raises :class:`SqlError`."""
 _encoder: Final = msgspec.msgpack.Encoder(decimal_format="string")
@@ -136,7 +136,7 @@ def _encoded_answer(result: QueryResult, read: ReadLevel) -> bytes:
     """The message that answers with ``result``. Raises :class:`SqlError`."""
     try:
         rows = tuple(tuple(_plain(value) for value in row) for row in result.rows)
-        return _framed(Rows(result.columns, result.types, rows, result.slot, result.lag, read))
+        return _framed(RowsReply(result.columns, result.types, rows, result.slot, result.lag, read))
     except MemoryError as error:
         raise SqlMemoryError("the result needs more memory than there is; select less") from error
 
@@ -231,7 +231,7 @@ class _Connection:
             elif len(self._connections) >= CONNECTIONS_MAX:
                 self._counts["sql_over_limit"] += 1
                 await self._answer(
-                    Failure("SqlBusyError", f"{CONNECTIONS_MAX} connections are open already")
+                    FailureReply("SqlBusyError", f"{CONNECTIONS_MAX} connections are open already")
                 )
             else:
                 self._connections.add(self)
@@ -242,7 +242,7 @@ class _Connection:
         except MemoryError:
             self._counts["sql_failures"] += 1
             with suppress(OSError, MemoryError):
-                await self._answer(Failure("SqlMemoryError", _TAKEN))
+                await self._answer(FailureReply("SqlMemoryError", _TAKEN))
         finally:
             self._connections.discard(self)
             self._writer.close()
@@ -253,7 +253,7 @@ class _Connection:
             request = await self._next_request()
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
             self._counts["sql_malformed"] += 1
-            await self._answer(Failure("SqlInvalidError", f"this is not a request: {error}"))
+            await self._answer(FailureReply("SqlInvalidError", f"this is not a request: {error}"))
             return False
         if request is None:
             return False
@@ -297,7 +297,7 @@ class _Connection:
                 self._counts["sql_failures"] += 1
                 if isinstance(error, MemoryError):
                     error = SqlMemoryError(_TAKEN)
-                message = _framed(Failure(type(error).__name__, str(error)))
+                message = _framed(FailureReply(type(error).__name__, str(error)))
             tasks.cancel_scope.cancel()
 
         async with anyio.create_task_group() as tasks:
@@ -306,7 +306,7 @@ class _Connection:
             tasks.cancel_scope.cancel()
         return message
 
-    async def _answer(self, failure: Failure) -> bool:
+    async def _answer(self, failure: FailureReply) -> bool:
         return await self._send(_framed(failure))
 
     async def _send(self, message: bytes) -> bool:
@@ -448,11 +448,11 @@ def _result_of(body: bytes, read: ReadLevel) -> QueryResult:
             f"the answer cannot be read; is the listener of another version of TRex? ({error})"
         ) from error
     match response:
-        case Rows() if response.read != read:
+        case RowsReply() if response.read != read:
             raise SqlUnavailableError(
                 f"this listener is of an older version, which has no {read} reads. Upgrade it"
             )
-        case Rows(columns=columns, types=types, rows=rows, slot=slot, lag=lag):
+        case RowsReply(columns=columns, types=types, rows=rows, slot=slot, lag=lag):
             return QueryResult(columns, types, rows, slot, lag)
-        case Failure(error=name, message=message):
+        case FailureReply(error=name, message=message):
             raise ERRORS.get(name, SqlError)(message)

@@ -90,7 +90,7 @@ class _Pace:
         self.begin()
 
 
-class Filler:
+class Backfill:
     """Fills what ``writer`` lacks of history from ``archives``. ``voters`` says who can be asked;
     ``directory`` is that of the store."""
 

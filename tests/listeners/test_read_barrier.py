@@ -15,7 +15,7 @@ import pytest
 import trex_paxos.listeners.read_barrier
 from trex_paxos.core.wire.frames import Channel, Frame
 from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOther, Era, Seat
-from trex_paxos.listeners.read_barrier import Barrier
+from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupError
 
 SOON_S = 30
@@ -82,7 +82,7 @@ class World:
         self.connections = 0
         self.applied = 5
         self.counters: Counter[str] = Counter()
-        self.barrier = Barrier(partial(Talk, self), self.reached, self.counters)
+        self.barrier = ReadBarrier(partial(Talk, self), self.reached, self.counters)
         self.barrier.use(era(0, 1, 1, 2, 3))
         tasks.start_soon(self.barrier.run)
 
@@ -264,7 +264,7 @@ async def test_what_is_missing_is_told(world: World, monkeypatch):
     assert world.barrier.missing() == (
         "1 of 3 voters answered, and 2 must. Voter 2: no answer yet. Voter 3: hangs up"
     )
-    nobody = Barrier(partial(Talk, world), world.reached, world.counters)
+    nobody = ReadBarrier(partial(Talk, world), world.reached, world.counters)
     assert "who votes" in nobody.missing()
 
 

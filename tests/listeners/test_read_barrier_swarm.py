@@ -14,7 +14,7 @@ import pytest
 
 from trex_paxos.core.wire.frames import Channel, Frame
 from trex_paxos.core.wire.messages import AcceptedSlot, Era, Seat
-from trex_paxos.listeners.read_barrier import Barrier
+from trex_paxos.listeners.read_barrier import ReadBarrier
 
 SCHEDULES = 40
 STEPS = 120
@@ -101,7 +101,7 @@ class Listener:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.applied = 0
-        self.barrier = Barrier(lambda: cluster, self.reached, Counter())
+        self.barrier = ReadBarrier(lambda: cluster, self.reached, Counter())
         self.begun = self.over = 0
         self._moved = anyio.Event()
         self.apply(0)

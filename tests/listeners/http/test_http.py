@@ -33,7 +33,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.ring import key_token
 from trex_paxos.listeners import Listener, ListenerOptions, open_listener
 from trex_paxos.listeners.http import events, service, watch
-from trex_paxos.listeners.http.launcher import Setup
+from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.runtime.http.binding import listening
 
 pytestmark = pytest.mark.anyio
@@ -63,7 +63,7 @@ async def serving(
 ):
     """``backbone`` followed and served at ``path``, once it is ``heard``."""
     credentials = folder(backbone.cluster, "listener")
-    setup = Setup(backbone.cluster, credentials, "web", sql or path.parent / "sql.sock")
+    setup = HttpSetup(backbone.cluster, credentials, "web", sql or path.parent / "sql.sock")
     with listening("--http", f"unix:{path}") as (sock, _):
         async with (
             open_listener(

@@ -17,7 +17,7 @@ from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import BytesPut, LevelRaise, MemberJoin
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.http import service
-from trex_paxos.listeners.http.launcher import Setup
+from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.runtime.http.binding import Site
 
 pytestmark = pytest.mark.anyio
@@ -47,7 +47,7 @@ async def port(tmp_path):
     ):
         await listener.wait_stored(backbone.tip, DEADLINE_S)
         sql = await tasks.start(listener.serve_sql)
-        setup = Setup(backbone.cluster, where, "web", sql, Site(host="127.0.0.1"))
+        setup = HttpSetup(backbone.cluster, where, "web", sql, Site(host="127.0.0.1"))
         sock = listening()
         async with service.guarded(listener, setup, sock, None, None):
             yield sock.getsockname()[1]

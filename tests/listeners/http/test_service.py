@@ -25,7 +25,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.http import events, launcher, service
-from trex_paxos.listeners.http.launcher import Setup
+from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import auth, binding, connection
 from trex_paxos.runtime.http.binding import HttpOptions, Site
@@ -62,7 +62,7 @@ async def serving(backbone, listener, tmp_path):
         sock = listening()
         port = sock.getsockname()[1]
         where = folder(backbone.cluster, "listener")
-        setup = Setup(backbone.cluster, where, "web", tmp_path / "sql", Site(host="127.0.0.1"))
+        setup = HttpSetup(backbone.cluster, where, "web", tmp_path / "sql", Site(host="127.0.0.1"))
         async with service.guarded(listener, setup, sock, tokens, tls):
             yield Web(port)
 
@@ -328,7 +328,7 @@ async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, 
 
 def test_what_is_wrong_with_its_address_or_files_is_an_error_at_once(tmp_path):
     cluster = make_cluster()
-    setup = Setup(cluster, folder(cluster, "listener"), "x", tmp_path / "sql")
+    setup = HttpSetup(cluster, folder(cluster, "listener"), "x", tmp_path / "sql")
     exposed = token_file(tmp_path, TOKEN, mode=0o644)
     (tmp_path / "taken").write_text("a file")
     with listening() as taken:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trex_paxos.listeners.source.mode import LOST_S, STEADY_S, STEADY_S_MAX, Choice
+from trex_paxos.listeners.source.mode import LOST_S, STEADY_S, STEADY_S_MAX, ModeSelector
 
 STEP_S = 0.1
 
@@ -14,7 +14,7 @@ class Life:
 
     def __init__(self, mode="auto"):
         self.now_s = 1000.0
-        self.choice = Choice(mode, self.now_s)
+        self.choice = ModeSelector(mode, self.now_s)
         self.changes = []
 
     def go(self, seconds, *, leader=False, other=False, joined=True, fed=True):

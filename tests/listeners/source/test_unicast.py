@@ -18,7 +18,7 @@ from tests.listeners.test_listener import following, take_until
 from tests.listeners.workload import put
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.listeners import SlotChanges
-from trex_paxos.listeners.source.unicast import Following
+from trex_paxos.listeners.source.unicast import UnicastSubscriber
 
 DEADLINE_S = 40
 
@@ -102,7 +102,7 @@ async def test_with_voters_that_carry_nothing_it_lives_by_catch_up(backbone, mon
 
 async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "SLOW_S", 0.05)
-    ask, asked = Following._ask, []
+    ask, asked = UnicastSubscriber._ask, []
 
     async def hang(self, place, revoked):
         asked.append(place.voter)
@@ -110,7 +110,7 @@ async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypa
             await anyio.sleep_forever()
         return await ask(self, place, revoked)
 
-    monkeypatch.setattr(Following, "_ask", hang)
+    monkeypatch.setattr(UnicastSubscriber, "_ask", hang)
     async with following(backbone) as listener:
         await until(backbone, lambda: backbone.followers)
         assert sorted(asked) == [1, 2, 3]

@@ -36,9 +36,9 @@ from trex_paxos.listeners.sql.queries import (
 )
 from trex_paxos.listeners.sql.unix_socket import (
     CONNECTIONS_MAX,
-    Failure,
+    FailureReply,
     Request,
-    Rows,
+    RowsReply,
     query_socket,
     query_socket_async,
     serve_sql,
@@ -809,8 +809,8 @@ async def test_garbage_is_counted_and_harmless(service):
             with anyio.fail_after(NAP_S):
                 async for part in stream:
                     received += part
-            failure = msgspec.msgpack.decode(received[4:], type=Rows | Failure)
-            assert (type(failure), failure.error) == (Failure, "SqlInvalidError")
+            failure = msgspec.msgpack.decode(received[4:], type=RowsReply | FailureReply)
+            assert (type(failure), failure.error) == (FailureReply, "SqlInvalidError")
         assert service.counters["sql_malformed"] == number
     assert (await query_socket_async(service.path, "SELECT 1")).rows == ((1,),)
 

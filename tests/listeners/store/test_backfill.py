@@ -29,7 +29,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
 from trex_paxos.listeners.store import backfill
-from trex_paxos.listeners.store.backfill import HISTORY_FILE, Filler
+from trex_paxos.listeners.store.backfill import HISTORY_FILE, Backfill
 from trex_paxos.listeners.store.database import Store, StoreBatch, Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
@@ -156,7 +156,7 @@ def replayed(path, log: Log, **options) -> dict[str, list[tuple]]:
 async def filling(store: Store, log: Log, **options):
     """A writer and a filler at work; ended in the middle of whatever they do."""
     writer = StoreWriter(store)
-    filler = Filler(CLUSTER_ID, writer, log, lambda: (1, 2, 3), store.path.parent, **options)
+    filler = Backfill(CLUSTER_ID, writer, log, lambda: (1, 2, 3), store.path.parent, **options)
     async with anyio.create_task_group() as storing:
         storing.start_soon(writer.run)
         async with anyio.create_task_group() as tasks:
