@@ -46,7 +46,13 @@ from trex_paxos.dashboard.cli.commands import (
     voters,
     watch_sql,
 )
-from trex_paxos.dashboard.cli.common import Config, Credentials, environment, help_of, told
+from trex_paxos.dashboard.cli.common import (
+    Config,
+    Credentials,
+    environment,
+    help_of,
+    reports_errors,
+)
 from trex_paxos.dashboard.cli.suggestions import Verbs
 from trex_paxos.runtime.logs import log_to_stderr
 from trex_paxos.runtime.process import product_version
@@ -117,7 +123,7 @@ def _help(verb: Annotated[list[str] | None, typer.Argument(metavar="VERB")] = No
 
 
 @app.command("version", hidden=True)
-@told
+@reports_errors
 def _version() -> None:
     """Show the version."""
     _tell_version(True)

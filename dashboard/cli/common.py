@@ -127,7 +127,7 @@ def help_of(verb: Callable[..., None]) -> str:
     return "\n\n".join(" ".join(each.split()) for each in paragraphs)
 
 
-def told(verb: Callable[P, None]) -> Callable[P, None]:
+def reports_errors(verb: Callable[P, None]) -> Callable[P, None]:
     """Turn the errors that end a verb into one line and an exit code. A verb that takes
     ``--config`` also takes ``--credentials``."""
 

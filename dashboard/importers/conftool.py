@@ -104,7 +104,7 @@ _decoder: Final = msgspec.json.Decoder(
 )
 
 
-class Event(msgspec.Struct, frozen=True):
+class RowChange(msgspec.Struct, frozen=True):
     """One line: a row changes from ``before`` to ``after`` (None: it does not exist). ``write`` is
     done only if ``guard`` holds."""
 
@@ -121,11 +121,11 @@ class Commit(msgspec.Struct, frozen=True):
     """All events of one commit, and the transaction that does them, encoded."""
 
     name: str
-    events: tuple[Event, ...]
+    events: tuple[RowChange, ...]
     command: bytes
 
 
-class History(msgspec.Struct, frozen=True):
+class EventFile(msgspec.Struct, frozen=True):
     """A file whose lines are all good. ``name`` is what messages call it."""
 
     name: str
@@ -149,7 +149,7 @@ def _text(value: object) -> str:
     return msgspec.json.encode(value, order="deterministic").decode()
 
 
-def _event(number: int, line: bytes) -> tuple[str, Event]:
+def _event(number: int, line: bytes) -> tuple[str, RowChange]:
     """The commit and the event of one line. Raises ``ValueError``."""
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"the line is longer than {LINE_BYTES_MAX} bytes")
@@ -181,14 +181,14 @@ def _event(number: int, line: bytes) -> tuple[str, Event]:
         row = f"key {found.key}"
         guard = when.config(found.key, exists=before is not None, value=before)
         write = do.delete(found.key) if after is None else do.put(found.key, after)
-    return found.commit, Event(number, row, before, after, guard, write)
+    return found.commit, RowChange(number, row, before, after, guard, write)
 
 
-def examine(path: Path, name: str = "") -> History:
+def examine(path: Path, name: str = "") -> EventFile:
     """Read and check a whole file. Messages call it ``name``. Raises ImportRefusedError."""
     name = name or str(path)
-    commits: dict[str, list[Event]] = {}
-    latest: dict[str, Event] = {}
+    commits: dict[str, list[RowChange]] = {}
+    latest: dict[str, RowChange] = {}
     """The last event of each row."""
     last = ""
     for number, line in enumerate(lines_of(path, name, LINE_BYTES_MAX), 1):
@@ -214,10 +214,10 @@ def examine(path: Path, name: str = "") -> History:
     if not commits:
         raise ImportRefusedError(f"{name} has no events")
     key = f"{KEYS}{hashlib.sha256(next(iter(commits)).encode()).hexdigest()[:16]}"
-    return History(name, key, tuple(_chained(name, key, commits)))
+    return EventFile(name, key, tuple(_chained(name, key, commits)))
 
 
-def _chained(name: str, key: str, commits: dict[str, list[Event]]) -> list[Commit]:
+def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[Commit]:
     """The transactions, each of which is done only right after the one before it. Raises
     ImportRefusedError."""
     chained: list[Commit] = []
@@ -237,7 +237,7 @@ def _chained(name: str, key: str, commits: dict[str, list[Event]]) -> list[Commi
     return chained
 
 
-async def _send(client: Client, history: History, first: int, told: Told) -> int | None:
+async def _send(client: Client, history: EventFile, first: int, told: Told) -> int | None:
     """Send the commits from number ``first`` on. Returns the number of the first one whose
     comparisons did not hold, None if all are done. Raises ImportRefusedError."""
     flying: deque[tuple[int, Ticket]] = deque()
@@ -267,7 +267,7 @@ async def _send(client: Client, history: History, first: int, told: Told) -> int
     return stopped
 
 
-def _refused(history: History, number: int, error: Rejected) -> ImportRefusedError:
+def _refused(history: EventFile, number: int, error: Rejected) -> ImportRefusedError:
     """What it means that the cluster rejected a whole commit."""
     commit = history.commits[number]
     event, of, why = commit.events[0], "", str(error)
@@ -288,7 +288,7 @@ def _stopped_at(number: int) -> str:
     )
 
 
-async def _explain(client: Client, history: History, number: int) -> None:
+async def _explain(client: Client, history: EventFile, number: int) -> None:
     """Raise ImportRefusedError for the row that is not what a commit expects. Returns if there is
     none any more, or if another import of the same history did this commit."""
     if history.imported(await client.get(history.key)) != number:
@@ -323,7 +323,7 @@ async def _explain(client: Client, history: History, number: int) -> None:
 async def import_history(
     cluster: ClusterConfig,
     credentials: Path,
-    history: History,
+    history: EventFile,
     *,
     in_flight_max: int,
     deadline_s: float,

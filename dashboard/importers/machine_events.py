@@ -95,7 +95,7 @@ _HEADINGS: Final = ("time", "machine", "event", "platform", "cpu", "mem")
 Event: TypeAlias = MemberJoin | MemberLeave | MemberUpdate
 
 
-class Source(msgspec.Struct, frozen=True):
+class TraceFile(msgspec.Struct, frozen=True):
     """A trace file whose lines are all good: its path, the sha256 of its uncompressed bytes, how
     many rows it has, and what messages call it."""
 
@@ -209,23 +209,23 @@ def row_command(line: bytes) -> Event:
     return _event(fields)
 
 
-def examine(path: Path, name: str = "") -> Source:
+def examine(path: Path, name: str = "") -> TraceFile:
     """Read a file once: all its lines are checked and its rows counted. Messages call it ``name``.
     Raises ImportRefusedError."""
     digest, rows = hashlib.sha256(), 0
     for _ in _rows(path, name or str(path), digest.update):
         rows += 1
-    return Source(path, digest.hexdigest(), rows, name or str(path))
+    return TraceFile(path, digest.hexdigest(), rows, name or str(path))
 
 
-def commands(source: Source, first_row: int) -> Iterator[tuple[int, bytes]]:
+def commands(source: TraceFile, first_row: int) -> Iterator[tuple[int, bytes]]:
     """(row, encoded command) from ``first_row`` on. Raises ImportRefusedError."""
     for row, (_, event) in enumerate(_rows(source.path, source.name), 1):
         if row >= first_row:
             yield row, encode_command(event)
 
 
-async def _settle(driver: Driver, source: Source, row: int, ticket: Ticket) -> int:
+async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -> int:
     """Wait until a row is acknowledged; its slot, 0 if another import of the file knows it."""
     try:
         return done(await driver.finish(ticket)).slot
@@ -301,7 +301,7 @@ async def _at_once(client: Client) -> tuple[list[tuple[int, _Place]], dict[str, 
 
 
 async def _earlier(
-    source: Source, all_begun: list[tuple[int, _Place]], members: dict[str, Member]
+    source: TraceFile, all_begun: list[tuple[int, _Place]], members: dict[str, Member]
 ) -> tuple[_Place, int] | None:
     """The import of an earlier version of this file, and how many of its rows are imported.
 
@@ -338,7 +338,7 @@ async def _earlier(
     return found
 
 
-async def _check(source: Source, imported: int, members: dict[str, Member]) -> None:
+async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -> None:
     """Raise ImportRefusedError for a row that the cluster would refuse, given its members."""
     alive = set(members)
     for row, (line, event) in enumerate(_rows(source.path, source.name), 1):
@@ -361,7 +361,7 @@ async def _check(source: Source, imported: int, members: dict[str, Member]) -> N
         (alive.discard if isinstance(event, MemberLeave) else alive.add)(event.id)
 
 
-async def _begin(client: Client, source: Source) -> None:
+async def _begin(client: Client, source: TraceFile) -> None:
     """Write the key of an import that has none. Raises ImportRefusedError."""
     begun, members = await _at_once(client)
     earlier = await _earlier(source, begun, members)
@@ -379,7 +379,7 @@ async def _begin(client: Client, source: Source) -> None:
         await _swap(client, earlier[0].entry.key, earlier[0].entry.slot, None)
 
 
-async def _session(client: Client, source: Source) -> tuple[_Place, int]:
+async def _session(client: Client, source: TraceFile) -> tuple[_Place, int]:
     """Where the import of ``source`` stands, and how many rows are imported."""
     while True:
         entry = await client.get(source.key)
@@ -411,7 +411,7 @@ async def _session(client: Client, source: Source) -> tuple[_Place, int]:
 async def import_file(
     cluster: ClusterConfig,
     credentials: Path,
-    source: Source,
+    source: TraceFile,
     *,
     in_flight_max: int,
     deadline_s: float,

@@ -32,7 +32,7 @@ class FileError(ValueError):
     """The file is no transaction. The text begins with the place."""
 
 
-class _File(msgspec.Struct, rename={"otherwise": "else"}, forbid_unknown_fields=True):
+class _RawTransaction(msgspec.Struct, rename={"otherwise": "else"}, forbid_unknown_fields=True):
     """The file before its parts are understood."""
 
     compare: list[dict[str, Any]] = []
@@ -59,8 +59,8 @@ def read_txn(text: str) -> TxnFile:
         raise
     except (ValueError, RecursionError) as error:
         raise FileError(f"FILE is no {'JSON' if is_json else 'TOML'}: {error}") from error
-    parts = _converted(found, _File, "")
-    if parts == _File():
+    parts = _converted(found, _RawTransaction, "")
+    if parts == _RawTransaction():
         raise FileError("FILE asks for nothing")
     return TxnFile(
         [_comparison(each, f"compare[{at}]") for at, each in enumerate(parts.compare)],

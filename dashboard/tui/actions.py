@@ -21,7 +21,7 @@ SNAPSHOT_S: Final = 30.0
 """So long one voter may take for a snapshot, in seconds."""
 
 
-class HandOver(msgspec.Struct, frozen=True):
+class HandOverAction(msgspec.Struct, frozen=True):
     """Have leadership handed to voter ``to``; 0: the most up to date."""
 
     to: int = 0
@@ -33,7 +33,7 @@ class TakeSnapshot(msgspec.Struct, frozen=True):
     voters: tuple[int, ...]
 
 
-Action: TypeAlias = HandOver | TakeSnapshot
+Action: TypeAlias = HandOverAction | TakeSnapshot
 Act: TypeAlias = Callable[[ClusterConfig, Action], Awaitable[str]]
 """Performs an action and says how it ended; raises TrexError, ConfigError or OSError."""
 
@@ -41,9 +41,9 @@ Act: TypeAlias = Callable[[ClusterConfig, Action], Awaitable[str]]
 def title(action: Action) -> str:
     """What it is, in few words."""
     match action:
-        case HandOver(to=0):
+        case HandOverAction(to=0):
             return "handing over leadership"
-        case HandOver(to=to):
+        case HandOverAction(to=to):
             return f"handing leadership to voter {to}"
         case TakeSnapshot(voters=(voter,)):
             return f"a snapshot of voter {voter}"
@@ -55,7 +55,7 @@ async def perform(credentials: Path, cluster: ClusterConfig, action: Action) -> 
     """Do it, over the voters' client ports, with the admin's ``credentials``. Raises TrexError,
     OSError."""
     match action:
-        case HandOver(to=to):
+        case HandOverAction(to=to):
             async with connect(cluster, credentials, deadline_s=HAND_OVER_S) as client:
                 return f"leadership handed over: voter {await client.hand_over(to)} leads"
         case TakeSnapshot(voters=voters):

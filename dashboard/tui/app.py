@@ -41,7 +41,7 @@ from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, explain
 from trex_paxos.dashboard.tui.widgets.header import (
     Tabs,
     Top,
-    Trouble,
+    TroubleBanner,
     replay_words,
     right_sides,
     told_picture,
@@ -166,7 +166,7 @@ class DashApp(App[None]):
         """The verdict, the tabs, the panes, the keys."""
         panes = tuple(make() for make in PANES)
         yield Top(id="top")
-        yield Trouble(id="trouble")
+        yield TroubleBanner(id="trouble")
         yield Tabs(tuple(pane.TITLE for pane in panes), id="tabs")
         for at, pane in enumerate(panes):
             pane.id = f"pane-{at}"
@@ -257,7 +257,7 @@ class DashApp(App[None]):
         feed, view = self.feed, self.view
         if self._leaving.is_set() or not self.screen_stack or not self._main.query(Top):
             return  # nothing is drawn yet, or nothing any more
-        top, trouble = self._main.query_one(Top), self._main.query_one(Trouble)
+        top, trouble = self._main.query_one(Top), self._main.query_one(TroubleBanner)
         width = max(20, self.size.width)
         if feed is None:
             top.put(told_picture("note", "opening: joining the stream of the voters …", width))

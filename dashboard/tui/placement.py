@@ -93,7 +93,7 @@ class RingChange(msgspec.Struct, frozen=True):
     passing: Passing
 
 
-class Placement(msgspec.Struct, frozen=True):
+class RingLayout(msgspec.Struct, frozen=True):
     """The ring of ``state``, and what of it a person wants to know."""
 
     state: MetadataState
@@ -118,13 +118,13 @@ class Placement(msgspec.Struct, frozen=True):
         return self.holdings.get(member, NOTHING_HELD)
 
 
-NOWHERE: Final = Placement(
+NOWHERE: Final = RingLayout(
     EMPTY, EMPTY_RING, Map(), Map(), NOTHING_PASSES, NOTHING_PASSES, None, (), Map()
 )
 """The placement of a state with nothing in it."""
 
 
-def current(placement: Placement, state: MetadataState) -> bool:
+def current(placement: RingLayout, state: MetadataState) -> bool:
     """Whether ``placement`` is that of ``state``, as far as the ring and its members go. Cheap."""
     before = placement.state
     if before.members is not state.members:
@@ -132,7 +132,7 @@ def current(placement: Placement, state: MetadataState) -> bool:
     return before.config is state.config or settings_of(before.config) == settings_of(state.config)
 
 
-def place(state: MetadataState, before: Placement | None = None) -> Placement:
+def place(state: MetadataState, before: RingLayout | None = None) -> RingLayout:
     """The placement of ``state``; follows the difference to ``before``, if that is given."""
     if before is None:
         ring = _ring_in_steps(state)
@@ -165,7 +165,7 @@ def _ring_in_steps(state: MetadataState) -> Ring:
 
 def _placed(
     state: MetadataState, ring: Ring, holdings: Mapping[str, Holding], newest: RingChange | None
-) -> Placement:
+) -> RingLayout:
     zones: dict[str, int] = {}
     for name, holding in holdings.items():
         member = state.members.get(name)
@@ -176,7 +176,7 @@ def _placed(
     ids = (name for chunk in state.ids.chunks for name in chunk)
     by_share = tuple(sorted(ids, key=lambda name: -owned.get(name, 0)))
     states = Counter(member.state for member in state.members.values())
-    return Placement(state, ring, holdings, zones, leaving, joining, newest, by_share, states)
+    return RingLayout(state, ring, holdings, zones, leaving, joining, newest, by_share, states)
 
 
 def _tally(
@@ -226,7 +226,7 @@ def _changes(before: MetadataState, after: MetadataState) -> list[Change]:
 
 
 def _newest(
-    before: Placement, state: MetadataState, ring: Ring, delta: RingDelta, changes: list[Change]
+    before: RingLayout, state: MetadataState, ring: Ring, delta: RingDelta, changes: list[Change]
 ) -> RingChange:
     slots = []
     who = []

@@ -20,8 +20,8 @@ from trex_paxos.dashboard.cli.common import (
     Deadline,
     Json,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
@@ -49,7 +49,7 @@ Days = Annotated[
 
 
 @cert_app.command("issue")
-@told
+@reports_errors
 def cert_issue(
     name: Annotated[
         str, typer.Argument(metavar="NAME", help="Name of the holder (voters: voter-N).")
@@ -116,7 +116,7 @@ def cert_issue(
 
 
 @cert_app.command("renew")
-@told
+@reports_errors
 def cert_renew(
     names: Annotated[
         list[str] | None, typer.Argument(metavar="[NAME]...", help="Folders in `credentials`.")
@@ -147,7 +147,7 @@ def cert_renew(
 
 
 @cert_app.command("show")
-@told
+@reports_errors
 def cert_show(
     name: Annotated[
         str | None, typer.Argument(metavar="[NAME]", help="Only the certificate of this holder.")
@@ -221,7 +221,7 @@ def _state(holder: Holder, revoked: frozenset[str]) -> str:
 
 
 @cert_app.command("revoke")
-@told
+@reports_errors
 def cert_revoke(
     who: Annotated[
         str,
@@ -284,7 +284,7 @@ def cert_revoke(
 
 
 @keys_app.command("show")
-@told
+@reports_errors
 def keys_show(config: Config = None, as_json: Json = False) -> None:
     """List the keys of voters and of the stream, and which one encrypts. Shows no secrets."""
     from trex_paxos.dashboard.admin.authority import read_authority
@@ -303,7 +303,7 @@ def _key_rows(keys: Keys) -> list[dict[str, object]]:
 
 
 @keys_app.command("rotate")
-@told
+@reports_errors
 def keys_rotate(
     ring: Annotated[
         str, typer.Option("--ring", envvar="TREX_RING", help="voter, stream or both.")

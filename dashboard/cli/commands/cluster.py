@@ -26,8 +26,8 @@ from trex_paxos.dashboard.cli.common import (
     Json,
     alone,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
@@ -50,7 +50,7 @@ leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
 
 
 @app.command()
-@told
+@reports_errors
 def init(
     directory: Annotated[Path, typer.Argument(metavar="DIR")],
     voters: Annotated[
@@ -160,7 +160,7 @@ def _confirm_loss() -> None:
 
 
 @app.command()
-@told
+@reports_errors
 def status(
     config: Config = None,
     watch: Annotated[
@@ -244,7 +244,7 @@ async def _watch_status(
 
 
 @app.command()
-@told
+@reports_errors
 def doctor(
     config: Config = None,
     directory: Annotated[
@@ -293,7 +293,7 @@ def doctor(
 
 
 @leader_app.callback(invoke_without_command=True)
-@told
+@reports_errors
 def leader(
     context: typer.Context,
     config: Config = None,
@@ -317,7 +317,7 @@ def leader(
 
 
 @leader_app.command()
-@told
+@reports_errors
 def handover(
     to: Annotated[
         int,

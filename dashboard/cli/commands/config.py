@@ -23,8 +23,8 @@ from trex_paxos.dashboard.cli.common import (
     end,
     given_value,
     output,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.voters.client import Client
@@ -36,7 +36,7 @@ config_app = typer.Typer(help="Read and write configuration keys.", no_args_is_h
 
 
 @config_app.command("put")
-@told
+@reports_errors
 def config_put(
     key: Key,
     value: Annotated[
@@ -96,7 +96,7 @@ def _show(entries: Iterable[ConfigEntry], as_json: bool, empty: str = "") -> Non
 
 
 @config_app.command("get")
-@told
+@reports_errors
 def config_get(
     key: Key,
     raw: Annotated[
@@ -128,7 +128,7 @@ def config_get(
 
 
 @config_app.command("delete")
-@told
+@reports_errors
 def config_delete(
     key: Annotated[str | None, typer.Argument(metavar="KEY")] = None,
     prefix: Annotated[
@@ -166,7 +166,7 @@ def config_delete(
 
 
 @config_app.command("cas")
-@told
+@reports_errors
 def config_cas(
     key: Key,
     value: Annotated[
@@ -205,7 +205,7 @@ def config_cas(
 
 
 @config_app.command("list")
-@told
+@reports_errors
 def config_list(
     prefix: Annotated[str, typer.Argument(metavar="PREFIX")] = "",
     local: Local = False,
@@ -238,7 +238,7 @@ DryRun = Annotated[
 
 
 @config_app.command("export")
-@told
+@reports_errors
 def config_export(
     prefix: Annotated[
         str,
@@ -278,7 +278,7 @@ def config_export(
 
 
 @config_app.command("apply")
-@told
+@reports_errors
 def config_apply(
     file: File,
     prune: Annotated[
@@ -348,7 +348,7 @@ def config_apply(
 
 
 @config_app.command("import")
-@told
+@reports_errors
 def config_import(
     file: File,
     format_: Annotated[

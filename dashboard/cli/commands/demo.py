@@ -22,8 +22,8 @@ from trex_paxos.dashboard.cli.common import (
     end,
     listener_socket,
     listener_sockets,
+    reports_errors,
     show,
-    told,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
 
@@ -44,7 +44,7 @@ class Replay(Protocol):
 
 
 @app.command("import")
-@told
+@reports_errors
 def import_(
     file: Annotated[
         Path,
@@ -211,7 +211,7 @@ def _import_summary(sockets: list[Path], slot: int, as_json: bool) -> None:
 
 
 @app.command()
-@told
+@reports_errors
 def demo(
     voters: Annotated[
         int, typer.Option("--voters", envvar="TREX_VOTERS", help="1, 3, 5 or 7.")

@@ -16,8 +16,8 @@ from trex_paxos.dashboard.cli.common import (
     Deadline,
     Json,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.voters.client import Client
@@ -31,7 +31,7 @@ LeaseId = Annotated[int, typer.Argument(metavar="LEASE")]
 
 
 @lease_app.command("grant")
-@told
+@reports_errors
 def lease_grant(
     ttl: Annotated[float, typer.Argument(metavar="TTL", min=0.1, help="Seconds.")],
     keep: Annotated[
@@ -82,7 +82,7 @@ async def _until_signal(lost: anyio.Event) -> None:
 
 
 @lease_app.command("renew")
-@told
+@reports_errors
 def lease_renew(
     lease: Annotated[list[int], typer.Argument(metavar="LEASE")],
     config: Config = None,
@@ -105,7 +105,7 @@ def lease_renew(
 
 
 @lease_app.command("revoke")
-@told
+@reports_errors
 def lease_revoke(
     lease: LeaseId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
 ) -> None:
@@ -119,7 +119,7 @@ def lease_revoke(
 
 
 @lease_app.command("list")
-@told
+@reports_errors
 def lease_list(config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False) -> None:
     """List the leases."""
 

@@ -25,8 +25,8 @@ from trex_paxos.dashboard.cli.common import (
     Deadline,
     Json,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.voters.client import Client, Fenced, NotGranted
@@ -67,7 +67,7 @@ Ttl = Annotated[
 
 
 @app.command()
-@told
+@reports_errors
 def lock(
     name: Name, command: Command, deadline: Wait = None, ttl: Ttl = 10.0, config: Config = None
 ) -> None:
@@ -84,7 +84,7 @@ def lock(
 
 
 @app.command()
-@told
+@reports_errors
 def elect(
     name: Name,
     command: Command,
@@ -115,7 +115,7 @@ def elect(
 
 
 @app.command()
-@told
+@reports_errors
 def locks(
     prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = "",
     config: Config = None,

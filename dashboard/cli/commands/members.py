@@ -14,8 +14,8 @@ from trex_paxos.dashboard.cli.common import (
     Json,
     Local,
     alone,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.voters.client import Client
@@ -70,7 +70,7 @@ async def _list_members(client: Client, local: bool, as_json: bool) -> None:
 
 
 @members_app.callback(invoke_without_command=True)
-@told
+@reports_errors
 def members(
     context: typer.Context,
     config: Config = None,
@@ -84,7 +84,7 @@ def members(
 
 
 @members_app.command("list")
-@told
+@reports_errors
 def members_list(
     config: Config = None,
     local: Local = False,
@@ -96,7 +96,7 @@ def members_list(
 
 
 @members_app.command("join")
-@told
+@reports_errors
 def members_join(
     member: MemberId,
     address: Annotated[str | None, flag("address")] = None,
@@ -130,7 +130,7 @@ def members_join(
 
 
 @members_app.command("update")
-@told
+@reports_errors
 def members_update(
     member: MemberId,
     address: Annotated[str | None, flag("address", "MEMBERS_UPDATE_")] = None,
@@ -168,7 +168,7 @@ def members_update(
 
 
 @members_app.command("leave")
-@told
+@reports_errors
 def members_leave(
     member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
 ) -> None:

@@ -20,8 +20,8 @@ from trex_paxos.dashboard.cli.common import (
     Local,
     alone,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.voters.client import Client
@@ -46,7 +46,7 @@ Wait = Annotated[
 
 
 @ring_app.callback(invoke_without_command=True)
-@told
+@reports_errors
 def ring(
     context: typer.Context,
     config: Config = None,
@@ -80,7 +80,7 @@ def ring(
 
 
 @ring_app.command("owner")
-@told
+@reports_errors
 def ring_owner(
     key: Key,
     local: Local = False,
@@ -139,7 +139,7 @@ def _step(
 
 
 @ring_app.command("plans")
-@told
+@reports_errors
 def ring_plans(
     member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
     config: Config = None,
@@ -172,7 +172,7 @@ def ring_plans(
 
 
 @ring_app.command("join")
-@told
+@reports_errors
 def ring_join(
     member: MemberId,
     address: Annotated[str | None, flag("address", PLANS)] = None,
@@ -208,7 +208,7 @@ def ring_join(
 
 
 @ring_app.command("leave")
-@told
+@reports_errors
 def ring_leave(
     member: MemberId,
     wait: Wait = 0.0,
@@ -221,7 +221,7 @@ def ring_leave(
 
 
 @ring_app.command("move")
-@told
+@reports_errors
 def ring_move(
     member: MemberId,
     zone: Annotated[str | None, flag("zone", PLANS)] = None,
@@ -245,7 +245,7 @@ def ring_move(
 
 
 @ring_app.command("start")
-@told
+@reports_errors
 def ring_start(
     member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
 ) -> None:
@@ -255,7 +255,7 @@ def ring_start(
 
 
 @ring_app.command("fetched")
-@told
+@reports_errors
 def ring_fetched(
     member: MemberId,
     by: Annotated[list[str] | None, typer.Argument(metavar="[BY]...")] = None,
@@ -278,7 +278,7 @@ def ring_fetched(
 
 
 @ring_app.command("finish")
-@told
+@reports_errors
 def ring_finish(
     member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
 ) -> None:
@@ -287,7 +287,7 @@ def ring_finish(
 
 
 @ring_app.command("cancel")
-@told
+@reports_errors
 def ring_cancel(
     member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
 ) -> None:
@@ -296,7 +296,7 @@ def ring_cancel(
 
 
 @ring_app.command("run")
-@told
+@reports_errors
 def ring_run(
     member: MemberId,
     where: Annotated[

@@ -16,8 +16,8 @@ from trex_paxos.dashboard.cli.common import (
     ListenerDirectory,
     alone,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
@@ -35,7 +35,7 @@ Voter = Annotated[
 
 
 @snapshot_app.callback(invoke_without_command=True)
-@told
+@reports_errors
 def snapshot(
     context: typer.Context,
     voter: Voter = 0,
@@ -56,7 +56,7 @@ def snapshot(
 
 
 @snapshot_app.command()
-@told
+@reports_errors
 def save(
     file: File,
     voter: Voter = 0,
@@ -103,7 +103,7 @@ def save(
 
 
 @snapshot_app.command()
-@told
+@reports_errors
 def verify(file: File, as_json: Json = False) -> None:
     """Check a snapshot file, byte for byte, and show what is in it. Needs no cluster.
 

@@ -18,8 +18,8 @@ from trex_paxos.dashboard.cli.common import (
     Deadline,
     Json,
     end,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.voters.client import Client, Rejected
@@ -31,7 +31,7 @@ app = typer.Typer()
 
 
 @app.command()
-@told
+@reports_errors
 def txn(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="`-`: read standard input.")],
     config: Config = None,

@@ -19,8 +19,8 @@ from trex_paxos.dashboard.cli.common import (
     alone,
     end,
     output,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.dashboard.health import feature_levels
@@ -33,7 +33,7 @@ RAISE_S: Final = 30.0
 
 
 @upgrade_app.callback(invoke_without_command=True)
-@told
+@reports_errors
 def upgrade(
     context: typer.Context,
     config: Config = None,
@@ -50,7 +50,7 @@ def upgrade(
 
 
 @upgrade_app.command("status")
-@told
+@reports_errors
 def status(config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False) -> None:
     """The same as `trex upgrade` alone: versions, levels, and who is to be upgraded first."""
     _show(config, deadline, as_json)
@@ -91,7 +91,7 @@ async def _listeners(client: Client, known: list[Status], deadline_s: float) -> 
 
 
 @upgrade_app.command("raise")
-@told
+@reports_errors
 def raise_(
     level: Annotated[
         int | None,

@@ -19,8 +19,8 @@ from trex_paxos.dashboard.cli.common import (
     alone,
     end,
     output,
+    reports_errors,
     show,
-    told,
     with_client,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
@@ -45,7 +45,7 @@ Id = Annotated[int, typer.Argument(metavar="ID", min=1, max=65535, help="Id of t
 
 
 @voters_app.callback(invoke_without_command=True)
-@told
+@reports_errors
 def voters(
     context: typer.Context,
     config: Config = None,
@@ -91,7 +91,7 @@ def voters(
 
 
 @voters_app.command()
-@told
+@reports_errors
 def add(
     addresses: Annotated[
         list[str],
@@ -110,7 +110,7 @@ def add(
 
 
 @voters_app.command()
-@told
+@reports_errors
 def replace(
     voter: Id,
     by: Annotated[
@@ -135,7 +135,7 @@ def replace(
 
 
 @voters_app.command()
-@told
+@reports_errors
 def remove(
     ids: Annotated[
         list[int], typer.Argument(metavar="ID...", min=1, max=65535, help="Ids of voters.")

@@ -25,7 +25,7 @@ from trex_paxos.dashboard.cli.common import (
     end,
     given_text,
     listener_socket,
-    told,
+    reports_errors,
 )
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
 
@@ -36,7 +36,7 @@ app = typer.Typer()
 
 
 @app.command()
-@told
+@reports_errors
 def watch(
     since: Annotated[
         int | None,
@@ -172,7 +172,7 @@ def _row(row: object) -> str:
 
 
 @app.command()
-@told
+@reports_errors
 def sql(
     query: Annotated[
         str, typer.Argument(metavar="SELECT", help="One SELECT; `-`: read it from standard input.")

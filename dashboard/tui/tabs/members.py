@@ -24,7 +24,7 @@ from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.placement import (
     NOWHERE,
     Passing,
-    Placement,
+    RingLayout,
     current,
     explain_member,
     place,
@@ -73,7 +73,7 @@ ORDERS: Final = ("share", "id", "state")
 """What ``o`` goes through."""
 
 
-def ordered(placement: Placement, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
+def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
     """The ids of the members that begin with ``prefix``, by ``order``, one of ORDERS: the largest
     share first, ids from A to Z, what is not up first; ``reverse`` turns it round."""
     members = placement.state.members
@@ -159,7 +159,7 @@ the band selects its owner.
         )
         self._view = View()
         self._state: MetadataState = EMPTY
-        self._placement: Placement = NOWHERE
+        self._placement: RingLayout = NOWHERE
         self._working = False
         self._thread: Final = Workers("trex-placement")
         self._next_s = 0.0
@@ -167,7 +167,7 @@ the band selects its owner.
         self._order = "share"
         self._reverse = False
         self._rows: Sequence[str] = ()
-        self._ordered_of: Placement | None = None
+        self._ordered_of: RingLayout | None = None
         self._ordered_as: tuple[object, ...] = ()
 
     def compose(self) -> ComposeResult:
@@ -196,7 +196,7 @@ the band selects its owner.
         self._work()
 
     @property
-    def placement(self) -> Placement:
+    def placement(self) -> RingLayout:
         """The newest that was worked out; see :func:`dashboard.tui.placement.current`."""
         return self._placement
 

@@ -16,7 +16,7 @@ from textual.screen import ModalScreen
 from textual.widgets import Button, Label
 
 from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
-from trex_paxos.dashboard.tui.actions import Action, HandOver, TakeSnapshot
+from trex_paxos.dashboard.tui.actions import Action, HandOverAction, TakeSnapshot
 from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Lines
 
@@ -129,13 +129,13 @@ def hand_over(view: View) -> Choice:
     """To whom leadership may go."""
     calm = "The leader stops proposing, the new one stands at once; writes wait, none fails."
     best = f"The voter that is most up to date is to lead. {calm}"
-    offers: list[Offer] = [("the most up to date", best, HandOver())]
+    offers: list[Offer] = [("the most up to date", best, HandOverAction())]
     for voter in view.voters:
         words = f"Voter {voter.voter} is to lead. {calm}"
         if voter.tip is not None and voter.tip.leading:
             words = f"Voter {voter.voter} leads already, as far as is known here: nothing happens."
         label = f"voter {voter.voter}: {_state(view, voter)}"
-        offers.append((label, words, HandOver(voter.voter)))
+        offers.append((label, words, HandOverAction(voter.voter)))
     return Choice("Hand over leadership to …", tuple(offers))
 
 

@@ -92,7 +92,7 @@ class Top(Lines):
     """The verdict."""
 
 
-class Trouble(Lines):
+class TroubleBanner(Lines):
     """What is wrong with the feed itself; hidden while nothing is."""
 
 

@@ -16,7 +16,7 @@ from tests.dashboard.pictures import screen_text
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import Clock, Opened, Trouble
 from trex_paxos.dashboard.tui import actions, explanations
-from trex_paxos.dashboard.tui.actions import HandOver, TakeSnapshot
+from trex_paxos.dashboard.tui.actions import HandOverAction, TakeSnapshot
 from trex_paxos.dashboard.tui.app import A_RECORDING, READ_ONLY, DashApp, run
 from trex_paxos.dashboard.tui.widgets.confirm import Choice, Options
 from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, plain, subject_of
@@ -510,8 +510,12 @@ async def test_pressed_in_haste_nothing_happens(keys):
 @pytest.mark.parametrize(
     ("keys", "action", "words"),
     [
-        (("h", "right", "enter"), HandOver(0), "most up to date is to lead"),
-        (("h", "up", "down", "down", "enter", "tab", "enter"), HandOver(2), "Voter 2 is to lead"),
+        (("h", "right", "enter"), HandOverAction(0), "most up to date is to lead"),
+        (
+            ("h", "up", "down", "down", "enter", "tab", "enter"),
+            HandOverAction(2),
+            "Voter 2 is to lead",
+        ),
         (("s", "right", "enter"), TakeSnapshot((1, 2, 3, 4, 5)), "All voters"),
         (("s", "up", "down", "enter", "tab", "enter"), TakeSnapshot((1,)), "Voter 1 is to"),
     ],
@@ -542,7 +546,7 @@ async def test_a_choice_can_be_made_with_the_mouse():
         assert stage.app.screen.query_one(Options).text().splitlines()[3].startswith(" ●")
         await pilot.click("#confirm")
         await pilot.pause()
-        assert stage.asked == [HandOver(3)]
+        assert stage.asked == [HandOverAction(3)]
 
 
 async def test_what_failed_is_told_in_words():
@@ -598,7 +602,8 @@ async def test_actions_are_what_the_client_is_asked_for(monkeypatch):
 
     monkeypatch.setattr(actions, "connect", lambda *_, **__: Client())
     assert (
-        await actions.perform(Path(), None, HandOver()) == "leadership handed over: voter 4 leads"
+        await actions.perform(Path(), None, HandOverAction())
+        == "leadership handed over: voter 4 leads"
     )
     told = await actions.perform(Path(), None, TakeSnapshot((1, 3)))
     assert told == "snapshot taken: voter 1 at slot 100, voter 3 at slot 300"
