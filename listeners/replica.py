@@ -51,9 +51,9 @@ from trex_paxos.core.snapshot import (
     encode_snapshot,
 )
 from trex_paxos.core.stream.learner import (
-    CatchupFailed,
     CatchupFrom,
     CatchupIn,
+    HelperFailed,
     HelperHeard,
     Installed,
     LearnerConfig,
@@ -581,7 +581,7 @@ class ListenerReplica:
         """Take a snapshot for the state, at once, unless the stream was faster."""
         now_ms = self.now_ms()
         if jump.skips and not self._may_skip:  # it may have taken long to come
-            self._learn(CatchupFailed(jump.helper, now_ms))
+            self._learn(HelperFailed(jump.helper, now_ms))
             return
         before, snapshot = self.kept.applied, jump.snapshot
         slot, chain = snapshot.slot, snapshot.chain
@@ -634,7 +634,7 @@ class ListenerReplica:
                     first=wanted.first,
                     reason=str(error),
                 )
-                event = CatchupFailed(wanted.helper, self.now_ms())
+                event = HelperFailed(wanted.helper, self.now_ms())
             self._arrived.append(event)
             self.source.wake()
 

@@ -98,7 +98,7 @@ async def test_a_forked_process_leaves_the_connection_of_its_parent_alone(fake, 
 
 
 async def test_it_does_so_without_uvloop(fake, tmp_path):
-    plain = "from trex_paxos.runtime import loop_thread\n"
+    plain = "from trex_paxos.runtime.aio import loop_thread\n"
     plain += "loop_thread.loop_options = lambda: {'use_uvloop': False}\n"
     code = plain + FORK.format(child="del client; gc.collect()")
     assert await ran(tmp_path, fake, code) == ""
@@ -248,7 +248,7 @@ async def test_a_name_service_that_does_not_answer_keeps_no_program_alive(fake, 
     code = """
 import socket, threading
 from trex_paxos import connect_blocking
-from trex_paxos.runtime import loop_thread
+from trex_paxos.runtime.aio import loop_thread
 from trex_paxos.voters import Unavailable
 socket.getaddrinfo = lambda *_: print("asked") or threading.Event().wait()
 for uvloop in (True, False):

@@ -57,7 +57,8 @@ _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
 
 
 class _Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """As :class:`trex_paxos.listeners.sql.unix_socket.RowsReply`, with its rows still encoded: there may
+    """As :class:`trex_paxos.listeners.sql.unix_socket.RowsReply`, with its rows still
+    encoded: there may
     be so many that others would wait for them."""
 
     columns: tuple[str, ...]

@@ -1,7 +1,8 @@
 """SQL on a local socket: the server, its clients and their messages.
 
 On the socket a message is 4 bytes length (big-endian), then a MessagePack array: a client sends
-:class:`Request`, the server answers each with one :class:`RowsReply` or :class:`FailureReply`, in order.
+:class:`Request`, the server answers each with one :class:`RowsReply` or
+:class:`FailureReply`, in order.
 """
 
 from __future__ import annotations

@@ -164,7 +164,7 @@ class CatchupIn(msgspec.Struct, frozen=True, gc=False):
     now_ms: int
 
 
-class CatchupFailed(msgspec.Struct, frozen=True, gc=False):
+class HelperFailed(msgspec.Struct, frozen=True, gc=False):
     """The conversation with ``helper`` failed or timed out."""
 
     helper: int
@@ -186,13 +186,13 @@ class TimeIs(msgspec.Struct, frozen=True, gc=False):
 
 
 LearnerEvent: TypeAlias = (
-    StreamIn | RepairHeard | HelperHeard | CatchupIn | CatchupFailed | Installed | TimeIs
+    StreamIn | RepairHeard | HelperHeard | CatchupIn | HelperFailed | Installed | TimeIs
 )
 
 
 class CatchupFrom(msgspec.Struct, frozen=True, gc=False):
     """Ask ``helper`` (the archive of a voter, or above VOTER_ID_MAX a listener) for entries from
-    ``first``; report CatchupIn, CatchupFailed or Installed, always. At most one is outstanding."""
+    ``first``; report CatchupIn, HelperFailed or Installed, always. At most one is outstanding."""
 
     helper: int
     first: int
@@ -228,7 +228,7 @@ def learn(
             turn.on_helper_heard(instance, able)
         case CatchupIn(helper=helper, message=message):
             turn.on_catchup(helper, message)
-        case CatchupFailed(helper=helper):
+        case HelperFailed(helper=helper):
             turn.on_catchup_failed(helper)
         case Installed(slot=slot, chain=chain):
             turn.on_installed(slot, chain)

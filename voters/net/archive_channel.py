@@ -83,7 +83,8 @@ class ArchiveSettings(msgspec.Struct, frozen=True):
 
 
 def decode_told(line: bytes) -> ArchiveSettings:
-    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError`. A voter that began to run
+    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError`. A voter
+    that began to run
     before this version was installed tells the serials alone."""
     try:
         told = msgspec.json.decode(line, type=ArchiveSettings | tuple[str, ...])

@@ -1,7 +1,7 @@
 """Catch-up of a voter that fell behind, from the archive of another.
 
 One request at a time: ``paxos`` says which voter to ask and from which slot
-(:meth:`CatchupClient.ask`); the answer comes back as an event (``Learn``, or ``CatchupFailed`` when
+(:meth:`VoterCatchup.ask`); the answer comes back as an event (``Learn``, or ``CatchupFailed`` when
 there is no usable answer) or as a verified snapshot that is durable on disk.  An interrupted
 download goes on at the voter that is asked next, if that one offers the same bytes.
 """
@@ -87,7 +87,7 @@ class _Archive:
         self._writer.close()
 
 
-class CatchupClient:
+class VoterCatchup:
     """Does what ``paxos`` asks for. ``learn`` and ``install`` take the results."""
 
     def __init__(

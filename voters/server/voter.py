@@ -98,7 +98,7 @@ from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
-from trex_paxos.voters.net.catchup import CatchupClient
+from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
@@ -292,7 +292,7 @@ class Voter:
         """Bind all ports. Raises ``StartError`` naming the port and its key."""
         stream = self.cluster.stream
         entry = self.cluster.voter(self._me)
-        self._catchup = CatchupClient(
+        self._catchup = VoterCatchup(
             self._seats,
             self.identity,
             self._credentials,

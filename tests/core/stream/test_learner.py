@@ -12,8 +12,8 @@ from trex_paxos.core.chain import chain_run, chain_start
 from trex_paxos.core.stream import learner
 from trex_paxos.core.stream.learner import (
     REPAIR_ROUNDS_MAX,
-    CatchupFailed,
     CatchupIn,
+    HelperFailed,
     HelperHeard,
     Installed,
     LearnerConfig,
@@ -192,7 +192,7 @@ def test_whatever_a_voter_answers_another_is_asked(answer: str) -> None:
     while len(set(asked)) < 3:
         match answer:
             case "failed":
-                one.take(CatchupFailed(asked[-1], now))
+                one.take(HelperFailed(asked[-1], now))
             case "ask other":
                 one.take(CatchupIn(asked[-1], AskOther(0, "no"), now))
             case _:
@@ -307,7 +307,7 @@ def test_only_the_voter_asked_is_heard_in_a_catch_up() -> None:
     other = next(voter for voter in CONFIG.voters if voter != asked)
     before = one.state
     one.take(CatchupIn(other, entries(1, 1500, 2900), 1))
-    one.take(CatchupFailed(other, 2))
+    one.take(HelperFailed(other, 2))
     assert not one.delivered and one.state.catching == before.catching
 
 
@@ -340,7 +340,7 @@ def test_a_stream_that_speaks_again_ends_a_catch_up_that_waits() -> None:
     asked = one.catchup[0].helper
     one.take(StreamIn(1, run(1, 1), CONFIG.silence_ms + 1))
     assert one.state.catching.helper == asked, "who was asked will answer"
-    one.take(CatchupFailed(asked, CONFIG.silence_ms + 2))
+    one.take(HelperFailed(asked, CONFIG.silence_ms + 2))
     assert one.state.catching is None and len(one.catchup) == 1
 
 
@@ -387,7 +387,7 @@ def test_random_loss_duplication_and_reorder_converge(seed: int) -> None:
             asked = len(one.catchup)
             ask = one.catchup[-1]
             if chance.random() < 0.3:
-                one.take(CatchupFailed(ask.helper, now))
+                one.take(HelperFailed(ask.helper, now))
             else:
                 one.take(
                     CatchupIn(ask.helper, entries(ask.first, min(sent, ask.first + 40), sent), now)
@@ -462,7 +462,7 @@ def test_catch_up_asks_all_voters_first_and_then_listeners_in_between() -> None:
     one.take(StreamIn(1, tip(2900), 0))
     now = 0
     while len(one.catchup) < 9:
-        one.take(CatchupFailed(one.catchup[-1].helper, now))
+        one.take(HelperFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
         one.take(HelperHeard(KIND[0], True, now))
@@ -483,7 +483,7 @@ def test_nobody_who_could_help_is_left_out(voters: int, helpers: int) -> None:
     for _ in range(voters + 2 * max(voters, helpers)):
         for helper in KIND[:helpers]:
             one.take(HelperHeard(helper, True, now))
-        one.take(CatchupFailed(one.catchup[-1].helper, now))
+        one.take(HelperFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
         one.take(TimeIs(now))
@@ -497,7 +497,7 @@ def test_a_listener_gives_one_answer_and_then_it_is_a_voters_turn() -> None:
     one.take(StreamIn(1, tip(2900), 0))
     now = 0
     while one.catchup[-1].helper != KIND[0]:
-        one.take(CatchupFailed(one.catchup[-1].helper, now))
+        one.take(HelperFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
         one.take(TimeIs(now))
@@ -524,7 +524,7 @@ def test_a_snapshot_offered_by_a_listener_is_one_answer_too() -> None:
     one.take(StreamIn(1, tip(2900), 0))
     now = 0
     while one.catchup[-1].helper != KIND[0]:
-        one.take(CatchupFailed(one.catchup[-1].helper, now))
+        one.take(HelperFailed(one.catchup[-1].helper, now))
         assert one.wake_ms is not None
         now = one.wake_ms
         one.take(TimeIs(now))

@@ -73,7 +73,7 @@ from trex_paxos.voters.archive.server import ArchiveServer
 from trex_paxos.voters.config import ArchiveSetup, StartError, VoterPaths
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.archive_channel import ArchiveChannel, ArchiveSettings
-from trex_paxos.voters.net.catchup import CatchupClient
+from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.storage.journal import Journal, format_journal
 from trex_paxos.voters.storage.segments import segment_name
@@ -938,7 +938,7 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
             )
             me = next(each for each in CONFIG.voter_ids if each != VOTER)
             heard: asyncio.Queue[object] = asyncio.Queue()
-            client = CatchupClient(
+            client = VoterCatchup(
                 AddressBook(replace(CONFIG, voters=tuple(entries)), Seat(me, 5), None),
                 Identity(CLUSTER, me, 5, 1),
                 papers(CONFIG, voter_name(me)),

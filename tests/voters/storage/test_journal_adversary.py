@@ -14,6 +14,7 @@ from typer.testing import CliRunner
 
 import trex_paxos.voters.__main__
 import trex_paxos.voters.storage.journal
+import trex_paxos.voters.storage.segments
 from tests.adversary.journal import (
     SEGMENT_BYTES,
     Image,
@@ -108,7 +109,7 @@ def test_a_rule_taken_away_is_noticed(
     number, data = stopped.last, stopped.files[stopped.last]
     cases = [*sector_cases(data, number, []), *byte_cases(data, number, range(0, 2800, 20), 1)]
     assert all(judge(stopped, case) or case[2] == data for case in cases)
-    monkeypatch.setattr(trex_paxos.voters.storage.journal, rule, without)
+    monkeypatch.setattr(trex_paxos.voters.storage.segments, rule, without)
     with pytest.raises(WrongError, match="stopped: "):
         assert [judge(stopped, case) for case in cases]
 

@@ -5,7 +5,8 @@ sent the very datagrams that voters multicast, sealed as they are, and what it w
 voters goes up the same way. Nobody on the way opens them or has to be trusted.
 
 :class:`Fanout` is the serving half, in a voter's archive and in a listener that relays;
-:func:`open_feed` and :class:`FollowerFeed` are the following half. A subscription is a lease: a follower
+:func:`open_feed` and :class:`FollowerFeed` are the following half. A subscription is a
+lease: a follower
 that sends nothing for FOLLOW_LEASE_S has left. Nobody is waited for: a follower that does not take
 what it is sent loses datagrams, as on any network, and after STUCK_S its connection.
 """

@@ -205,7 +205,8 @@ def _ipv6_interfaces() -> list[tuple[str, str]]:
 
 def stream_address(cluster: ClusterConfig) -> str:
     """The address of the interface that ``[stream] interface`` means on this machine, now; of the
-    same kind as the group. Raises :class:`AddressError`, which says what there is. Blocks for "auto"
+    same kind as the group. Raises :class:`AddressError`, which says what there is. Blocks
+    for "auto"
     as :func:`addresses_of` does."""
     wanted, group = cluster.stream.interface, cluster.stream.group
     if wanted in (ANY_INTERFACE, _ANY_IPV6):
@@ -260,7 +261,8 @@ def source_towards(address: str) -> str:
 
 def way_to_voters(cluster: ClusterConfig) -> str:
     """The address from which this machine reaches the first voter that it reaches over a network; a
-    loopback address only if all of them are on this machine. Raises :class:`AddressError`. Blocks as
+    loopback address only if all of them are on this machine. Raises :class:`AddressError`.
+    Blocks as
     :func:`addresses_of` does."""
     local, trouble = "", ""
     for host in [voter.host for voter in cluster.voters]:

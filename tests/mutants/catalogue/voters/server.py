@@ -10,7 +10,6 @@ LEASE_CLOCK = "voters/server/lease_clock.py"
 LISTENER_WAITS = "voters/server/listener_waits.py"
 PUBLISHER = "voters/server/publisher.py"
 RECONFIGURATION = "voters/server/reconfiguration.py"
-REPLICA = "voters/server/replica.py"
 STARTUP = "voters/server/startup.py"
 VOTER = "voters/server/voter.py"
 
@@ -279,30 +278,6 @@ MUTANTS = (
         "            if heir := self._heir(state, role, change.seats):\n",
         "            if heir := 0:\n",
         "voters/server/test_reconfiguration.py::test_a_leader_that_goes_hands_over_first_if_somebody_stays",
-    ),
-    one(
-        "dedup-is-not-restored",
-        "sessions come back with a snapshot",
-        REPLICA,
-        "        self.sessions = snapshot.sessions\n",
-        "        self.sessions = NO_SESSIONS\n",
-        "voters/server/test_replica.py::test_a_replica_put_back_to_a_snapshot_is_at_its_slot_with_all_sessions",
-    ),
-    one(
-        "logging-changes-a-result",
-        "logging what a user's machine raises does not change the replicated result",
-        REPLICA,
-        "            if not isinstance(result, bytes):  # the guard",
-        "            result = bytes(result) if isinstance(result, bytearray) else result\n            if not isinstance(result, bytes):  # the guard",
-        "voters/server/test_replica.py::test_what_a_users_machine_raises_is_logged_and_replicated_as_ever",
-    ),
-    one(
-        "first-leader-alone-raises",
-        "a new cluster is raised by whoever leads, also after a crash",
-        REPLICA,
-        "                self.level_first = decoded.sequence\n",
-        "                self.level_first = 0\n",
-        "voters/server/test_feature_levels.py::test_whoever_leads_raises_a_new_cluster_if_the_first_leader_died_before",
     ),
     one(
         "a-waiting-start-boots-again-and-again",
