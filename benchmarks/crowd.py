@@ -22,13 +22,14 @@ import tempfile
 import time
 from multiprocessing.connection import Connection
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import median
 
 import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
 from benchmarks.disturbed import PROCESSES, commits
+from benchmarks.latency import percentile
 from benchmarks.listeners.cold import DEADLINE_S, write
 from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig
@@ -45,7 +46,8 @@ BEFORE_S = 10
 
 
 def start(config: ClusterConfig, keys: Path, count: int, pipe: Connection) -> None:
-    """Be busy until the signal, then start so many listeners, and send when each was ready."""
+    """Stay busy until the signal, then start the listeners, and send the time at which each was
+    ready."""
     os.sched_setaffinity(0, OTHERS)
     held, ready_s = Credentials(keys, config.cluster_id_bytes), list[float]()
     pipe.send(None)
@@ -87,7 +89,7 @@ async def measure(cluster: LocalCluster, driver: Driver, listeners: int) -> dict
         for pipe in pipes:
             await anyio.to_thread.run_sync(pipe.recv)
         place(os.getpid(), FIRST)  # its own wait for a processor is not the voters'
-        before = quantiles(await commits(driver, BEFORE_S * RATE, RATE), n=100)
+        before = await commits(driver, BEFORE_S * RATE, RATE)
         for pipe in pipes:
             pipe.send(None)
         took_ms: list[float] = []
@@ -99,15 +101,14 @@ async def measure(cluster: LocalCluster, driver: Driver, listeners: int) -> dict
         for child in children:
             child.kill()
             child.join()
-    during = quantiles(took_ms, n=100, method="inclusive")
     return {
         "ready": len(ready_s),
         "first_s": min(ready_s),
         "median_s": median(ready_s),
         "last_s": max(ready_s),
-        "commit_p99_ms": during[98],
-        "p50_ratio": during[49] / before[49],
-        "p99_ratio": during[98] / before[98],
+        "commit_p99_ms": percentile(took_ms, 99),
+        "p50_ratio": percentile(took_ms, 50) / percentile(before, 50),
+        "p99_ratio": percentile(took_ms, 99) / percentile(before, 99),
     }
 
 

@@ -45,6 +45,7 @@ from typing import Literal, get_args
 
 import anyio
 
+from benchmarks.latency import percentile
 from benchmarks.processes import FIRST, OTHERS, place, set_voters_apart
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry, parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
@@ -63,7 +64,7 @@ SHARE = 0.3
 AGAIN_S = 0.2
 """Pause of a follower after its connection ended."""
 SETTLE_S = 0.5
-"""Followers that changed their role have connected again after so long."""
+"""Time that followers need to reconnect after a change of role."""
 RESAMPLES = 2000
 SO_ATTACH_FILTER = 26
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
@@ -159,7 +160,7 @@ class Followers:
 def run(
     config: ClusterConfig, keys: Path, way: Way, numbers: range, sick: int, orders: Connection
 ) -> None:
-    """One process of followers, until it is killed. ``orders`` says whether those with numbers
+    """One process of followers, until it is killed. ``orders`` delivers whether those with numbers
     below ``sick`` should misbehave now. They reconnect at each order, even if they stay healthy."""
 
     async def main() -> None:
@@ -182,7 +183,7 @@ def run(
 
 @contextmanager
 def following(cluster: LocalCluster, way: Way, count: int) -> Iterator[list[Connection]]:
-    """Processes with so many followers in all; yields where each takes its orders."""
+    """Start processes with ``count`` followers in all. Yields the pipe of each for orders."""
     config, keys = parse_cluster(cluster.config_path.read_text()), cluster.credentials("listener")
     spawn = multiprocessing.get_context("spawn")
     orders = []
@@ -241,8 +242,7 @@ async def measure(
     with busy_loop() if case == "busy" else nullcontext():
         await anyio.sleep(SETTLE_S)
         took_ms = await commits(driver, asked.commits, asked.rate)
-    cuts = quantiles(took_ms, n=100, method="inclusive")
-    return {"p50": cuts[49], "p99": cuts[98]}
+    return {"p50": percentile(took_ms, 50), "p99": percentile(took_ms, 99)}
 
 
 def interval(ratios: list[float]) -> list[float]:

@@ -17,14 +17,17 @@ import importlib.util
 import json
 import multiprocessing
 import random
+import sys
 import tempfile
 import time
 from multiprocessing.connection import Connection
 from pathlib import Path
-from statistics import quantiles
 
 import anyio
 
+sys.path.insert(0, str(Path(__file__).parent.parent))
+
+from benchmarks.latency import latency_ms
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
@@ -36,15 +39,9 @@ PREFIX = "bench/"
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 
 
-def figures(took_s: list[float]) -> dict[str, float]:
-    """Percentiles in milliseconds."""
-    cuts = quantiles(took_s, n=100, method="inclusive")
-    return {"p50_ms": round(cuts[49] * 1000, 3), "p99_ms": round(cuts[98] * 1000, 3)}
-
-
 def follow(config: ClusterConfig, keys: Path, number: int, commits: int, tell: Connection) -> None:
-    """One listener: tells when it is ready, and at the end what each write took. The value of a
-    write begins with when it was begun."""
+    """One listener. It reports when it is ready, and at the end the latency of each write. The
+    value of a write begins with its start time."""
 
     async def main() -> list[float]:
         took: list[float] = []
@@ -95,7 +92,7 @@ async def ready(cluster: LocalCluster) -> ClusterConfig:
 
 
 def heard(ear: Connection) -> list[float]:
-    """What a listener tells next. Raises ``TimeoutError``."""
+    """The next report of a listener. Raises ``TimeoutError``."""
     if not ear.poll(START_S):
         raise TimeoutError("a listener does not answer")
     told: list[float] = ear.recv()
@@ -119,8 +116,8 @@ def measure(cluster: LocalCluster, asked: argparse.Namespace) -> None:
             children.append(child)
         for ear in ears:
             heard(ear)
-        acknowledged = figures(anyio.run(write, cluster, asked, backend_options=OPTIONS))
-        applied = figures([each for ear in ears for each in heard(ear)])
+        acknowledged = latency_ms(anyio.run(write, cluster, asked, backend_options=OPTIONS))
+        applied = latency_ms([each for ear in ears for each in heard(ear)])
     finally:
         for child in children:
             child.kill()

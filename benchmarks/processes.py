@@ -37,7 +37,7 @@ def cpu_s(pids: Iterable[int]) -> float:
 
 
 def memory_mib(pids: Iterable[int], servers: int = 1) -> float:
-    """Resident memory of one of so many servers, which have these processes. The processes of a
+    """Mean resident memory of ``servers`` servers that have these processes. The processes of a
     server map the same libraries, so those count once."""
     texts = [Path(f"/proc/{pid}/status").read_text() for pid in pids]
     whole, files = (

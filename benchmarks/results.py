@@ -48,7 +48,7 @@ def store(rounds: Rounds) -> None:
 
 
 def compared(rounds: Rounds) -> str:
-    """What these results say beside those that are kept, for people."""
+    """Compare these results with the stored ones, as text."""
     if not FILE.exists():
         return "No results are kept. --store keeps some"
     kept = json.loads(FILE.read_text())

@@ -10,7 +10,7 @@ watchers of five etcd servers. Printed are
 - processor time for each write: of the voting processes, and of their archives, which carry the
   stream where there is no multicast. On this one machine the kernel bills the voters for delivering
   multicast to each listener; a network does not;
-- what the voting processes use while nobody writes (ticks, heartbeats, the listeners' reports),
+- what the voting processes use without writes (ticks, heartbeats, the listeners' reports),
   and their time for each write without that.
 
 The last lines are ratios: the voting processes' time at each number of listeners to that at the
@@ -33,13 +33,14 @@ from collections import defaultdict
 from contextlib import ExitStack
 from multiprocessing.connection import Connection
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import median
 from typing import Literal
 
 import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
+from benchmarks.latency import latency_ms
 from benchmarks.peers.systems import SERVERS, Etcd, build
 from benchmarks.peers.turns import run_load
 from benchmarks.processes import FIRST, OTHERS, cpu_s, place, set_voters_apart
@@ -52,14 +53,15 @@ from trex_paxos.voters.driver.driver import Driver, open_driver
 START_S = 120.0
 IDLE_S = 3.0
 SETTLE_S = 3.0
-"""After so long the listeners report at their steady rate."""
+"""Time until the listeners report at their steady rate."""
 PREFIX = "bench/"
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 Mode = Literal["multicast", "unicast"]
 
 
 def follow(config: ClusterConfig, keys: Path, count: int, commits: int, tell: Connection) -> None:
-    """Some listeners: tells when all are ready, and at the end when each had applied each write."""
+    """Run some listeners. Reports when all are ready, and at the end when each applied each
+    write."""
     applied: list[dict[str, float]] = []
 
     async def one(name: str) -> None:
@@ -104,7 +106,7 @@ async def write(driver: Driver, run: str, commits: int, rate: float) -> dict[str
 
 
 def told(ear: Connection) -> list[dict[str, float]]:
-    """What a process of listeners tells next. Raises ``TimeoutError``."""
+    """The next report of a process of listeners. Raises ``TimeoutError``."""
     if not ear.poll(START_S):
         raise TimeoutError("listeners do not answer")
     found: list[dict[str, float]] = ear.recv()
@@ -114,7 +116,7 @@ def told(ear: Connection) -> list[dict[str, float]]:
 async def measure(
     cluster: LocalCluster, driver: Driver, mode: Mode, listeners: int, asked: argparse.Namespace
 ) -> dict[str, float]:
-    """Start so many listeners, write, end them; the figures."""
+    """Start the listeners, write, and stop them. Returns the figures."""
     config = parse_cluster(cluster.config_path.read_text())
     config = replace(config, stream=replace(config.stream, mode=mode))
     spawn = multiprocessing.get_context("spawn")
@@ -150,10 +152,8 @@ async def measure(
             child.join()
     late = [held[key] - at for held in applied for key, at in acknowledged.items()]
     last = [max(held[key] for held in applied) - at for key, at in acknowledged.items()]
-    cuts = quantiles(late, n=100, method="inclusive")
     return {
-        "p50_ms": cuts[49] * 1000,
-        "p99_ms": cuts[98] * 1000,
+        **latency_ms(late),
         "last_p50_ms": median(last) * 1000,
         "voters_idle_percent": idle * 100,
         "voters_net_ms": (used["voters"] / asked.commits - idle / asked.rate) * 1000,
@@ -162,7 +162,7 @@ async def measure(
 
 
 def watchers(count: int, asked: argparse.Namespace) -> dict[str, float]:
-    """The same figures for so many watchers of a new etcd cluster."""
+    """The same figures for watchers of a new etcd cluster."""
     with tempfile.TemporaryDirectory() as scratch, ExitStack() as opened:
         etcd = Etcd(Path(scratch) / "etcd", opened, None)
         for pid in etcd.pids():

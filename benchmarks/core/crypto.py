@@ -1,6 +1,6 @@
 """What seals and signatures cost: µs for each datagram, tip and slot, and times the bare cipher.
 
-Run: ``python benchmarks/core/crypto.py``. Prints one JSON line for each figure: the median of
+Run: ``python -m benchmarks.core.crypto``. Prints one JSON line for each figure: the median of
 processor time, and its ratio to the floor measured in the same run, on the same bytes and with
 nothing around it: the bare cipher, or a signature of OpenSSL (TRex signs with libsodium, which
 takes about half).

@@ -1,6 +1,6 @@
 """What the metadata service costs: its commands, changes of the ring, and snapshots.
 
-    .venv/bin/python benchmarks/core/metadata.py [--part commands|ring|snapshot]
+    .venv/bin/python -m benchmarks.core.metadata [--part commands|ring|snapshot]
 
 Prints JSON lines. Each time is the shortest of several rounds, as whatever else the machine does
 only adds to it, and has its ratio to what it is compared with in the same run: a command to the

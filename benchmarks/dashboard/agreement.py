@@ -1,4 +1,4 @@
-"""Whether ``trex status``, ``trex doctor``, ``/readyz`` and the alerts say the same of one fault.
+"""Whether ``trex status``, ``trex doctor``, ``/readyz`` and the alerts agree about one fault.
 
 Nodes are named as the tools name them: "voter 3", "listener web". Each function returns in what
 two tools contradict each other, and "" if they agree.
@@ -17,8 +17,8 @@ NOT_READY = ("TrexVoterNotReady", "TrexListenerNotReady")
 
 
 def essence(judged: Health, restarting: Collection[str]) -> tuple[object, ...]:
-    """In what status and dashboard must agree: who leads, whether writes fail, who is no help.
-    Status looks once, so it cannot know that a voter which runs now has been ``restarting``."""
+    """Compare status and dashboard: the leader, whether writes fail, and which voters are unusable.
+    Status checks once, so it cannot know that a running voter has been ``restarting``."""
     return (
         judged.leader,
         judged.writes is False,
@@ -27,8 +27,8 @@ def essence(judged: Health, restarting: Collection[str]) -> tuple[object, ...]:
 
 
 def probes_differ(judged: Health, unready: set[str], harmed: Collection[str]) -> str:
-    """``/readyz`` against the judgement. Each voter answers for itself, and cannot know whether the
-    leader hears it."""
+    """Compare ``/readyz`` with the verdict. Each voter answers for itself, and cannot know whether
+    the leader receives its messages."""
     voters = {f"voter {each.voter}": each for each in judged.voters}
     if wrong := {name for name, each in voters.items() if each.is_silent} - unready:
         return f"ready, though silent: {sorted(wrong)}"

@@ -3,11 +3,11 @@
 Five voters, one paced client; both follow the same stream at the same time. Printed are the share
 of a core that each takes, several times, and the difference: at 1,000 commits a second it may be
 5 % of a core. With --commits the client writes as fast as it may instead, and what both hold in
-memory is printed each 100,000 commits; the ratio of the last to the first after warming up says
+memory is printed each 100,000 commits; the ratio of the last to the first after warming up shows
 whether it is flat.
 
-    python benchmarks/dashboard/dash.py [--rate 1000] [--seconds 20] [--rounds 5] [--key 1]
-    python benchmarks/dashboard/dash.py --commits 1000000
+    python -m benchmarks.dashboard.dash [--rate 1000] [--seconds 20] [--rounds 5] [--key 1]
+    python -m benchmarks.dashboard.dash --commits 1000000
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from pathlib import Path
 import anyio
 import anyio.to_thread
 
+from benchmarks.processes import cpu_s, memory_mib
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.dashboard.local import LocalCluster
@@ -44,9 +45,8 @@ KEYS = 1000
 IN_FLIGHT = 128
 MEMORY_STEP = 100_000
 WARM_STEPS = 2
-"""So many steps of memory are warming up: caches of the database, the timeline, the log."""
+"""Memory samples that count as warm-up: caches of the database, the timeline, the log."""
 LIMIT_PERCENT = 5.0
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 class Dash:
@@ -90,20 +90,8 @@ class Dash:
         os.close(self._ours)
 
 
-def cpu_s(pid: int) -> float:
-    """Seconds of processor time that ``pid`` and its threads have taken."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
-
-
-def rss_mib(pid: int) -> float:
-    """Resident memory of ``pid``, in MiB."""
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGESIZE") / (1 << 20)
-
-
 async def paced(driver: Driver, rate: float, seconds: float) -> int:
-    """Commit ``rate`` times a second for so long; how many were started."""
+    """Commit ``rate`` times a second for the given time. Returns how many commits were started."""
     count = round(rate * seconds)
     limiter = anyio.CapacityLimiter(512)
 
@@ -148,11 +136,12 @@ async def measure_cpu(
     await paced(driver, rate, 5)  # warm up
     differences = []
     for round_ in range(rounds):
-        before, began = {name: cpu_s(pid) for name, pid in pids.items()}, time.monotonic()
+        before, began = {name: cpu_s([pid]) for name, pid in pids.items()}, time.monotonic()
         count = await paced(driver, rate, seconds)
         took_s = time.monotonic() - began
         percent = {
-            name: round((cpu_s(pid) - before[name]) / took_s * 100, 2) for name, pid in pids.items()
+            name: round((cpu_s([pid]) - before[name]) / took_s * 100, 2)
+            for name, pid in pids.items()
         }
         differences.append(percent["dash"] - percent["listener"])
         say(
@@ -161,8 +150,8 @@ async def measure_cpu(
             listener_core_percent=percent["listener"],
             dash_core_percent=percent["dash"],
             difference=round(differences[-1], 2),
-            listener_rss_mib=round(rss_mib(pids["listener"]), 1),
-            dash_rss_mib=round(rss_mib(pids["dash"]), 1),
+            listener_rss_mib=round(memory_mib([pids["listener"]]), 1),
+            dash_rss_mib=round(memory_mib([pids["dash"]]), 1),
         )
     median = statistics.median(differences)
     say(
@@ -189,7 +178,7 @@ async def measure_memory(
     began = time.monotonic()
     for done in range(MEMORY_STEP, commits + 1, MEMORY_STEP):
         await flat_out(driver, MEMORY_STEP)
-        listener, dash = rss_mib(pids["listener"]), rss_mib(pids["dash"])
+        listener, dash = memory_mib([pids["listener"]]), memory_mib([pids["dash"]])
         database = await database_mib(directory)
         figures = {
             "listener_rss_mib": listener,

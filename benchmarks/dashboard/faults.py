@@ -1,12 +1,12 @@
-"""For each fault, after how many seconds the dashboard says so, and whether its advice is safe.
+"""For each fault, after how many seconds the dashboard reports it, and whether its advice is safe.
 
-    .venv/bin/python benchmarks/dashboard/faults.py [FAULT ...]
+    .venv/bin/python -m benchmarks.dashboard.faults [FAULT ...]
 
 A real cluster of five voters and three listeners on this machine is under a light load and watched
 as `trex-dash` does it: the same feed, the same view, the same verdict, ten looks a second.  One
-fault after the other is done to it and healed again.  Each row tells when it was said first, how,
+fault after the other is done to it and healed again.  Each row has when it was first reported, how,
 when all was well again after healing, and how many looks were *falsely healthy*: while the fault
-was in force and its bound over, neither the verdict nor any warning told of it.
+was in force and its bound over, neither the verdict nor any warning reported it.
 
 While the fault lasts, `trex status`, the real `trex doctor --json` and `/readyz` of every node must
 agree with the dashboard (see ``agreement``), and so must the conditions of the alerts, if Debian's
@@ -56,9 +56,9 @@ from trex_paxos.voters.client import Client, TrexError, connect
 ROOT = Path(__file__).resolve().parents[2]
 LOOK_S = 0.1
 HOLD_S = 3.0
-"""A fault stays in force for so long after its bound."""
+"""How long a fault stays in force after its bound."""
 SETTLED_S = 1.0
-"""A new leader has noticed by then whom it does not hear."""
+"""Time that a new leader needs to notice silent voters."""
 HEAL_S = 90.0
 """By then all must be well again."""
 START_S = 60.0
@@ -71,7 +71,7 @@ WRONG_ADVICE = "writes ended with the end"
 NOTHING_GOES = ("no leader", "no quorum", "unknown")
 """The verdicts that call nothing well."""
 AFTERMATH = ("elections", "boot_loop", "slow_disk")
-"""Findings that count what happened within a minute, or over the last so many syncs."""
+"""Findings that count events of the last minute, or of the most recent syncs."""
 JOURNAL = {"segment_bytes": 4 << 20, "free_bytes_min": 16 << 20}
 PAUSED_S = 4.0
 CERTIFICATE_S = 6
@@ -121,8 +121,8 @@ class Look(msgspec.Struct, frozen=True):
     findings: tuple[advice.Finding, ...]
 
     def warns(self, subject: str, but: str = "slow_disk") -> bool:
-        """Whether a warning tells of ``subject``, other than ``but``: on a busy machine all disks
-        are slow."""
+        """Whether there is a warning about ``subject``, other than ``but``: on a busy machine all
+        disks are slow."""
         return any(
             each.subject == subject and each.level in ("warn", "bad") and each.code != but
             for each in self.findings
@@ -130,14 +130,14 @@ class Look(msgspec.Struct, frozen=True):
 
     @property
     def well(self) -> bool:
-        """Whether all is said to be well."""
+        """Whether the dashboard reports a healthy cluster."""
         return self.verdict.state == "healthy" and not any(
             each.level in ("warn", "bad") for each in self.findings
         )
 
     @property
     def over(self) -> bool:
-        """The same, but for what tells of the last minute and so outlasts its cause."""
+        """The same, ignoring findings about the last minute, which outlast their cause."""
         return not any(
             each.level in ("warn", "bad") and each.code not in AFTERMATH for each in self.findings
         ) and self.verdict.state in ("healthy", "degraded")
@@ -198,7 +198,7 @@ class Ears:
 
 @dataclass
 class Stage:
-    """The cluster, who watches it, and what can be done to it."""
+    """The cluster, its observer, and the faults that can be injected."""
 
     cluster: LocalCluster
     config: ClusterConfig
@@ -207,7 +207,7 @@ class Stage:
     ears: Ears
     tasks: anyio.abc.TaskGroup
     health: dict[str, int]
-    """The port at which each node says whether it is ready."""
+    """The health port of each node."""
     alerts: Prometheus | None
     """None where Prometheus is not installed."""
 
@@ -241,7 +241,7 @@ class Stage:
             self.cluster.start_listener(name, drop_percent=drop_percent)
 
     async def leader(self) -> int:
-        """Who leads now."""
+        """The current leader."""
         return (await self.client.driver.find_leader(START_S)).voter
 
     async def followers(self) -> list[int]:
@@ -259,12 +259,12 @@ class Stage:
             await anyio.sleep(0.05)
 
     async def judged(self) -> Health:
-        """What ``trex status`` says now."""
+        """The current result of ``trex status``."""
         found = await self.client.driver.statuses(STATUS_S)
         return status_report.judge(self.config, found)
 
     async def unready(self) -> set[str]:
-        """The nodes whose ``/readyz`` does not say 200."""
+        """The nodes whose ``/readyz`` does not answer 200."""
         found = set(self.health)
 
         async def ask(node: str) -> None:
@@ -294,8 +294,8 @@ class Stage:
         }
 
     async def agree(self, fault: Fault, harmed: Collection[str], row: Row) -> None:
-        """Ask all tools until they say the same, each as of its own moment, for AGREE_S at most.
-        What they said last, and in what they differ, goes into ``row``."""
+        """Query all tools until they agree, each as of its own moment, for AGREE_S at most. Their
+        last answers and differences go into ``row``."""
         until_s = time.monotonic() + AGREE_S + (RATE_S if fault.alert in RATES else 0)
         while True:
             answers = await self.client.driver.statuses(STATUS_S)
@@ -324,8 +324,8 @@ class Stage:
             row.differ += doctor_differs(status, row.doctor, harmed)
 
     async def follow_advice(self) -> str:
-        """Stop a voter that ``trex status`` says may be stopped, and write; then start it again.
-        Returns what came of it."""
+        """Stop a voter that is safe to stop according to ``trex status``, write, and start it
+        again. Returns the outcome."""
         may_stop = [
             each.voter
             for each in (await self.judged()).voters
@@ -344,7 +344,7 @@ class Stage:
         return f"voter {voter} stopped, writes went on"
 
     async def doctor(self) -> dict[str, Any]:
-        """What the real ``trex doctor`` says now."""
+        """The current result of the real ``trex doctor``."""
         began_s = time.monotonic()
         command = [sys.executable, "-m", "trex_paxos.dashboard.cli", "doctor", "--json"]
         environment = {**os.environ, **self.cluster.environment}
@@ -376,8 +376,8 @@ Heal = Callable[[], Awaitable[None]]
 
 @dataclass
 class Harm:
-    """A fault in force: when it counts as told, how it is healed, and what must be told all the
-    time after that (None: the same). Every tool must name the ``harmed`` nodes."""
+    """An injected fault: when it counts as reported, how it is healed, and what must be reported
+    from then on (None: the same). Every tool must name the ``harmed`` nodes."""
 
     said: Said
     heal: Heal
@@ -387,8 +387,8 @@ class Harm:
 
 @dataclass
 class Fault:
-    """A kind of fault; ``bound_s``: by then the dashboard must tell of it. ``alert`` is the one
-    that it must raise. ``advice``: it is a fault of voters, so the advice is followed."""
+    """A kind of fault. The dashboard must report it within ``bound_s``, and it must raise
+    ``alert``. ``advice``: it is a fault of voters, so the advice is followed."""
 
     name: str
     bound_s: float
@@ -418,7 +418,7 @@ class Row:
 
     @property
     def good(self) -> bool:
-        """Whether it was told in time, never hidden, and over when healed."""
+        """Whether the fault was reported in time, never hidden, and cleared after healing."""
         in_time = self.said_s is not None and self.said_s <= self.bound_s
         healed = self.well_s is not None and not self.left
         safe = not self.differ and WRONG_ADVICE not in self.advice
@@ -426,9 +426,9 @@ class Row:
 
 
 async def measure(stage: Stage, fault: Fault, *, hold_s: float = HOLD_S, whole: bool = True) -> Row:
-    """Do the fault, look, heal, look. It stays in force until ``hold_s`` after its bound, or if
-    not ``whole``, after it was told; from then on it must be told all the time. ``whole`` also
-    waits before until nothing is told of the last minute."""
+    """Inject the fault, check, heal, check again. It stays in force until ``hold_s`` after its
+    bound, or if not ``whole``, after it was reported; from then on it must be reported all the
+    time. ``whole`` also first waits until no finding about the last minute is left."""
     row = Row(fault.name, fault.bound_s)
     watch = stage.watch
     before = await watch.until(lambda look: look.well if whole else look.over, HEAL_S)
@@ -467,7 +467,8 @@ async def measure(stage: Stage, fault: Fault, *, hold_s: float = HOLD_S, whole: 
 
 
 def ill(*subjects: str) -> Said:
-    """Told if the verdict is not healthy, and once a leader is there, each subject is warned of."""
+    """Reported if the verdict is not healthy and, once there is a leader, each subject has a
+    warning."""
 
     def said(look: Look) -> bool:
         if look.verdict.state in NOTHING_GOES:
@@ -484,17 +485,17 @@ def of_voters(voters: Collection[int], heal: Heal) -> Harm:
 
 
 def of_node(name: str, heal: Heal, but: str = "slow_disk") -> Harm:
-    """A fault of which a warning about that node must tell."""
+    """A fault that must cause a warning about that node."""
     return Harm(lambda look: look.warns(name, but), heal, [name])
 
 
 def in_state(*states: str) -> Said:
-    """Told if the verdict is one of these."""
+    """Reported if the verdict is one of these."""
     return lambda look: look.verdict.state in states
 
 
 def kill(*, leader: bool = False, count: int = 1) -> Callable[[Stage], Awaitable[Harm]]:
-    """Kill -9 the leader or so many followers; all with count 5."""
+    """Kill -9 the leader or ``count`` followers; all voters with count 5."""
 
     async def strike(stage: Stage) -> Harm:
         voters = stage.config.voter_ids
@@ -619,7 +620,7 @@ async def full_disk(stage: Stage) -> Harm:
 
 
 def no_room(count: int) -> Callable[[Stage], Awaitable[Harm]]:
-    """The disks of so many followers fill up."""
+    """The disks of some followers fill up."""
 
     async def strike(stage: Stage) -> Harm:
         voters = (await stage.followers())[:count]
@@ -652,7 +653,7 @@ async def cut_off_voter(stage: Stage) -> Harm:
 
 
 def certificates_end(*, everybody: bool) -> Callable[[Stage], Awaitable[Harm]]:
-    """The certificate of a follower ends, or those of all voters; nobody renews them in time."""
+    """The certificate of a follower expires, or those of all voters."""
 
     def issue(stage: Stage, voters: list[int], days: int | None) -> None:
         for voter in voters:
@@ -678,7 +679,7 @@ def certificates_end(*, everybody: bool) -> Callable[[Stage], Awaitable[Harm]]:
 
 
 async def observer_paused(stage: Stage) -> Harm:
-    """Whoever watches stands still for a while, again and again; the cluster is well."""
+    """The observer is paused again and again, while the cluster is healthy."""
     first = len(stage.watch.looks)
     for _ in range(LEADERS_OFTEN + 1):
         time.sleep(PAUSED_S)  # noqa: ASYNC251 - this very process is what must stand still
@@ -696,7 +697,7 @@ async def observer_paused(stage: Stage) -> Harm:
 
 
 def blames(look: Look) -> bool:
-    """Whether the cluster is said to be at fault."""
+    """Whether the dashboard blames the cluster."""
     return any(
         each.level in ("warn", "bad")
         and each.code != "slow_disk"
@@ -745,12 +746,12 @@ async def mute(stage: Stage, speaker: int, deaf: int) -> Harm:
 
 
 async def leader_not_heard(stage: Stage) -> Harm:
-    """One way: a follower does not hear the leader, which hears it."""
+    """One-way partition: messages from the leader to a follower are lost."""
     return await mute(stage, await stage.leader(), (await stage.followers())[0])
 
 
 async def follower_not_heard(stage: Stage) -> Harm:
-    """One way: the leader does not hear a follower, which hears it."""
+    """One-way partition: messages from a follower to the leader are lost."""
     return await mute(stage, (await stage.followers())[0], await stage.leader())
 
 

@@ -4,7 +4,7 @@ Five voters and two listeners under a light load are scraped by a real Prometheu
 package ``prometheus``), with the alerts of ``deploy/``. The leader is killed and started again, and
 after that three voters. Every panel of the dashboard is asked of the server and drawn.
 
-    python benchmarks/dashboard/monitored.py [--out monitored.svg]
+    python -m benchmarks.dashboard.monitored [--out monitored.svg]
 
 Prints a JSON line for each alert: for how long it fired, and in which phases.
 """

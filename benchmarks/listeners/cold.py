@@ -3,23 +3,20 @@
 One voter writes its log, longer each time. Then a listener with an empty store begins in each of
 the two ways, in turn. Prints one JSON line for each: seconds until it is ready, until SQL on the
 state answers, and until SQL on ``commits`` does; and the processor time of its process. Before that
-the voter is killed, and a line says how soon after its start it serves.
+the voter is killed, and a line shows how soon after its start it serves.
 
-    .venv/bin/python benchmarks/listeners/cold.py [--slots 20000 100000] [--rounds 2]
+    .venv/bin/python -m benchmarks.listeners.cold [--slots 20000 100000] [--rounds 2]
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import sys
 import tempfile
 import time
 from pathlib import Path
 
 import anyio
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from tests.listeners.replaying import Replaying
 from trex_paxos.core.cluster import ClusterConfig
@@ -36,7 +33,7 @@ DEADLINE_S = 600.0
 
 
 async def write(client: Client, slots: int) -> int:
-    """Write until the log has so many slots; returns how many it has."""
+    """Write until the log has the wanted number of slots. Returns how many it has."""
     last = (await client.put("key/0", "")).slot
 
     async def some(first: int) -> None:

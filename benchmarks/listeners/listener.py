@@ -4,7 +4,7 @@ A child process multicasts real frames as fast as the listener takes them (it ke
 unapplied slots, so nothing is lost and the figure is the listener's alone). Prints one JSON line
 for each case: slots a second until applied (and stored), CPU of the listener per slot.
 
-    .venv/bin/python benchmarks/listeners/listener.py [--slots 40000] [--per-datagram 1 8]
+    .venv/bin/python -m benchmarks.listeners.listener [--slots 40000] [--per-datagram 1 8]
 """
 
 from __future__ import annotations
@@ -14,15 +14,12 @@ import gc
 import json
 import multiprocessing
 import socket
-import sys
 import tempfile
 import time
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 
 import anyio
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from tests.credentials import folder
 from tests.listeners.backbone import BALLOT, Backbone, make_cluster

@@ -1,7 +1,7 @@
 """What a linearizable read costs at a listener: the time of `listener.barrier()` with 1, 100 and
-500 who wait at once, beside `client.get` from the leader in the same run.
+500 waiting callers, beside `client.get` from the leader in the same run.
 
-    python benchmarks/listeners/read_barrier.py [--waiting 1 100 500] [--seconds 4]
+    python -m benchmarks.listeners.read_barrier [--waiting 1 100 500] [--seconds 4]
         [--voters 3] [--writers 1]
 
 Prints JSON lines: median and 99th percentile, the ratio of the median to that of `client.get`, and
@@ -16,10 +16,11 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import median
 
 import anyio
 
+from benchmarks.latency import percentile
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.runtime.aio.loop_thread import loop_options
@@ -91,7 +92,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> None:
                         "waiting": waiting,
                         "reads": len(each),
                         "p50_ms": round(median(each), 2),
-                        "p99_ms": round(quantiles(each, n=100)[98], 2),
+                        "p99_ms": round(percentile(each, 99), 2),
                         "to_get": round(median(each) / usual, 2),
                     }
                     if way == "listener.barrier":

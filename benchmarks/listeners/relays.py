@@ -1,14 +1,14 @@
 """How soon all follow again after relays were killed in a running tree, as JSON.
 
 Listeners in four processes follow a pretend backbone (``tests/listeners/carrier.py``: real frames
-and connections, no consensus) whose archives have room for few, so the others follow each other.
+and connections, no consensus) whose archives accept only a few, so the others follow each other.
 While it writes, one process is killed with kill -9. Of the listeners that are left, printed are
 
-- how many lost whom they followed, and how deep the tree was before;
-- the time from the kill until all follow somebody again, and the latest that a write was applied;
+- how many lost their upstream, and how deep the tree was before;
+- the time from the kill until all have an upstream again, and the latest that a write was applied;
 - how many slots any of them missed (which must be 0).
 
-    python benchmarks/listeners/relays.py [--listeners 60] [--room 4] [--rate 50] [--rounds 3]
+    python -m benchmarks.listeners.relays [--listeners 60] [--room 4] [--rate 50] [--rounds 3]
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import json
 import multiprocessing
-import sys
 import time
 from functools import partial
 from multiprocessing.connection import Connection
@@ -26,8 +25,6 @@ from typing import Any
 
 import anyio
 import anyio.to_thread
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
 
 import trex_paxos.core.stream.roster
 import trex_paxos.listeners.source.receiver
@@ -45,7 +42,7 @@ LOOK_S = 0.005
 
 
 class Watched:
-    """One listener: when it applied each slot, and when it last followed nobody."""
+    """One listener: when it applied each slot, and when it last had no upstream."""
 
     def __init__(self, listener: Listener) -> None:
         self._source = source_of(listener)
@@ -55,7 +52,7 @@ class Watched:
 
     @property
     def depth(self) -> int:
-        """How many stand between it and the voters; 0: it follows nobody now."""
+        """Its distance from the voters; 0: it has no upstream now."""
         feed = self._source._following.feed  # noqa: SLF001 - nothing public says it that soon
         return len(feed.path) if feed is not None else 0
 
@@ -66,7 +63,7 @@ class Watched:
 
 
 def follow(config: ClusterConfig, keys: Path, room: int, count: int, talk: Connection) -> None:
-    """Some listeners. Tells when all follow somebody; asked, what they saw."""
+    """Run some listeners. Reports when all have an upstream and, on request, what they saw."""
     trex_paxos.listeners.source.receiver.FOLLOWERS_MAX = room  # type: ignore[misc]
     trex_paxos.core.stream.roster.REPORT_MS_MIN = 200  # type: ignore[misc] # the tree grows by reports
 
@@ -102,7 +99,7 @@ def follow(config: ClusterConfig, keys: Path, room: int, count: int, talk: Conne
 
 
 def told(talk: Connection) -> Any:  # noqa: ANN401 - both ends are in this file
-    """What a process tells next."""
+    """The next report of a process."""
     if not talk.poll(START_S):
         raise TimeoutError("listeners do not answer")
     return talk.recv()

@@ -4,7 +4,7 @@
 
 Each has five servers on this machine, with its default durability. They take turns of a second;
 each round starts a new cluster of each. A *client* is one connection with one write in flight, at
-the leader; ``--shared`` has so many writes in flight on one connection. The load programs of the
+the leader; ``--shared`` puts all writes in flight on one connection. The load programs of the
 peers are compiled (Go, Java). TRex always has TLS, and the others with ``--tls``.
 
 It prints JSON lines, then the medians of all rounds with the ratio of TRex to the better peer, and
@@ -24,8 +24,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import median
 
+from benchmarks.latency import percentile
 from benchmarks.peers.load import KEYS
 from benchmarks.peers.papers import make_papers
 from benchmarks.peers.plot import bars
@@ -141,7 +142,7 @@ def table(rows: list[Row], systems: list[str]) -> str:
         took = [r["seconds"] for r in rows if r["what"] == "failover" and r["system"] == name]
         known = sorted(each for each in took if each is not None)
         if known:
-            p99 = quantiles(known, n=100, method="inclusive")[98] if len(known) > 1 else known[0]
+            p99 = percentile(known, 99)
             lines.append(
                 f"\n{name}: the next write after a killed leader took {median(known):.2f} s "
                 f"(median), {p99:.2f} s (p99) of {len(took)}; "

@@ -17,6 +17,7 @@ from typing import Any
 
 import anyio
 
+from benchmarks.latency import latency_ms
 from trex_paxos import connect
 from trex_paxos.voters import Client, TrexError
 
@@ -70,8 +71,7 @@ async def write(
             result = {
                 "writes": len(took),
                 "seconds": took_s,
-                "p50_ms": took[len(took) // 2] * 1000,
-                "p99_ms": took[len(took) * 99 // 100] * 1000,
+                **latency_ms(took),
             }
             print(json.dumps(result), flush=True)
 
@@ -101,7 +101,7 @@ async def failover(cluster: str, rate: float, seconds: float) -> None:
 
 
 def main() -> None:
-    """Do what the arguments say."""
+    """Run the load that the arguments describe."""
     kind, cluster, *numbers = sys.argv[1:]
     arguments: tuple[Any, ...] = tuple(float(n) if "." in n else int(n) for n in numbers)
     work = write if kind == "write" else failover

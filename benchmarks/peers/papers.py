@@ -1,4 +1,4 @@
-"""Certificates for the peers: an authority, and one pair for everybody on loopback."""
+"""Certificates for the peers: an authority, and one key pair for all nodes on loopback."""
 
 from __future__ import annotations
 

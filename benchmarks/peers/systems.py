@@ -284,7 +284,7 @@ class Zookeeper(_Processes):
         self._run(server, ["java", "-Xmx512m", "-cp", JARS, main, config])
 
     def _plain_port(self, server: int) -> int:
-        """Where it says whether it leads."""
+        """The address at which a server reports whether it leads."""
         return self._ports[15 + server] if self._papers else self._ports[server]
 
     def leader(self) -> int:

@@ -105,8 +105,8 @@ def _stopped(pids: Sequence[int]) -> Iterator[None]:
 
 
 def write_in_turns(systems: Mapping[str, System], turns: int, *arguments: object) -> dict[str, Row]:
-    """By system: the result of so many turns of writes at its leader. Servers and load programs
-    are stopped between their turns, so that their background work costs no other system time."""
+    """The result of all turns of writes at the leader, by system. Servers and load programs are
+    stopped between their turns, so that their background work costs no other system time."""
     found: dict[str, Row] = {}
     with ExitStack() as opened:
         leaders = {name: within(START_S, system.leader) for name, system in systems.items()}

@@ -1,13 +1,13 @@
 """How long writes pause when the voters are changed, and when one is lost, as JSON lines.
 
-    python benchmarks/voters/change_voters.py [--clients 8] [--state-mb 100] [--slots 100000]
+    python -m benchmarks.voters.change_voters [--clients 8] [--state-mb 100] [--slots 100000]
 
 Real voters on this machine; each client writes one value after another. One line for each thing
 that happens: what it was, the longest time in which no write of any client was acknowledged
 (``pause_ms``), and how long it took in all (``took_s``). ``ratio`` is the pause by that of the
 ``killed leader`` of the same run: what a cluster has to live with anyway.
 
-First three voters become five, seven, and three again, none of whom was there at first; and once
+First three voters become five, seven, and three again, none of which was there at first; and once
 more, with the leader killed in each change, as soon as the change is in its log. Then, with
 ``--slots`` slots in the log and ``--state-mb`` megabytes of state, a voter of three is killed, gets
 an empty disk, and is replaced: ``took_s`` is how long the cluster had one voter less, from the kill

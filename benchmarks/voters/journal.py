@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks.latency import percentile
 from trex_paxos.core.paxos.state import AcceptRecord, FixedRecord, Record, State, first_state
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Ballot, Kind, Value, encode_value
@@ -45,11 +46,7 @@ def journal_batch(journal: Journal, records: tuple[Record, ...], state: State) -
 
 def percentiles(samples: list[int]) -> dict[str, float]:
     """Median and 99th percentile of nanoseconds, in microseconds."""
-    ranked = sorted(samples)
-    return {
-        "p50_us": round(ranked[len(ranked) // 2] / 1000, 1),
-        "p99_us": round(ranked[len(ranked) * 99 // 100] / 1000, 1),
-    }
+    return {f"p{each}_us": round(percentile(samples, each) / 1000, 1) for each in (50, 99)}
 
 
 def timed(samples: list[int], work: Callable[[], object]) -> None:

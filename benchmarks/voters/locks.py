@@ -2,7 +2,7 @@
 holder is killed, and the voters' CPU while many wait. An election gives all
 leases their time again.
 
-    python benchmarks/voters/locks.py [--waiters 1000] [--clients 20] [--seconds 10]
+    python -m benchmarks.voters.locks [--waiters 1000] [--clients 20] [--seconds 10]
         [--handovers 100]
                                [--kills 200] [--ttl-ms 1000]
 
@@ -27,13 +27,15 @@ import anyio
 from anyio.abc import Process
 from anyio.streams.buffered import BufferedByteReceiveStream
 
+from benchmarks.latency import percentile
+from benchmarks.processes import cpu_s
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters import Client, connect
 
 START_S = 60.0
 TTL_MS = 30_000
 PROCESSES = 4
-"""So many compete where holders are killed."""
+"""Number of contenders while holders are killed."""
 HOLDER = """
 import sys, time
 from trex_paxos.voters import connect_blocking
@@ -45,15 +47,6 @@ with (
     print(time.monotonic(), flush=True)
     time.sleep(600)
 """
-
-
-def cpu_s(cluster: LocalCluster) -> float:
-    """The CPU time that all voters have used."""
-    found = 0.0
-    for child in cluster.children.values():
-        fields = Path(f"/proc/{child.process.pid}/stat").read_text().rpartition(")")[2].split()
-        found += (int(fields[11]) + int(fields[12])) / 100
-    return found
 
 
 async def write_ms(client: Client) -> float:
@@ -122,9 +115,10 @@ async def after_kills_ms(
 
 async def cpu_percent(cluster: LocalCluster, seconds: float) -> float:
     """The CPU that all voters use together, in percent of one core."""
-    before, began_s = cpu_s(cluster), time.perf_counter()
+    pids = [child.pid for child in cluster.children.values()]
+    before, began_s = cpu_s(pids), time.perf_counter()
     await anyio.sleep(seconds)
-    return (cpu_s(cluster) - before) / (time.perf_counter() - began_s) * 100
+    return (cpu_s(pids) - before) / (time.perf_counter() - began_s) * 100
 
 
 async def measure(cluster: LocalCluster, asked: argparse.Namespace) -> None:
@@ -155,8 +149,8 @@ async def measure(cluster: LocalCluster, asked: argparse.Namespace) -> None:
             before = (await first.driver.find_leader()).ballot
             times = await after_kills_ms(cluster, first, asked.kills, asked.ttl_ms)
             elections = (await first.driver.find_leader()).ballot.round - before.round
-            shares = {"min_ms": 0.0, "p50_ms": 0.5, "p90_ms": 0.9, "p99_ms": 0.99, "max_ms": 1.0}
-            figures = {name: times[int(share * (len(times) - 1))] for name, share in shares.items()}
+            cuts = {f"p{each}_ms": percentile(times, each) for each in (50, 90, 99)}
+            figures = {"min_ms": times[0], **cuts, "max_ms": times[-1]}
             ratio = times[-1] / asked.ttl_ms
             told = {"kills": asked.kills, "elections": elections, "ttl_ms": asked.ttl_ms}
             say("killed", **told, **figures, ratio=ratio)
