@@ -1,0 +1,114 @@
+"""Programs that were written against an earlier release run unchanged on today's code."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import trex_paxos
+from tests.readme import blocks, run_block
+from tests.releases import FIRST, RELEASES, ROOT, SECOND, check_out, environment_of
+from trex_paxos.dashboard.local import Child, LocalCluster
+
+pytestmark = pytest.mark.slow
+VENV = Path(sys.executable).parent.parent
+PLAIN = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
+PUBLIC = """
+import importlib, inspect, json
+found = {}
+for package in ("voters", "listeners", "voters.client"):
+    module = importlib.import_module(package)
+    for name in getattr(module, "__all__", ()):
+        thing = getattr(module, name)
+        parts = {name: thing}
+        if inspect.isclass(thing):
+            parts |= {f"{name}.{each}": inspect.getattr_static(thing, each)
+                      for each in dir(thing) if not each.startswith("_")}
+        for path, part in parts.items():
+            takes = inspect.signature(part).parameters if inspect.isfunction(part) else ()
+            found[f"{package}.{path}"] = list(takes)
+print(json.dumps(found))
+"""
+"""Prints each public name and method, with the names of its parameters."""
+
+
+@pytest.fixture(scope="module")
+def releases(tmp_path_factory):
+    return {commit: check_out(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASES}
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with LocalCluster(tmp_path / "rex", 3) as here:
+        here.start_voters()
+        with trex_paxos.connect_blocking(here.config_path, here.credentials()) as client:
+            client.put("ready", "yes", deadline_s=60)  # the programs wait 10 s, not for an election
+        yield here
+
+
+def python(*arguments, cwd, **environment):
+    ran = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=cwd, env=PLAIN | environment, capture_output=True, text=True, timeout=120,
+    )  # fmt: skip
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return ran.stdout
+
+
+def test_public_names_and_their_parameters_are_still_there(releases, tmp_path):
+    then = json.loads(python("-c", PUBLIC, cwd=tmp_path, **environment_of(releases[SECOND])))
+    now = json.loads(python("-c", PUBLIC, cwd=tmp_path))
+    assert "voters.Driver.hand_over" in then
+    assert then.keys() - now.keys() == set()
+    assert {name for name, takes in then.items() if now[name][: len(takes)] != takes} == set()
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_the_commands_of_its_readme(releases, commit, tmp_path):
+    readme = releases[commit] / "README.md"
+    (tmp_path / ".venv").symlink_to(VENV)
+    (tmp_path / "engine.py").write_text(blocks("python", readme)[0])
+    output = run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
+    assert output.count("green") >= 3 and "leads" in output
+    assert commit == FIRST or "node-1 is the owner as of slot" in output
+
+
+def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
+    (program,) = blocks("python", releases[FIRST] / "README.md")
+    program = program.replace("rex/", f"{cluster.directory}/")
+    engine = Child("engine", [sys.executable, "-Puc", program], tmp_path / "engine.log", {})
+    try:
+        assert int(engine.wait_for_line(r" as of slot (\d+)", 60)[1]) > 0
+    finally:
+        engine.kill()
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_the_programs_of_its_api_page(releases, commit, cluster, tmp_path):
+    programs = blocks("python", releases[commit] / "docs" / "api.md")
+    assert programs
+    script = tmp_path / "program.py"
+    for program in programs:
+        script.write_text(program)
+        notebook = [ROOT / "tests" / "e2e" / "notebook.py"] if "\nawait " in program else []
+        environment = {} if "open_voter(" in program else cluster.environment
+        assert python("-W", "error", *notebook, script, cwd=tmp_path, **environment)
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_its_replicated_stack(releases, commit, tmp_path):
+    output = python(releases[commit] / "examples" / "replicated_stack.py", cwd=tmp_path)
+    assert "pop: bottom" in output
+
+
+def test_its_user_service(releases, tmp_path):
+    examples = releases[SECOND] / "examples"
+    (tmp_path / ".venv").symlink_to(VENV)
+    (tmp_path / "examples").symlink_to(examples)
+    (block,) = blocks("sh", examples / "user_service" / "README.md")
+    assert "users were added, 0 requests failed" in run_block(block, tmp_path)

@@ -1,0 +1,28 @@
+"""The files of earlier releases, from the history of this repository."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parent.parent
+FIRST, SECOND = RELEASES = ("f5d6e4b", "e69f46a")
+
+
+def check_out(commit: str, folder: Path) -> Path:
+    """Write the files of ``commit`` into ``folder``. Skips the test if the clone lacks it."""
+    archive = subprocess.run(("git", "archive", commit), cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        pytest.skip(f"this clone has no commit {commit}: git fetch --unshallow")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(folder, filter="data")
+    return folder
+
+
+def environment_of(checkout: Path) -> dict[str, str]:
+    """The environment in which ``python -m voters`` and the like run the code of ``checkout``."""
+    return {"PYTHONPATH": str(checkout / "src" if (checkout / "src").is_dir() else checkout)}
