@@ -1,6 +1,6 @@
-# The verbs of TRex. Everything runs out of .venv; nothing needs activating.
+# The recipes of TRex. Everything runs out of .venv; nothing needs activating.
 
-# list the verbs
+# list the recipes
 default:
     @{{just_executable()}} --justfile {{justfile()}} --list
 
@@ -13,8 +13,16 @@ install:
 demo *args:
     .venv/bin/trex demo {{args}}
 
-# the whole test suite, or the tests named
+# the quick tests, which have every feature once with real processes; or the tests named
 test *args:
+    .venv/bin/python -m pytest -n 4 --dist worksteal --quick {{args}}
+
+# the tests that `test` leaves out
+test-slow *args:
+    .venv/bin/python -m pytest -n 4 --dist worksteal -m slow {{args}}
+
+# both together
+test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
 # what must hold before anything lands (the tests apart)

@@ -1,4 +1,4 @@
-"""What all tests share: the event loop they run on and the recorded data they may read."""
+"""Shared by all tests: the two tiers, the event loop, and the recorded data."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 import sys
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -15,9 +16,13 @@ COMPUTES_S = 1800
 """Longest time of a test that is marked as ``computes``: on a machine with twenty busy processes it
 takes ten times as long as on an idle one."""
 GC_OBJECTS = 20_000
-"""So many new objects start a collection of the youngest."""
+"""Number of new objects that starts a collection of the youngest generation."""
 GC_FULL_AFTER = 10
-"""After so many collections of the middle generation, a full one follows the test."""
+"""Collections of the middle generation after which a full one follows the test."""
+NO_RECORDINGS = (
+    "the tests that replay recorded clusters. To run them, set TREX_DATA_DIR to a folder with the "
+    'recordings; "Recordings" in tests/README.md says where to get them'
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,6 +32,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--runs", type=int, default=0, help="how many seeds (0: as the test says)")
     group = parser.getgroup("loop")
     group.addoption("--loop", choices=["asyncio", "uvloop"], default="asyncio", help="event loop")
+    parser.addoption(
+        "--quick", action="store_true", help="leave out the tests marked as slow, unless named"
+    )
     parser.addoption("--long", action="store_true", help="also run the tests marked as long")
     group = parser.getgroup("maps")
     group.addoption(
@@ -35,8 +43,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """A shell starts what it runs in the background deaf to Ctrl-C, and children inherit that."""
-    config.addinivalue_line("markers", "computes: waits for nobody, so load alone makes it long")
+    """Register a marker, and restore Ctrl-C: background jobs and their children ignore it."""
+    config.addinivalue_line("markers", "computes: never waits, so load alone makes it long")
     if config.getoption("--without-immutables"):
         sys.modules["immutables"] = None  # type: ignore[assignment] # an import of it then fails
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -44,13 +52,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what is long. Then: files of tests/e2e wait more than they compute. Where tests run
-    in parallel, they are spread evenly among the others, so that each worker has as many and none
-    has them all at the end."""
-    if not config.getoption("--long"):
-        long = [item for item in items if item.get_closest_marker("long")]
-        config.hook.pytest_deselected(items=long)
-        items[:] = [item for item in items if item not in long]
+    """Leave out the tiers that were not asked for, and spread the files of tests/e2e evenly among
+    the others. They wait more than they compute, so no worker should have them all at the end."""
+    unwanted = set() if config.getoption("--long") else {"long"}
+    if config.getoption("--quick") and config.args_source is not pytest.Config.ArgsSource.ARGS:
+        unwanted.add("slow")
+    left_out = {item for item in items if any(map(item.get_closest_marker, unwanted))}
+    config.hook.pytest_deselected(items=list(left_out))
+    items[:] = [item for item in items if item not in left_out]
     for item in items:
         if item.get_closest_marker("computes"):
             item.add_marker(pytest.mark.timeout(COMPUTES_S))
@@ -77,6 +86,15 @@ def pytest_runtest_logstart() -> None:
         gc.collect()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Give all skips for missing recordings one location, so that pytest prints one line."""
+    report = yield
+    if isinstance(report.longrepr, tuple) and report.longrepr[2].endswith(NO_RECORDINGS):
+        report.longrepr = (__file__, 1, report.longrepr[2])
+    return report
+
+
 @pytest.fixture(scope="session")
 def anyio_backend(request: pytest.FixtureRequest) -> tuple[str, dict[str, bool]]:
     """Coroutines run on asyncio, plain or with uvloop, as the product does where there is one."""
@@ -88,7 +106,7 @@ def recorded_data(name: str) -> Path:
     directory that lacks the file is a failure."""
     folder = Path(os.environ.get("TREX_DATA_DIR", ROOT.parent / "shared" / "data"))
     if not folder.is_dir() and "TREX_DATA_DIR" not in os.environ:
-        pytest.skip(f"no recordings of real clusters in {folder} (see tests/README.md)")
+        pytest.skip(NO_RECORDINGS)
     if not (folder / name).is_file():
         pytest.fail(f"the recorded data in {folder} lacks {name}")
     return folder / name
