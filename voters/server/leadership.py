@@ -69,6 +69,8 @@ _SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
 
 Read: TypeAlias = Query | SessionQuery | Renew | Await | AwaitEnd
 """What is answered once a heartbeat round begun later is acknowledged."""
+Reply: TypeAlias = Callable[[bool, str], None]
+"""Callback for an administrative request. It gets True and the result, or False and the reason."""
 
 
 class Caller(Protocol):

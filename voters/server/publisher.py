@@ -10,6 +10,7 @@ No sockets and no clock: ``send`` takes an encoded datagram body, every call is 
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -17,8 +18,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
 from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, Piece, RepairCache
-from trex_paxos.core.stream.roster import DIGEST_BYTES
+from trex_paxos.core.stream.roster import DIGEST_BYTES, REPORTS_PER_S_MAX, Roster
 from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Signer
 from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX, HEADER_BYTES, encode_body
@@ -33,6 +35,10 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     VoterDigest,
 )
+from trex_paxos.voters.net.peers import Transport
+from trex_paxos.voters.server.leadership import Leadership
+from trex_paxos.voters.server.listener_waits import ListenerWaits
+from trex_paxos.voters.server.status import StatusReporter
 
 RECENT_BYTES_MAX: Final = 32 << 20
 """Most bytes of fixed values kept for repair."""
@@ -47,6 +53,23 @@ EARLY_S_MAX: Final = 0.1
 """And for so many seconds: by then its listener has asked somebody else."""
 SIGNATURES_MAX: Final = 8
 """Most signatures of one tip that are kept: while nothing is fixed, leaders may come and go."""
+REPAIRS_PER_TURN: Final = 16
+"""Maximum number of datagrams from listeners that are read in one turn."""
+REPORTS_PER_TURN: Final = 4
+"""Maximum number of reports among them. Repair requests have priority."""
+REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
+"""Maximum number of listeners' reports processed in one second. Further ones are dropped."""
+LEADER_TIP_MS: Final = 80
+"""Interval between the leader's tips, in milliseconds (guaranteed: 100)."""
+VOTER_TIP_MS: Final = 900
+"""Interval between the tips of any other voter (guaranteed: 1000)."""
+CHANGE_TIP_MS: Final = 100
+"""A voter whose role has changed sends a tip at once, but no sooner than this after its last."""
+QUIET_TICKS: Final = 2
+"""After this many ticks without new slots the leader sends an extra tip, so that a listener soon
+notices if the last datagram was lost."""
+PUMP_AGAIN_S: Final = 0.001
+"""Delay before sending continues after a full burst, or after repairs reached their rate limit."""
 
 
 class Publisher:
@@ -245,3 +268,91 @@ class Publisher:
             return 0
         self._send(body)
         return HEADER_BYTES + len(body)
+
+
+class StreamScheduler:
+    """Runs a :class:`Publisher` from the voter's loop: it reads the listeners' repair requests and
+    reports, and decides when to send. ``wake`` schedules another turn of the loop."""
+
+    def __init__(
+        self,
+        config: Config,
+        publisher: Publisher,
+        transport: Transport,
+        roster: Roster,
+        listener_waits: ListenerWaits,
+        report: StatusReporter,
+        wake: Callable[[], None],
+    ) -> None:
+        self.streamed_tick: int | None = None
+        """The tick at which the leader last queued slots for the stream. The voter sets it, and
+        sending a tip clears it."""
+        self._config = config
+        self._publisher = publisher
+        self._transport = transport
+        self._roster = roster
+        self._listener_waits = listener_waits
+        self._report = report
+        self._wake = wake
+        self._loop = asyncio.get_running_loop()
+        self._pump_timer: asyncio.TimerHandle | None = None
+        self._next_tip_s = 0.0
+        self._last_tip_s = 0.0
+        self._reports_left = 0
+
+    def publish(self, state: State, leadership: Leadership | None, now_s: float) -> None:
+        """Do the stream's part of one turn: read from listeners, send slots and repairs, and send
+        a tip if one is due."""
+        publisher = self._publisher
+        if self._transport.repairs_ready:
+            self._read_listeners(state, now_s)
+        if publisher.waiting and publisher.pump(now_s) and self._pump_timer is None:
+            self._pump_timer = self._loop.call_later(PUMP_AGAIN_S, self._pump_again)
+        quiet = self.streamed_tick is not None and state.tick - self.streamed_tick >= QUIET_TICKS
+        if now_s >= self._next_tip_s or publisher.announce or quiet:
+            self.streamed_tick = None
+            leading = isinstance(state.role, Leader)
+            self._last_tip_s = now_s
+            self._next_tip_s = now_s + (LEADER_TIP_MS if leading else VOTER_TIP_MS) / 1000
+            now_ms = int(now_s * 1000)
+            commit_us = leadership.commit_figures_us if leadership is not None else (0, 0)
+            publisher.tip(
+                state.leader,
+                leading,
+                self._report.digest(state, now_s, commit_us),
+                lambda bytes_max: self._roster.digest(now_ms, bytes_max),
+            )
+
+    def role_changed(self) -> None:
+        """Send the next tip early, so that listeners learn of the change soon."""
+        self._next_tip_s = min(self._next_tip_s, self._last_tip_s + CHANGE_TIP_MS / 1000)
+
+    def reset_report_limit(self) -> None:
+        """Allow another REPORTS_HEARD_PER_S reports. Call it once a second."""
+        self._reports_left = REPORTS_HEARD_PER_S
+
+    def close(self) -> None:
+        """Cancel the timer."""
+        if self._pump_timer is not None:
+            self._pump_timer.cancel()
+
+    def _read_listeners(self, state: State, now_s: float) -> None:
+        """Read the listeners' repair requests and reports."""
+        has_followers = isinstance(state.role, Leader) and len(voters_now(self._config, state)) > 1
+        requests, reports = self._transport.drain_repairs(
+            REPAIRS_PER_TURN, min(REPORTS_PER_TURN, self._reports_left)
+        )
+        for request in requests:
+            if has_followers:  # spare the leader: the listener asks another voter next
+                self._report.count("repair.left_to_others")
+            else:
+                self._publisher.request(request, now_s)
+        self._reports_left -= len(reports)
+        for report in reports:
+            self._listener_waits.heard(report)
+            if not self._roster.heard(report, int(now_s * 1000)):
+                self._report.count("report.listeners_max")
+
+    def _pump_again(self) -> None:
+        self._pump_timer = None
+        self._wake()

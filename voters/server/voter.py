@@ -24,15 +24,14 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
-from trex_paxos.core.access import REVOKED_KEY, nothing_named, revoked_serials, voter_name
+from trex_paxos.core.access import nothing_named
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
-from trex_paxos.core.cluster import ClusterConfig, ConfigError, address_mark
-from trex_paxos.core.eras import ERA_SLOTS
+from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.state import MetadataMachine
@@ -42,7 +41,6 @@ from trex_paxos.core.paxos.invariants import InvariantViolation, check_step
 from trex_paxos.core.paxos.state import (
     Candidate,
     Config,
-    DiskRoom,
     Ended,
     Event,
     FixedRecord,
@@ -53,46 +51,28 @@ from trex_paxos.core.paxos.state import (
     Receive,
     Record,
     Send,
-    StartHandOver,
     State,
     Tick,
     voters_now,
 )
 from trex_paxos.core.snapshot import Snapshot
-from trex_paxos.core.stream.roster import REPORTS_PER_S_MAX, Roster
+from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.crypto import Signer
-from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     REFUSALS,
     VOTES,
     Accept,
     Accepted,
-    Answer,
-    AppliedWait,
-    Await,
-    AwaitEnd,
     Catchup,
     ChainReport,
-    Genesis,
-    HandOverRequest,
-    LevelQuery,
-    LevelRequest,
     PeerMessage,
     Prepare,
-    Query,
     Refusal,
     RefusalReason,
-    Renew,
-    SessionQuery,
-    SnapshotNow,
     Status,
-    StatusRequest,
-    Submit,
-    VoterRequest,
     decode_value,
 )
-from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.config import VoterFailedError
@@ -102,13 +82,16 @@ from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
+from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
+from trex_paxos.voters.server.admin.handover import HandOvers
+from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.archive_process import ArchiveChild
-from trex_paxos.voters.server.feature_levels import LevelRaiser
-from trex_paxos.voters.server.leadership import READS_MAX, Caller, Leadership, Read, answer_query
+from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
+from trex_paxos.voters.server.leadership import Caller, Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
-from trex_paxos.voters.server.publisher import Publisher
-from trex_paxos.voters.server.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
 from trex_paxos.voters.server.snapshot_writer import SnapshotWriter
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
@@ -126,40 +109,11 @@ APPLY_SLOTS: Final = 256
 """When so many slots wait to be applied, it does so at its next tick."""
 DATAGRAMS_PER_TURN: Final = 512
 """Most datagrams of peers taken in one turn."""
-REPAIRS_PER_TURN: Final = 16
-"""Most datagrams of listeners looked at in one turn."""
-REPORTS_PER_TURN: Final = 4
-"""Most of them that may be reports: requests for repair go first."""
-REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
-"""Most reports of listeners looked at in one second; what a flood brings beyond is dropped."""
-ANSWERS_S_PER_TURN: Final = 0.005
-"""After so many seconds of one turn spent on requests, or on reads, the others wait for the next:
-pages of megabytes asked for in a row must not stall the votes."""
-ANSWERS_BYTES_PER_TURN: Final = 4 << 20
-"""The same in bytes of replies: those of one turn are held at once."""
-LEADER_TIP_MS: Final = 80
-"""How often a leader multicasts its tip, in milliseconds (guaranteed: 100)."""
-VOTER_TIP_MS: Final = 900
-"""How often any other voter does (guaranteed: 1000)."""
-CHANGE_TIP_MS: Final = 100
-"""A voter whose role changed tells so at once, but not within this time of its tip before."""
-QUIET_TICKS: Final = 2
-"""When the stream falls quiet for this long the leader repeats its tip at once, so that a listener
-notices soon that the last datagram was lost."""
-PUMP_AGAIN_S: Final = 0.001
-"""When a burst of the stream, or capped repairs, is continued."""
 HAND_OVER_S: Final = 2.0
 """How long a stopping leader waits for its successor, in seconds."""
 NO_QUORUM_TIMEOUTS: Final = 2
 """A voter that knows no leader for this many longest election timeouts says "no quorum" rather
 than "not the leader"."""
-TOO_EARLY_MAX: Final = 3
-"""When so many clients in a row have a certificate that is not valid yet, the clock is wrong."""
-HEIRS_S: Final = 3600.0
-"""A leader that no new client can connect to offers leadership once to each other voter, and then
-not again for so many seconds: the others may have the same trouble."""
-
-Reply: TypeAlias = Callable[[bool, str], None]
 
 
 class HaltedError(Exception):
@@ -181,8 +135,6 @@ class Voter:
         credentials: Credentials,
     ) -> None:
         self._credentials = credentials
-        self._revoked = "[]"
-        self._revoked_serials: frozenset[str] = frozenset()
         self.cluster: Final = cluster
         self.config = config
         self.identity: Final = journal.identity
@@ -220,15 +172,12 @@ class Voter:
         self._votes: list[Send] = []
         # across turns
         self._held: deque[tuple[int, list[Send]]] = deque()
-        self._synced = 0
         self._due_tick = _NEVER_TICK
         self._applied_s = 0.0
         """When a turn last left nothing for later."""
         self._leadership: Leadership | None = None
-        self._reads: list[tuple[Caller, Read]] = []
-        """That wait for the end of an election."""
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
-        self._membership = Reconfiguration(
+        self._reconfiguration = Reconfiguration(
             config,
             cluster,
             self._seats,
@@ -247,22 +196,11 @@ class Voter:
             lambda: int(self._loop.time() * 1000),
             self._refuse,
         )
-        self._handovers: list[Reply] = []
-        self._handover_until = 0
-        self._heir = 0
-        """To whom leadership is being handed over; 0: anybody."""
-        self._expiry = Expiry(LOG, {"voter": self._me})
-        self._heirs: list[int] = []
-        self._heirs_s = 0.0
+        self._handovers = HandOvers(config, cluster.timing.tick_ms, self._heard_ms, self._is_heard)
         self._changes: list[RoleChange] = []
         self._leaderless_tick: int | None = state.tick
-        self._copies = False
         self._differs = False
-        """Whether it was said that this voter copies the log and does not vote."""
-        first = state.genesis or Genesis((), ())
-        self._voted = (self._me, config.incarnation) in zip(
-            first.voters, first.incarnations, strict=True
-        )
+        """Whether it has been logged that another voter was formatted with different data."""
         self._installed: deque[Snapshot] = deque()
         self._writer = SnapshotWriter(
             snapshots,
@@ -272,18 +210,12 @@ class Voter:
             self._me,
             self._schedule,
         )
-        self._snapshot_now: list[Reply] = []
         self._tick_timer: asyncio.TimerHandle | None = None
-        self._pump_timer: asyncio.TimerHandle | None = None
         self._now_s = 0.0
         """When this turn began."""
         self._next_tick_s = 0.0
         self._next_second_s = 0.0
-        self._next_tip_s = 0.0
         self._next_report_s = 0.0
-        self._last_tip_s = 0.0
-        self._streamed_tick: int | None = None
-        self._reports_left = 0
         self._tasks: list[asyncio.Task[None]] = []
 
     # --- life -------------------------------------------------------------------------------
@@ -310,7 +242,7 @@ class Voter:
             lambda voter: self.inject(Ended(voter)),
             self._turn_now,
         )
-        self._spares = AcceptBatcher(self._send)
+        self._batcher = AcceptBatcher(self._send)
         self._publisher = Publisher(
             self._transport.publish,
             self.count,
@@ -320,13 +252,33 @@ class Voter:
             self._me,
         )
         self._publisher.reset(self.state.fixed, self.state.chain)
+        self._stream = StreamScheduler(
+            self.config,
+            self._publisher,
+            self._transport,
+            self._roster,
+            self._applied_waits,
+            self._report,
+            self._schedule,
+        )
         # Of another machine's commands nobody here knows what they change.
         names = what_changes if isinstance(self.replica.machine, MetadataMachine) else nothing_named
-        self._gateway = await ClientServer.open(
+        self._clients = await ClientServer.open(
             self.identity, entry, self._credentials, names, self.count, self._schedule
         )
-        self._gateway.on_alone = self._on_alone
-        self._gateway.on_gone = self._forget
+        self._clients.on_alone = self._on_alone
+        self._clients.on_gone = self._forget
+        self._requests = RequestDispatcher(
+            self._clients,
+            self.replica,
+            handovers=self._handovers,
+            reconfiguration=self._reconfiguration,
+            levels=self._levels,
+            listener_waits=self._applied_waits,
+            status=self.status,
+            refuse=self._refuse,
+            fold=self._fold_now,
+        )
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
         """Begin to take part. ``archive`` runs beside; ``on_failure`` is called if the voter must
@@ -334,9 +286,16 @@ class Voter:
         self._on_failure = on_failure
         self._transport.use_pair(archive.pair)
         self._archive = archive
-        self._tell_archive()
+        me, credentials, clients = self._me, self._credentials, self._clients
+        self._seat_check = SeatCheck(self.config, self.state, self._seats, clients)
+        self._credential_check = CredentialCheck(me, credentials, clients)
+        self._revocation_check = RevocationCheck(
+            me, credentials, (clients, self._transport, archive, self._catchup)
+        )
+        self._disk_check = DiskCheck(me, self.cluster.journal.free_bytes_min)
+        self._update_archive()
         self._tasks.append(self._loop.create_task(archive.run()))
-        self._revoke()  # what is known already: nobody is heard for a second first
+        self._revocation_check.run(self.replica.machine)  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
         self._tasks.append(self._loop.create_task(self._catchup.run()))
         self._running = True
@@ -347,15 +306,16 @@ class Voter:
     async def aclose(self) -> None:
         """Stop: replies are flushed, the journal gets its stop record, all sockets are closed."""
         self._running = False
-        for timer in (self._tick_timer, self._pump_timer):
-            if timer is not None:
-                timer.cancel()
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
+        if hasattr(self, "_stream"):
+            self._stream.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        if hasattr(self, "_gateway"):
-            self._gateway.flush()
-            await self._gateway.aclose()
+        if hasattr(self, "_clients"):
+            self._clients.flush()
+            await self._clients.aclose()
         if hasattr(self, "_transport"):
             await self._transport.aclose()
         self._loop.remove_reader(self._journal.wakeup_fd)
@@ -463,7 +423,7 @@ class Voter:
         self._now_s = self._loop.time()
         self._propose()
         self._write()
-        self._gateway.flush()  # refusals
+        self._clients.flush()  # refusals
         if self._events or self._watchers:
             self._schedule()
 
@@ -480,11 +440,11 @@ class Voter:
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if self._tick_due:
             self._tick_due = False
-            self._events.append(Tick(self._spares.is_busy(now_s)))
-            self._spares.flush()
+            self._events.append(Tick(self._batcher.is_busy(now_s)))
+            self._batcher.flush()
             self._publisher.expire(now_s)
         self._fold_all()
-        only_votes = only_votes and not (self._changes or self._gateway.dirty)
+        only_votes = only_votes and not (self._changes or self._clients.dirty)
         if self._leadership is None and type(self.state.role) is Follower:
             self._write()  # the leader waits for the votes
             if only_votes and not (self._events or self._publisher.awaits_slots):
@@ -492,18 +452,19 @@ class Voter:
             self._apply()  # before any request is answered
         elif only_votes and not (self._fixed or self._votes or self._publisher.waiting):
             return  # votes that fix nothing give nobody anything to do: most of a leader's turns
-        elif only_votes and not self._gateway.submits:  # nothing to propose: answer before all else
+        elif only_votes and not self._clients.submits:  # nothing to propose: answer before all else
             self._apply(answer=True)
         self._applied_s = now_s
         if self._installed:
             self._install_all()
         self._note_leadership()
-        if self._reads and not isinstance(self.state.role, Candidate):
-            self._take_reads_again()
-        if self._gateway.others:
-            self._take_requests()
+        requests = self._requests
+        if requests.deferred_reads and not isinstance(self.state.role, Candidate):
+            requests.retry_reads(self.state, self._leadership)
+        if self._clients.others and requests.dispatch(self.state, self._leadership):
+            self._schedule()
         self._begin_round()
-        if self._membership.waiting:
+        if self._reconfiguration.waiting:
             self._change_voters()
         if self.replica.genesis is None and self._leadership is not None:
             self._apply()  # the first slot says to which level the leader raises the cluster
@@ -516,26 +477,26 @@ class Voter:
         self._apply()
         self._note_leadership()
         self._answer_reads()
-        if self._handovers:
-            self._answer_handovers()
-        if self._snapshot_now:
-            self._take_snapshot_now()
+        if self._handovers.waiting:
+            self._handovers.answer(self.state)
+        if requests.snapshot_requests:
+            self._writer.add_now(self.replica, requests.take_snapshot_requests())
         if writing := self._writer.start():
             self._tasks.append(writing)
         self._answer_commits()  # before the stream is fed
         if self._changes:
             self._note_changes()
-        self._publish(now_s)
+        self._stream.publish(self.state, self._leadership, now_s)
         if now_s >= self._next_report_s:
             self._next_report_s = now_s + REPORT_S
-            self._tell_vitals(now_s)
+            self._report_vitals(now_s)
         # Else last: the sync thread wakes when this loop is about to wait, and lets go of the GIL.
         self._write()
         if now_s >= self._next_second_s:
             self._next_second_s = now_s + 1.0
             self._each_second()
         if self._watchers:
-            self._tell_watchers()
+            self._wake_watchers()
         if self._events:
             self._schedule()
 
@@ -551,7 +512,7 @@ class Voter:
         async with asyncio.timeout(deadline_s):
             await seen
 
-    def _tell_watchers(self) -> None:
+    def _wake_watchers(self) -> None:
         waiting, self._watchers = self._watchers, []
         for holds, seen in waiting:
             if not seen.done():
@@ -563,6 +524,12 @@ class Voter:
     def _fold_all(self) -> None:
         while self._events:
             self._fold(self._events.popleft())
+
+    def _fold_now(self, event: Event) -> State:
+        """Fold ``event`` and then all queued events. Returns the new state."""
+        self._fold(event)
+        self._fold_all()
+        return self.state
 
     def _fold(self, event: Event) -> None:
         before = self.state
@@ -586,7 +553,7 @@ class Voter:
         if effects.fixed:
             self._fixed.extend(effects.fixed)
             if type(was) is Leader and type(event) is Receive and type(event.message) is Accepted:
-                self._spares.decided(was, event.sender)
+                self._batcher.decided(was, event.sender)
         for send in effects.sends:
             message = send.message
             if type(message) in VOTES:
@@ -596,7 +563,7 @@ class Voter:
             elif send.to == self._me:
                 self._events.append(self._to_myself(send))
             else:
-                self._spares.send(send.to, message, self._now_s)
+                self._batcher.send(send.to, message, self._now_s)
         if after.eras is not before.eras:  # last: who has lost its seat is told so
             self._seats.use(after.eras)
             self._transport.use_seats()
@@ -664,7 +631,6 @@ class Voter:
 
     def _release(self, synced: int) -> None:
         """All batches up to ``synced`` are on disk: their votes may leave."""
-        self._synced = synced
         while self._held and self._held[0][0] <= synced:
             for send in self._held.popleft()[1]:
                 if send.to == self._me:
@@ -698,12 +664,12 @@ class Voter:
         for run in runs:
             self._publisher.fixed(run, ballot, leading)
         if leading:
-            self._streamed_tick = self.state.tick
+            self._stream.streamed_tick = self.state.tick
 
     def _answer_commits(self) -> None:
         """Send all replies that are queued."""
         proposed_s = self._leadership.committed(self.replica.applied) if self._leadership else None
-        self._gateway.flush(proposed_s)
+        self._clients.flush(proposed_s)
 
     def _trace(self, slot: int, data: bytes) -> None:
         """Log that the command in ``slot`` is applied here."""
@@ -739,7 +705,7 @@ class Voter:
         if leadership is not None:
             self._apply()
             self._leadership = None
-            self._reads += leadership.end()
+            self._requests.deferred_reads += leadership.end()
         if isinstance(role, Leader):
             heartbeat_ms = self._timing.heartbeat_ticks * self._timing.tick_ms
             self._leadership = Leadership(
@@ -763,11 +729,11 @@ class Voter:
 
     def _propose(self) -> None:
         """Propose what clients submitted, and the expiry of leases, as the window allows."""
-        role, leadership, gateway = self.state.role, self._leadership, self._gateway
+        role, leadership, clients = self.state.role, self._leadership, self._clients
         if type(role) is Candidate:
             return  # who asks waits for the end of the election: mostly it is this voter's
         if leadership is None or not isinstance(role, Leader):
-            if gateway.submits:
+            if clients.submits:
                 patience = NO_QUORUM_TIMEOUTS * self.config.election_ticks_max
                 lost = self._leaderless_tick
                 if lost is not None and self.state.tick - lost > patience:
@@ -781,7 +747,7 @@ class Voter:
         if opening := leadership.open_lease_session(self.state, role):
             role = self._fold_proposal(role, opening)
         expired = leadership.expired_leases(role)
-        if not gateway.submits and not expired:
+        if not clients.submits and not expired:
             return
         slots, size = window_left(self.state)
         if not leadership.quorum_has_room(self.state, role):
@@ -791,7 +757,7 @@ class Voter:
         if slots == 0:
             return
         expired = expired[:slots]
-        submits = gateway.take_submits(slots - len(expired), size)
+        submits = clients.take_submits(slots - len(expired), size)
         if proposal := leadership.propose(role, expired, submits):
             self._fold_proposal(role, proposal)
 
@@ -805,71 +771,15 @@ class Voter:
         return after
 
     def _refuse_submits(self, reason: int, detail: str = "") -> None:
-        for client, submit in self._gateway.take_all_submits():
+        for client, submit in self._clients.take_all_submits():
             self._refuse(client, submit.id, reason, detail)
 
-    # --- other requests ---------------------------------------------------------------------
-
-    def _take_requests(self) -> None:
-        others = self._gateway.others
-        enough = self._enough_answered()
-        while others:
-            client, request = others.take()
-            if not client.open:
-                continue
-            match request:
-                case StatusRequest():
-                    client.reply(self.status(request.id))
-                case Query(linearizable=False):
-                    answer_query(self.replica, client, request, self._refuse)
-                case Query() | SessionQuery() | Renew() | Await() | AwaitEnd():
-                    self._take_read(client, request)
-                case HandOverRequest():
-                    self._take_hand_over(client, request)
-                case SnapshotNow():
-                    self._snapshot_now.append(self._answering(client, request.id))
-                case VoterRequest():
-                    self._membership.take(client, request)
-                case LevelQuery():
-                    client.reply(
-                        Answer(request.id, self.replica.applied, encode_body(self._levels.view()))
-                    )
-                case LevelRequest():
-                    self._levels.take(client, request)
-                case AppliedWait():
-                    self._applied_waits.take(client, request)
-                case Submit():
-                    raise AssertionError("commands have their own queue")
-            if enough():
-                self._schedule()
-                return
-
-    def _enough_answered(self) -> Callable[[], bool]:
-        """Asked after each answer: whether those since now were enough for one turn."""
-        until_s = time.monotonic() + ANSWERS_S_PER_TURN
-        bytes_max = self._gateway.reply_bytes + ANSWERS_BYTES_PER_TURN
-        return lambda: time.monotonic() >= until_s or self._gateway.reply_bytes >= bytes_max
-
-    def _take_read(self, client: Caller, request: Read) -> None:
-        role, leadership = self.state.role, self._leadership
-        if isinstance(role, Candidate) and len(self._reads) < READS_MAX:
-            self._reads.append((client, request))
-        elif leadership is None or not isinstance(role, Leader):
-            if not isinstance(request, AwaitEnd):  # nobody waits here
-                self._refuse(client, request.id, RefusalReason.NOT_LEADER)
-        else:
-            leadership.take_read(self.state, role, client, request)
+    # --- reads ------------------------------------------------------------------------------
 
     def _forget(self, client: ClientConnection) -> None:
         """The connection of ``client`` has ended: it waits for nothing any more."""
         if self._leadership is not None:
             self._leadership.awaits.gone(client)
-
-    def _take_reads_again(self) -> None:
-        """Those that came, or were left, while this voter stood."""
-        reads, self._reads = self._reads, []
-        for caller, request in reads:
-            self._take_read(caller, request)
 
     def _begin_round(self) -> None:
         role, leadership = self.state.role, self._leadership
@@ -884,129 +794,30 @@ class Voter:
         if leadership is None or not isinstance(role, Leader):
             return
         if (leadership.reads or leadership.renewals) and leadership.answer_reads(
-            role, self._enough_answered()
+            role, answer_budget(self._clients)
         ):
             self._schedule()
 
     # --- administration ---------------------------------------------------------------------
 
-    @property
-    def _voters(self) -> tuple[int, ...]:
-        """Who votes on the next slot."""
-        return voters_now(self.config, self.state)
+    def _heard_ms(self, voter: int) -> int:
+        return self._report.heard_ms(voter, self._loop.time())
 
     def _is_heard(self, voter: int) -> bool:
         timeout_ms = self.config.election_ticks_min * self._timing.tick_ms
-        return 0 <= self._report.heard_ms(voter, self._loop.time()) <= timeout_ms
+        return 0 <= self._heard_ms(voter) <= timeout_ms
 
     def _change_voters(self) -> None:
         """Do what is to be done next for changes of the voters that were asked for."""
-        while event := self._membership.go_on(self.state):
-            self._fold(event)
-            self._fold_all()
-
-    def _answering(self, client: ClientConnection, request_id: int) -> Reply:
-        def reply(done: bool, detail: str) -> None:
-            if done:
-                body = encode_body(detail)
-                client.reply(Answer(request_id, self.replica.applied, body))
-            else:
-                self._refuse(client, request_id, RefusalReason.MALFORMED, detail)
-
-        return reply
-
-    def _take_hand_over(self, client: ClientConnection, request: HandOverRequest) -> None:
-        if not isinstance(self.state.role, Leader):
-            self._refuse(client, request.id, RefusalReason.NOT_LEADER)
-            return
-        if request.to and (request.to == self._me or request.to not in self._voters):
-            who = "leads already" if request.to == self._me else "is not in this cluster"
-            detail = f"voter {request.to} {who}. Name another voter"
-            self._refuse(client, request.id, RefusalReason.MALFORMED, detail)
-            return
-        self._start_hand_over(request.to, self._answering(client, request.id))
-
-    def _start_hand_over(self, to: int, reply: Reply) -> None:
-        self._fold(StartHandOver(to))
-        self._fold_all()
-        self._handover_until = self.state.tick + 2 * self.config.election_ticks_max
-        self._handovers.append(reply)
-        self._heir = to
-
-    def _why_unreachable(self) -> str:
-        """Why no new client can connect to this voter; "" if they can."""
-        why = self._expiry.look(self._credentials.holder)
-        if not why and self._gateway.too_early >= TOO_EARLY_MAX:
-            why = (
-                "the certificates of new clients are not valid yet by the clock of this machine, "
-                "which may be slow"
-            )
-        return why
-
-    def _resign(self, why: str) -> None:
-        """Hand leadership to the next voter that answers, so that new clients have a leader. If it
-        has the same trouble, it does the same: so any voter that can serve gets its turn. A voter
-        that does not take over changes nothing: this one goes on leading."""
-        now_s = self._loop.time()
-        if not isinstance(self.state.role, Leader) or self._handovers:
-            return
-        if now_s >= self._heirs_s:
-            self._heirs_s = now_s + HEIRS_S
-            at = self._voters.index(self._me)
-            self._heirs = [*self._voters[at + 1 :], *self._voters[:at]]
-        if heir := next(filter(self._is_heard, self._heirs), 0):  # the others keep their turn
-            self._heirs.remove(heir)
-            log(logging.WARNING, "voter.leader.resigns", voter=self._me, to=heir, why=why)
-            self._start_hand_over(heir, self._resigned)
-
-    def _resigned(self, done: bool, _detail: str) -> None:
-        if done:
-            self._heirs.clear()
-
-    def _answer_handovers(self) -> None:
-        role = self.state.role
-        if isinstance(role, Leader) and role.handover is not None:
-            return
-        gone = not isinstance(role, Leader)
-        if gone and self.state.leader == NO_BALLOT and self.state.tick < self._handover_until:
-            return  # somebody is standing: tell who leads, once that is known
-        waiting, self._handovers = self._handovers, []
-        leader = self.state.leader.voter
-        for reply in waiting:
-            if gone:
-                reply(True, str(leader))
-            else:
-                reply(False, self._why_not_taken())
-
-    def _why_not_taken(self) -> str:
-        """Why nobody took over, as far as this leader knows."""
-        role, now_s = self.state.role, self._loop.time()
-        acks = {ack.voter: ack for ack in role.acks} if isinstance(role, Leader) else {}
-        timeout_ms = self.config.election_ticks_max * self._timing.tick_ms
-        found = []
-        for voter in self._voters:
-            if voter == self._me or self._heir not in (0, voter):
-                continue
-            heard_ms, ack = self._report.heard_ms(voter, now_s), acks.get(voter)
-            if heard_ms < 0:
-                why = "has not been heard from since this voter started"
-            elif heard_ms > timeout_ms:
-                why = f"has not been heard from for {heard_ms / 1000:.1f} s"
-            elif ack is not None and not ack.has_room:
-                why = "has a full disk"
-            elif ack is None or ack.fixed < self.state.fixed:
-                why = "is behind and has to catch up first"
-            else:
-                why = "did not win the election in time. Try again"
-            found.append(f"voter {voter} {why}")
-        return f"no other voter took over: {'; '.join(found) or 'there is none'}"
+        while event := self._reconfiguration.go_on(self.state):
+            self._fold_now(event)
 
     async def hand_over(self, deadline_s: float = HAND_OVER_S) -> bool:
         """Hand leadership to the most up to date voter. True when this voter does not lead any
         more, or never did; False when nobody took over in time."""
         if not self._running or not isinstance(self.state.role, Leader):
             return True
-        if len(self._voters) == 1:
+        if len(voters_now(self.config, self.state)) == 1:
             return False
         answered: asyncio.Future[bool] = self._loop.create_future()
 
@@ -1014,7 +825,7 @@ class Voter:
             if not answered.done():
                 answered.set_result(done)
 
-        self._start_hand_over(0, reply)
+        self._fold_now(self._handovers.start(self.state, 0, reply))
         self._schedule()
         try:
             async with asyncio.timeout(deadline_s):
@@ -1022,69 +833,19 @@ class Voter:
         except TimeoutError:
             return False
 
-    def _take_snapshot_now(self) -> None:
-        waiting, self._snapshot_now = self._snapshot_now, []
-        self._writer.add_now(self.replica, waiting)
+    # --- periodic work ----------------------------------------------------------------------
 
-    # --- the stream -------------------------------------------------------------------------
-
-    def _publish(self, now_s: float) -> None:
-        publisher = self._publisher
-        if self._transport.repairs_ready:
-            self._hear_listeners(now_s)
-        if publisher.waiting and publisher.pump(now_s) and self._pump_timer is None:
-            self._pump_timer = self._loop.call_later(PUMP_AGAIN_S, self._pump_again)
-        state = self.state
-        silent = self._streamed_tick is not None and state.tick - self._streamed_tick >= QUIET_TICKS
-        if now_s >= self._next_tip_s or publisher.announce or silent:
-            self._streamed_tick = None
-            leading = isinstance(state.role, Leader)
-            self._last_tip_s = now_s
-            self._next_tip_s = now_s + (LEADER_TIP_MS if leading else VOTER_TIP_MS) / 1000
-            now_ms = int(now_s * 1000)
-            leadership = self._leadership
-            commit_us = leadership.commit_figures_us if leadership is not None else (0, 0)
-            publisher.tip(
-                state.leader,
-                leading,
-                self._report.digest(state, now_s, commit_us),
-                lambda bytes_max: self._roster.digest(now_ms, bytes_max),
-            )
-
-    def _hear_listeners(self, now_s: float) -> None:
-        """Note what they want repaired, and what they report."""
-        others = isinstance(self.state.role, Leader) and len(self._voters) > 1
-        requests, reports = self._transport.drain_repairs(
-            REPAIRS_PER_TURN, min(REPORTS_PER_TURN, self._reports_left)
-        )
-        for request in requests:
-            if others:  # a leader has better things to do; the asker names another next
-                self.count("repair.left_to_others")
-            else:
-                self._publisher.request(request, now_s)
-        self._reports_left -= len(reports)
-        for report in reports:
-            self._applied_waits.heard(report)
-            if not self._roster.heard(report, int(now_s * 1000)):
-                self.count("report.listeners_max")
-
-    def _tell_vitals(self, now_s: float) -> None:
+    def _report_vitals(self, now_s: float) -> None:
         """Report to the archive, if it serves metrics and health."""
         if self._archive.monitors:
             vitals = self._report.vitals(
                 self.state,
                 now_s,
-                clients=len(self._gateway.connections),
+                clients=len(self._clients.connections),
                 listeners=self._roster.expected(int(now_s * 1000)),
-                revoked=self._credentials.holder.serial in self._revoked_serials,
+                revoked=self._revocation_check.is_revoked,
             )
             self._archive.report(encode_vitals(vitals))
-
-    def _pump_again(self) -> None:
-        self._pump_timer = None
-        self._schedule()
-
-    # --- now and then -----------------------------------------------------------------------
 
     def _greet(self) -> None:
         """Send every other voter a message, so that each knows whom it hears: between elections
@@ -1096,65 +857,31 @@ class Voter:
         for voter in self._seats.peers:
             self._transport.send(voter, report)
 
-    def _say_whether_it_votes(self) -> None:
-        """Say once that this voter has no seat, and what to do. Not while it is far behind: it may
-        learn of one that it has."""
-        state, chase = self.state, self.state.chase
-        if self._seats.mine:
-            self._copies, self._voted = False, state.eras is not None
-        elif not self._copies and (chase is None or chase.goal - state.fixed <= ERA_SLOTS):
-            self._copies = True
-            if self._voted:  # its clients are to ask who votes today
-                for connection in list(self._gateway.connections):
-                    connection.dismiss("no_seat")
-            me = self._seats.me
-            add = f"trex voters add {with_port(me.host, me.client_port)}"
-            why = f"Voter {self._me} copies the log and does not vote yet. Next: "
-            if self._me in self._voters and self._voted:
-                why = f"Another disk now votes as voter {self._me}. Stop this process"
-            elif self._me in self._voters:
-                why += f"trex voters replace {self._me}"
-            elif self._voted:
-                why = f"Voter {self._me} was removed and does not vote. Stop it, or undo it: {add}"
-            else:
-                why += add
-            log(logging.WARNING, "voter.seat.none", voter=self._me, why=why)
-
     def _each_second(self) -> None:
         self._greet()
-        self._say_whether_it_votes()
-        try:
-            if self._credentials.refresh():
-                log(logging.INFO, "voter.credentials.read", voter=self._me)
-        except ConfigError as error:
-            log(logging.ERROR, "voter.credentials.refused", voter=self._me, why=str(error))
-        if why := self._why_unreachable():
-            self._resign(why)
+        self._seat_check.run(self.state)
+        self._credential_check.reload()
+        why = self._credential_check.why_unreachable()
+        if why and (resignation := self._handovers.resign(self.state, self._loop.time(), why)):
+            self._fold_now(resignation)
         self._transport.use(self._credentials.keys)
-        self._revoke()
-        self._tell_archive()
+        self._revocation_check.run(self.replica.machine)
+        self._update_archive()
         self._transport.sweep()
-        self._gateway.sweep()
+        self._clients.sweep()
         self._report.measure()
-        free_bytes = self._report.free_bytes
-        has_room = free_bytes >= self.cluster.journal.free_bytes_min
-        if has_room != self.state.has_room:
-            self._events.append(DiskRoom(has_room))
-            log(
-                logging.INFO if has_room else logging.ERROR,
-                "voter.disk.has_room" if has_room else "voter.disk.full",
-                voter=self._me,
-                free_bytes=free_bytes,
-                free_bytes_min=self.cluster.journal.free_bytes_min,
-            )
+        if disk_changed := self._disk_check.run(self.state, self._report.free_bytes):
+            self._events.append(disk_changed)
         self._tasks = [task for task in self._tasks if not task.done()]
-        self._reports_left = REPORTS_HEARD_PER_S
+        self._stream.reset_report_limit()
         if self._leadership is not None:
             self._leadership.measure()
-            if moved := self._membership.move(self.state, self._loop.time(), self.replica.level):
+            if moved := self._reconfiguration.move(
+                self.state, self._loop.time(), self.replica.level
+            ):
                 self._events.append(moved)
 
-    def _tell_archive(self) -> None:
+    def _update_archive(self) -> None:
         """Where the archives of the other voters are."""
         where = self._seats.where
         self._archive.use_archives(
@@ -1163,32 +890,6 @@ class Voter:
                 for peer in self._seats.peers
             }
         )
-
-    def _revoke(self) -> None:
-        """Turn away who holds a certificate that the replicated list says is no longer good."""
-        machine = self.replica.machine
-        entry = (
-            machine.state.config.get(REVOKED_KEY) if isinstance(machine, MetadataMachine) else None
-        )
-        text = "[]" if entry is None else entry.value
-        if text == self._revoked:
-            return
-        self._revoked = text
-        try:
-            serials = revoked_serials(text)
-        except ConfigError as error:
-            log(logging.ERROR, "voter.revocation.unreadable", voter=self._me, why=str(error))
-            return  # what was revoked stays so
-        self._revoked_serials = serials
-        for each in (self._gateway, self._transport, self._archive, self._catchup):
-            each.revoke(serials)
-        log(logging.INFO, "voter.revocation.read", voter=self._me, certificates=len(serials))
-        if self._credentials.holder.serial in serials:
-            why = (
-                "The certificate of this voter was revoked, so the others ignore it. Issue a new "
-                f"one with `trex cert renew {voter_name(self._me)}` and copy its folder here"
-            )
-            log(logging.ERROR, "voter.certificate.revoked", voter=self._me, why=why)
 
     def _note_changes(self) -> None:
         """Log the changes of role since the last turn, and let the stream tell them soon."""
@@ -1207,7 +908,7 @@ class Voter:
                 why=change.why,
             )
         self._changes.clear()
-        self._next_tip_s = min(self._next_tip_s, self._last_tip_s + CHANGE_TIP_MS / 1000)
+        self._stream.role_changed()
         if self.state.leader != NO_BALLOT:
             self._leaderless_tick = None
         elif self._leaderless_tick is None:

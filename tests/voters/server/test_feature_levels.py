@@ -18,7 +18,7 @@ from trex_paxos.core.wire.messages import ListenerReport
 from trex_paxos.voters.client import Failed, Rejected, connect
 from trex_paxos.voters.driver.driver import open_driver
 from trex_paxos.voters.server import voter as server
-from trex_paxos.voters.server.feature_levels import LevelRaiser
+from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 
 pytestmark = pytest.mark.anyio
 
@@ -174,7 +174,7 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
 
 @pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
 async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
-    monkeypatch.setattr("trex_paxos.voters.server.feature_levels.SILENT_MS", 1000 * SOON_S)
+    monkeypatch.setattr("trex_paxos.voters.server.admin.feature_levels.SILENT_MS", 1000 * SOON_S)
     await here.start()
     await here.leader()
     await here.stop(3)

@@ -30,8 +30,8 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.logs import fields_of
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.net.address_book import AddressBook
-from trex_paxos.voters.server import reconfiguration
-from trex_paxos.voters.server.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admin import reconfiguration
+from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.startup import format_voter
 
 pytestmark = pytest.mark.anyio
@@ -159,7 +159,7 @@ async def test_three_voters_become_five_and_three_again_while_clients_write(five
         "Voter 1 was removed and does not vote. Stop it, or undo it: trex voters add "
         f"{entry.host}:{entry.client_port}"
     )
-    await five.until(lambda: not five.running[1]._gateway.connections)
+    await five.until(lambda: not five.running[1]._clients.connections)
     # Voter 3 finds the others though its file does not name them, and its file does not matter.
     for voter in (1, 2, 3):
         await five.stop(voter)

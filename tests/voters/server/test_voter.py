@@ -89,7 +89,14 @@ from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, connect
 from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN
 from trex_paxos.voters.net.peers import multicast_receiver, multicast_sender
-from trex_paxos.voters.server import accept_batching, leadership, startup
+from trex_paxos.voters.server import (
+    accept_batching,
+    checks,
+    leadership,
+    publisher,
+    requests,
+    startup,
+)
 from trex_paxos.voters.server import voter as server
 from trex_paxos.voters.server.status import TRANSITIONS_TOLD, difference, percentiles_us
 from trex_paxos.voters.storage.disk import Disk
@@ -214,7 +221,7 @@ async def whole(tmp_path):
 async def test_a_driver_whose_idle_connection_made_room_comes_back(here):
     await here.start()
     leader = await here.leader()
-    gateway = leader._gateway
+    gateway = leader._clients
     async with connect(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client:
         await client.put("a", "1")
         gateway.connections_max = len(gateway.connections)
@@ -235,7 +242,7 @@ async def test_a_revoked_voter_votes_no_more_until_its_certificate_is_renewed(he
     serial = papers(here.cluster, voter_name(revoked)).holder.serial
     async with connect(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client:
         await client.put(REVOKED_KEY, revoked_text(frozenset({serial})))
-        await here.until(lambda: all(v._gateway.revoked for v in here.running.values()))
+        await here.until(lambda: all(v._clients.revoked for v in here.running.values()))
         heeded = [v._catchup.revoked for n, v in here.running.items() if n != revoked]
         assert heeded == [{serial}] * 2, "nor is its archive believed"
         await client.put("a", "1")  # two are a majority
@@ -622,10 +629,10 @@ async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, m
     leader = await here.leader()
     async with Asker(here.cluster, leader.config.voter) as client:
         await put_by_eights(client)
-        silent = next(each for each in leader._spares._needed if each != leader.config.voter)
+        silent = next(each for each in leader._batcher._needed if each != leader.config.voter)
         monkeypatch.setattr(here.running[silent]._transport, "send", lambda _to, _vote: None)
         await put_by_eights(client)
-    assert silent not in leader._spares._needed
+    assert silent not in leader._batcher._needed
     voters = here.running.values()
     await here.until(lambda: all(held_by(each) == held_by(leader) for each in voters))
 
@@ -782,7 +789,7 @@ async def test_a_snapshot_now_holds_what_a_follower_put_off(here, monkeypatch):
         turn()
         if follower._fixed and not asked:
             asked.append(follower.state.fixed)
-            follower._snapshot_now.append(lambda done, slot: told.set_result((done, slot)))
+            follower._requests.snapshot_requests.append(lambda *result: told.set_result(result))
             follower._is_for_votes = False
             turn()
 
@@ -858,8 +865,8 @@ async def test_when_no_voter_can_serve_leadership_goes_round_once_and_stays(here
     first = await here.leader()
     for voter in here.running.values():
         end_certificate(voter)
-    voters = list(here.running.values())
-    await here.until(lambda: all(v._heirs_s and not v._heirs for v in voters))
+    handovers = [voter._handovers for voter in here.running.values()]
+    await here.until(lambda: all(each._next_round_s and not each._untried for each in handovers))
     last = await here.leader()
     assert last is first
     ballot = last.state.leader
@@ -882,9 +889,9 @@ async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkey
             send(to, message)
 
     monkeypatch.setattr(leader._transport, "send", lossy)
-    leader._gateway.too_early = server.TOO_EARLY_MAX
-    await here.until(lambda: len(offered) == 2 and not leader._handovers)
-    assert not leader._heirs
+    leader._clients.too_early = checks.TOO_EARLY_MAX
+    await here.until(lambda: len(offered) == 2 and not leader._handovers.waiting)
+    assert not leader._handovers._untried
     async with connect(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client:
         await client.put("a", "1")
     assert here.leading() is leader
@@ -894,9 +901,9 @@ async def test_a_leader_that_heard_nobody_for_a_moment_still_resigns(here, monke
     await here.start()
     leader = await here.leader()
     with monkeypatch.context() as paused:
-        paused.setattr(leader, "_is_heard", lambda _: False)
+        paused.setattr(leader._handovers, "_is_heard", lambda _: False)
         end_certificate(leader)
-        await here.until(lambda: leader._heirs_s > 0)
+        await here.until(lambda: leader._handovers._next_round_s > 0)
     await here.until(lambda: (led := here.leading()) is not None and led is not leader)
 
 
@@ -998,7 +1005,7 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
         flush(client)
 
     monkeypatch.setattr(ClientConnection, "flush", flush_noted)
-    monkeypatch.setattr(server, "ANSWERS_S_PER_TURN", SOON_S)  # whatever the machine is worth
+    monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", SOON_S)  # whatever the machine is worth
     await here.start()
     leader = await here.leader()
     me = leader.config.voter
@@ -1016,7 +1023,7 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
             sequence += 1
         rude.writer.close()
     one_answer = 5 * 200_000 + 1000
-    most = 2 * (server.ANSWERS_BYTES_PER_TURN + one_answer)  # reads local, and linearizable
+    most = 2 * (requests.ANSWERS_BYTES_PER_TURN + one_answer)  # reads local, and linearizable
     assert max(held) < most, "replies of one turn, in bytes"
 
 
@@ -1035,7 +1042,7 @@ async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatc
 
 
 async def test_a_turn_that_took_its_time_leaves_the_rest_to_the_next(here, monkeypatch):
-    monkeypatch.setattr(server, "ANSWERS_S_PER_TURN", 0.0)
+    monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 0.0)
     await here.start()
     leader = await here.leader()
     async with Asker(here.cluster, leader.config.voter) as client:
@@ -1415,9 +1422,9 @@ async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_
 
 async def test_a_changed_role_is_told_at_once_and_seldom(here, monkeypatch):
     """All other tips are put off for ever: what is heard is told because of the change."""
-    monkeypatch.setattr(server, "VOTER_TIP_MS", 10**9)
-    monkeypatch.setattr(server, "LEADER_TIP_MS", 10**9)
-    monkeypatch.setattr(server, "QUIET_TICKS", 10**9)
+    monkeypatch.setattr(publisher, "VOTER_TIP_MS", 10**9)
+    monkeypatch.setattr(publisher, "LEADER_TIP_MS", 10**9)
+    monkeypatch.setattr(publisher, "QUIET_TICKS", 10**9)
     with Overheard(here.cluster) as stream:
         await here.start()
         first = await here.leader()
@@ -1471,7 +1478,7 @@ async def test_a_flood_of_reports_is_heard_in_part_and_stops_no_write(here):
     seconds = int(time.monotonic() - started_s) + 2
     for voter in here.running.values():
         known = voter._roster.size(int(asyncio.get_running_loop().time() * 1000))
-        assert 0 < known <= seconds * server.REPORTS_HEARD_PER_S
+        assert 0 < known <= seconds * publisher.REPORTS_HEARD_PER_S
         assert voter.counters["report.too_many"] > 0
 
 
@@ -1534,7 +1541,7 @@ async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, mo
         if config.voter == leader.config.voter:
             raise InvariantViolation("I99: planted")
 
-    leader._spares.flush()  # of steps that were sound
+    leader._batcher.flush()  # of steps that were sound
     monkeypatch.setattr(server, "check_step", broken)
     monkeypatch.setattr(leader._transport, "send", lambda _, message: sent.append(message))
     tick = leader.state.tick

@@ -4,12 +4,14 @@
 from tests.mutants.tree import one
 
 ACCEPT_BATCHING = "voters/server/accept_batching.py"
-FEATURE_LEVELS = "voters/server/feature_levels.py"
+FEATURE_LEVELS = "voters/server/admin/feature_levels.py"
+HANDOVER = "voters/server/admin/handover.py"
 LEADERSHIP = "voters/server/leadership.py"
 LEASE_CLOCK = "voters/server/lease_clock.py"
 LISTENER_WAITS = "voters/server/listener_waits.py"
 PUBLISHER = "voters/server/publisher.py"
-RECONFIGURATION = "voters/server/reconfiguration.py"
+RECONFIGURATION = "voters/server/admin/reconfiguration.py"
+REQUESTS = "voters/server/requests.py"
 STARTUP = "voters/server/startup.py"
 VOTER = "voters/server/voter.py"
 
@@ -298,8 +300,8 @@ MUTANTS = (
     one(
         "replies-without-bounds",
         "the replies of one turn are bounded in bytes",
-        VOTER,
-        " or self._gateway.reply_bytes >= bytes_max\n",
+        REQUESTS,
+        " or clients.reply_bytes >= bytes_max\n",
         "\n",
         "voters/server/test_voter.py::test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once",
     ),
@@ -410,9 +412,9 @@ MUTANTS = (
     one(
         "leadership-goes-round-for-ever",
         "a leader that new clients cannot reach offers leadership once to each other voter",
-        VOTER,
-        "        if now_s >= self._heirs_s:\n",
-        "        if not self._heirs:\n",
+        HANDOVER,
+        "        if now_s >= self._next_round_s:\n",
+        "        if not self._untried:\n",
         "voters/server/test_voter.py::test_when_no_voter_can_serve_leadership_goes_round_once_and_stays",
     ),
     one(

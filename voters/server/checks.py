@@ -1,0 +1,168 @@
+"""The checks that a voter runs once a second: its seat, credentials, revocations and disk space."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from trex_paxos.core.access import REVOKED_KEY, revoked_serials, voter_name
+from trex_paxos.core.addresses import with_port
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.eras import ERA_SLOTS
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.paxos.state import Config, DiskRoom, State, voters_now
+from trex_paxos.core.wire.messages import Genesis
+from trex_paxos.runtime.certificate_expiry import Expiry
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.logs import LOG, log
+from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.net.clients import ClientServer
+
+TOO_EARLY_MAX: Final = 3
+"""If this many clients in a row have a certificate that is not valid yet, the voter assumes that
+its own clock is wrong."""
+
+
+class SeatCheck:
+    """Detects that this voter has no seat, so that it copies the log but does not vote."""
+
+    def __init__(
+        self, config: Config, state: State, seats: AddressBook, clients: ClientServer
+    ) -> None:
+        self._config = config
+        self._seats = seats
+        self._clients = clients
+        self._warned = False
+        first = state.genesis or Genesis((), ())
+        self._had_seat = (config.voter, config.incarnation) in zip(
+            first.voters, first.incarnations, strict=True
+        )
+
+    def run(self, state: State) -> None:
+        """Log once that the voter has no seat, and what to do. A voter that is far behind logs
+        nothing, because the slots that it lacks may give it a seat."""
+        chase = state.chase
+        if self._seats.mine:
+            self._warned, self._had_seat = False, state.eras is not None
+        elif not self._warned and (chase is None or chase.goal - state.fixed <= ERA_SLOTS):
+            self._warned = True
+            if self._had_seat:  # make its clients look up the current voters
+                for connection in list(self._clients.connections):
+                    connection.dismiss("no_seat")
+            why = self._advice(state)
+            log(logging.WARNING, "voter.seat.none", voter=self._config.voter, why=why)
+
+    def _advice(self, state: State) -> str:
+        me, seat = self._config.voter, self._seats.me
+        add = f"trex voters add {with_port(seat.host, seat.client_port)}"
+        id_is_taken = me in voters_now(self._config, state)
+        if self._had_seat and id_is_taken:
+            return f"Another disk now votes as voter {me}. Stop this process"
+        if self._had_seat:
+            return f"Voter {me} was removed and does not vote. Stop it, or undo it: {add}"
+        command = f"trex voters replace {me}" if id_is_taken else add
+        return f"Voter {me} copies the log and does not vote yet. Next: {command}"
+
+
+class CredentialCheck:
+    """Reloads the voter's credentials, and detects when they keep new clients from connecting."""
+
+    def __init__(self, voter: int, credentials: Credentials, clients: ClientServer) -> None:
+        self._voter = voter
+        self._credentials = credentials
+        self._clients = clients
+        self._expiry = Expiry(LOG, {"voter": voter})
+
+    def reload(self) -> None:
+        """Read the credential files again if they have changed. Unusable files are logged, and the
+        old credentials stay in use."""
+        try:
+            if self._credentials.refresh():
+                log(logging.INFO, "voter.credentials.read", voter=self._voter)
+        except ConfigError as error:
+            log(logging.ERROR, "voter.credentials.refused", voter=self._voter, why=str(error))
+
+    def why_unreachable(self) -> str:
+        """Why new clients cannot connect to this voter; "" if they can."""
+        why = self._expiry.look(self._credentials.holder)
+        if not why and self._clients.too_early >= TOO_EARLY_MAX:
+            why = (
+                "the certificates of new clients are not valid yet by the clock of this machine, "
+                "which may be slow"
+            )
+        return why
+
+
+class ChecksCertificates(Protocol):
+    """A part of the voter that authenticates other nodes by their certificates."""
+
+    def revoke(self, serials: frozenset[str]) -> None:
+        """Reject the certificates with these serial numbers from now on."""
+
+
+class RevocationCheck:
+    """Passes the replicated list of revoked certificates to ``parts`` whenever it changes."""
+
+    def __init__(
+        self, voter: int, credentials: Credentials, parts: Sequence[ChecksCertificates]
+    ) -> None:
+        self._voter = voter
+        self._credentials = credentials
+        self._parts = parts
+        self._text = "[]"
+        self._serials: frozenset[str] = frozenset()
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the voter's own certificate is on the list."""
+        return self._credentials.holder.serial in self._serials
+
+    def run(self, machine: Machine) -> None:
+        """Read the list from ``machine``. Only the metadata state machine has one."""
+        entry = (
+            machine.state.config.get(REVOKED_KEY) if isinstance(machine, MetadataMachine) else None
+        )
+        text = "[]" if entry is None else entry.value
+        if text == self._text:
+            return
+        self._text = text
+        try:
+            serials = revoked_serials(text)
+        except ConfigError as error:
+            log(logging.ERROR, "voter.revocation.unreadable", voter=self._voter, why=str(error))
+            return  # the previous list stays in force
+        self._serials = serials
+        for part in self._parts:
+            part.revoke(serials)
+        log(logging.INFO, "voter.revocation.read", voter=self._voter, certificates=len(serials))
+        if self.is_revoked:
+            why = (
+                "The certificate of this voter was revoked, so the others ignore it. Issue a new "
+                f"one with `trex cert renew {voter_name(self._voter)}` and copy its folder here"
+            )
+            log(logging.ERROR, "voter.certificate.revoked", voter=self._voter, why=why)
+
+
+class DiskCheck:
+    """Detects when the free space on the journal's disk crosses ``free_bytes_min``."""
+
+    def __init__(self, voter: int, free_bytes_min: int) -> None:
+        self._voter = voter
+        self._free_bytes_min = free_bytes_min
+
+    def run(self, state: State, free_bytes: int) -> DiskRoom | None:
+        """If the disk has become full, or is no longer full, log that and return the event for
+        the algorithm."""
+        has_room = free_bytes >= self._free_bytes_min
+        if has_room == state.has_room:
+            return None
+        log(
+            logging.INFO if has_room else logging.ERROR,
+            "voter.disk.has_room" if has_room else "voter.disk.full",
+            voter=self._voter,
+            free_bytes=free_bytes,
+            free_bytes_min=self._free_bytes_min,
+        )
+        return DiskRoom(has_room)

@@ -1,0 +1,172 @@
+"""Dispatch of client requests other than commands: reads, status and administration.
+
+Commands have their own queue, from which the voter's loop proposes them.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.paxos.state import Candidate, Event, Leader, State
+from trex_paxos.core.wire.frames import encode_body
+from trex_paxos.core.wire.messages import (
+    Answer,
+    AppliedWait,
+    Await,
+    AwaitEnd,
+    HandOverRequest,
+    LevelQuery,
+    LevelRequest,
+    Query,
+    RefusalReason,
+    Renew,
+    SessionQuery,
+    SnapshotNow,
+    Status,
+    StatusRequest,
+    Submit,
+    VoterRequest,
+)
+from trex_paxos.voters.net.clients import ClientServer
+from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
+from trex_paxos.voters.server.admin.handover import HandOvers
+from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.leadership import (
+    READS_MAX,
+    Caller,
+    Leadership,
+    Read,
+    Refuse,
+    Reply,
+    answer_query,
+)
+from trex_paxos.voters.server.listener_waits import ListenerWaits
+from trex_paxos.voters.server.replica import Replica
+
+ANSWERS_S_PER_TURN: Final = 0.005
+"""Time, in seconds, that one turn may spend on requests, and again on linearizable reads. The rest
+waits for the next turn, so that a series of large replies cannot delay votes."""
+ANSWERS_BYTES_PER_TURN: Final = 4 << 20
+"""The same limit in bytes of replies. All replies of one turn are in memory at the same time."""
+
+
+def answer_budget(clients: ClientServer) -> Callable[[], bool]:
+    """Start a budget of time and bytes for replies. Call the returned function after each reply:
+    it returns True once the budget is used up."""
+    until_s = time.monotonic() + ANSWERS_S_PER_TURN
+    bytes_max = clients.reply_bytes + ANSWERS_BYTES_PER_TURN
+    return lambda: time.monotonic() >= until_s or clients.reply_bytes >= bytes_max
+
+
+class RequestDispatcher:
+    """Answers the requests in ``clients.others``, or passes them to the object that will.
+
+    ``fold`` runs an event through the algorithm at once and returns the new state.
+    """
+
+    def __init__(
+        self,
+        clients: ClientServer,
+        replica: Replica,
+        *,
+        handovers: HandOvers,
+        reconfiguration: Reconfiguration,
+        levels: LevelRaiser,
+        listener_waits: ListenerWaits,
+        status: Callable[[int], Status],
+        refuse: Refuse,
+        fold: Callable[[Event], State],
+    ) -> None:
+        self.deferred_reads: list[tuple[Caller, Read]] = []
+        """Reads that arrived during an election, or were left over when a leadership ended."""
+        self.snapshot_requests: list[Reply] = []
+        """The callbacks of requests for a snapshot, until the turn has applied what is fixed."""
+        self._clients = clients
+        self._replica = replica
+        self._handovers = handovers
+        self._reconfiguration = reconfiguration
+        self._levels = levels
+        self._listener_waits = listener_waits
+        self._status = status
+        self._refuse = refuse
+        self._fold = fold
+
+    def dispatch(self, state: State, leadership: Leadership | None) -> bool:
+        """Handle queued requests. Returns True if the budget of this turn was used up, so that
+        another turn is needed."""
+        others = self._clients.others
+        used_up = answer_budget(self._clients)
+        while others:
+            client, request = others.take()
+            if not client.open:
+                continue
+            match request:
+                case StatusRequest():
+                    client.reply(self._status(request.id))
+                case Query(linearizable=False):
+                    answer_query(self._replica, client, request, self._refuse)
+                case Query() | SessionQuery() | Renew() | Await() | AwaitEnd():
+                    self._take_read(state, leadership, client, request)
+                case HandOverRequest():
+                    state = self._hand_over(state, client, request)
+                case SnapshotNow():
+                    self.snapshot_requests.append(self._reply_to(client, request.id))
+                case VoterRequest():
+                    self._reconfiguration.take(client, request)
+                case LevelQuery():
+                    body = encode_body(self._levels.view())
+                    client.reply(Answer(request.id, self._replica.applied, body))
+                case LevelRequest():
+                    self._levels.take(client, request)
+                case AppliedWait():
+                    self._listener_waits.take(client, request)
+                case Submit():
+                    raise AssertionError("commands have their own queue")
+            if used_up():
+                return True
+        return False
+
+    def retry_reads(self, state: State, leadership: Leadership | None) -> None:
+        """Handle ``deferred_reads`` again, after the election has ended."""
+        reads, self.deferred_reads = self.deferred_reads, []
+        for caller, request in reads:
+            self._take_read(state, leadership, caller, request)
+
+    def take_snapshot_requests(self) -> list[Reply]:
+        """Remove and return ``snapshot_requests``."""
+        waiting, self.snapshot_requests = self.snapshot_requests, []
+        return waiting
+
+    def _take_read(
+        self, state: State, leadership: Leadership | None, caller: Caller, request: Read
+    ) -> None:
+        role = state.role
+        if isinstance(role, Candidate) and len(self.deferred_reads) < READS_MAX:
+            self.deferred_reads.append((caller, request))
+        elif leadership is None or not isinstance(role, Leader):
+            if not isinstance(request, AwaitEnd):  # only a leader has watches to cancel
+                self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
+        else:
+            leadership.take_read(state, role, caller, request)
+
+    def _hand_over(self, state: State, caller: Caller, request: HandOverRequest) -> State:
+        """Start a hand-over, or refuse it. Returns the state afterwards."""
+        if not isinstance(state.role, Leader):
+            self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
+            return state
+        if why := self._handovers.why_invalid(state, request.to):
+            self._refuse(caller, request.id, RefusalReason.MALFORMED, why)
+            return state
+        reply = self._reply_to(caller, request.id)
+        return self._fold(self._handovers.start(state, request.to, reply))
+
+    def _reply_to(self, caller: Caller, request_id: int) -> Reply:
+        def reply(done: bool, detail: str) -> None:
+            if done:
+                caller.reply(Answer(request_id, self._replica.applied, encode_body(detail)))
+            else:
+                self._refuse(caller, request_id, RefusalReason.MALFORMED, detail)
+
+        return reply
