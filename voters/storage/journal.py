@@ -420,11 +420,6 @@ class Journal:
         return self._done
 
     @property
-    def is_idle(self) -> bool:
-        """Whether all that was submitted is durable."""
-        return self._waiting is None and self._done == self._handed
-
-    @property
     def identity(self) -> Identity:
         """Cluster, voter, incarnation and boot number."""
         return self._identity

@@ -158,6 +158,11 @@ def test_each_boot_raises_the_boot_number_and_opens_a_segment(directory: Path) -
     assert all(segment.stopped for segment in found.segments)
 
 
+def is_idle(journal: Journal) -> bool:
+    """Whether everything that was submitted is durable."""
+    return journal._waiting is None and journal.synced == journal._handed
+
+
 def test_submit_while_a_sync_is_under_way_joins_the_next_batch(directory: Path) -> None:
     disk = GatedDisk()
     writer = Writer(opened(directory, disk))
@@ -168,10 +173,10 @@ def test_submit_while_a_sync_is_under_way_joins_the_next_batch(directory: Path) 
     third = writer.submit(*writer.records(1))
     assert second == third == first + 1, "appended during one sync: one batch"
     assert journal.completed() == 0
-    assert (first, journal.is_idle) == (1, False)
+    assert (first, is_idle(journal)) == (1, False)
     disk.release()
     await_batch(journal, third)
-    assert (journal.completed(), journal.is_idle) == (2, True)
+    assert (journal.completed(), is_idle(journal)) == (2, True)
     assert writer.journal.syncs == 2
     p50, p99 = writer.journal.sync_percentiles_us()
     assert p50 > 0
