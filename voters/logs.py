@@ -1,4 +1,4 @@
-"""The log of a voter and its archive process."""
+"""The logger of a voter and its archive process."""
 
 from __future__ import annotations
 

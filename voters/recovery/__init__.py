@@ -1,1 +1,1 @@
-"""Offline tools that make a new cluster out of backups or of the disks that are left."""
+"""Offline tools that create a new cluster from backups or from surviving disks."""

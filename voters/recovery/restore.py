@@ -1,10 +1,9 @@
-"""A new life: the snapshot that the voters of a new cluster begin with, out of what is left of an
-old one.
+"""Restoring: building a new cluster's initial snapshot (its *life*) from the data of an old one.
 
-It holds the state and the sessions of the old cluster, so that a command that is sent again is
-applied once. Its slot is above all that the old cluster can have told anybody. Its chain is made of
-the new cluster's id, that slot, and the data: voters that begin with different data do not form a
-cluster.
+The snapshot holds the old cluster's state and sessions, so a retried command is still applied only
+once. Its slot is above every slot that the old cluster can have reported. Its chain is computed
+from the new cluster's id, that slot and the data, so voters that start with different data cannot
+form a cluster.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 LIFE_FILE: Final = "life.seed"
-"""What `trex init --seed` writes beside the cluster file."""
+"""The seed file that `trex init --seed` writes beside the cluster file."""
 
 
 class Life(msgspec.Struct, frozen=True):
@@ -44,7 +43,8 @@ class Life(msgspec.Struct, frozen=True):
 
 
 def first_life(merged: Merged, machine: Machine | None = None) -> Replica:
-    """What ``merged`` comes to, applied. Raises ``TooOld``, and what the machine raises."""
+    """A replica with the snapshot and the values of ``merged`` applied. Raises ``TooOld``, and
+    whatever the state machine raises."""
     newest = merged.newest.snapshot
     replica = Replica(machine or MetadataMachine(), newest.chain)
     replica.restore(newest)
@@ -56,7 +56,8 @@ def first_life(merged: Merged, machine: Machine | None = None) -> Replica:
 
 
 def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator[bytes]:
-    """The seed of ``cluster``, which goes on above ``slot`` with the state of ``replica``."""
+    """Encode the seed of ``cluster``, which continues after ``slot`` with the state of
+    ``replica``."""
 
     def capture(chain: bytes) -> Capture:
         captured = replica.capture()
@@ -88,8 +89,8 @@ def read_life(path: Path, cluster: ClusterConfig) -> Life:
 
 
 def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | None = None) -> int:
-    """Make the journal of a new voter, and the snapshot that it begins with, if any; returns its
-    incarnation. Raises ``JournalError`` if there is a journal, and ``OSError``."""
+    """Create the journal of a new voter and its initial snapshot, if any. Returns its incarnation.
+    Raises ``JournalError`` if a journal exists, and ``OSError``."""
 
     def begin() -> None:
         snapshots = Snapshots(paths.snapshots)

@@ -1,8 +1,8 @@
-"""Salvaging a voter: all that its files still say, as a seed for a new cluster.
+"""Salvaging: saving the data in a voter's files as a seed for a new cluster.
 
-The voter must be stopped. Nothing in its folders is changed, so a copy that can only be read will
-do. What was accepted above the newest fixed slot goes with the seed: ``trex_core.seed`` puts it
-together with what other voters accepted.
+The voter must be stopped. Its folders are not changed, so a read-only copy is enough. The seed
+includes the values accepted above the newest fixed slot. ``trex_core.seed`` merges them with those
+that other voters accepted.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ from trex_paxos.voters.storage.snapshots import (
 )
 
 CHAINS_MAX: Final = SNAPSHOT_SLOTS
-"""Of so many newest slots the chain is kept, to be compared with that of other voters."""
+"""Number of recent slots whose chain values are kept, for comparison with other voters."""
 
 
 class Salvaged(msgspec.Struct, frozen=True):
-    """What was found: the newest fixed slot, how many more were accepted, and what is wrong with
-    each newer snapshot, which was not used."""
+    """The result of salvaging: the newest fixed slot, the number of accepted slots above it, and
+    the damage of each newer snapshot that could not be used."""
 
     fixed: int
     accepted: int
@@ -57,10 +57,10 @@ def salvage(
     out: Path,
     machine: Machine | None = None,
 ) -> Salvaged:
-    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``. A voter
-    that was told to stop for good has an old copy of its disk, and counts in no majority. Raises
-    :class:`JournalError` when the voter runs or its journal is missing or damaged, ``OSError``, and
-    what the machine raises."""
+    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``. A fenced
+    voter has an outdated copy of its disk, so its seed does not count towards a majority. Raises
+    :class:`JournalError` if the voter is running or its journal is missing or damaged, ``OSError``,
+    and whatever the state machine raises."""
     state = first_state(cluster.cluster_id_bytes)
     replica = Replica(machine or MetadataMachine(), state.chain)
     with _stopped(paths.journal):

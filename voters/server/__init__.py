@@ -1,2 +1,2 @@
-"""A running voter: the loop around ``paxos.step``, and what a leader keeps. Start with
-``voter``."""
+"""The running voter: the loop around ``paxos.step``, and the state that a leader keeps. Start
+reading at ``voter``."""

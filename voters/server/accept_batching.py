@@ -1,18 +1,18 @@
-"""Fewer, larger Accepts for the followers that a commit does not need.
+"""Batching of Accepts for the followers that a commit does not need.
 
-A commit waits for the quickest majority. The other followers are *spare*: each Accept costs them a
-sync, and the leader a vote to read, and none of it makes the commit earlier. So while Accepts
-follow each other closely, those for spare followers are held until the next tick and leave as one.
+A commit waits for the fastest majority. The other followers are *spare*: each Accept costs them a
+sync and costs the leader a vote to read, without making the commit faster. So while Accepts follow
+each other closely, those for spare followers are held until the next tick and sent as one.
 
-Who is spare follows from the newest commit. If a needed follower fails, one commit waits for that
-tick, and the follower whose vote decided it is needed from then on.
+The latest commit determines which followers are spare. If a needed follower fails, one commit waits
+for that tick, and the follower whose vote decided it is needed from then on.
 
-Meanwhile the Accepts for needed followers all carry the tip of the first of them, so that these
-followers learn what is fixed once a tick too, and not on the way of each vote.
+Between two ticks, all Accepts for needed followers carry the tip of the first one. These followers
+therefore also learn of fixed slots once a tick, and that work does not delay each vote.
 
-This cannot harm safety: any network may delay messages, a merged Accept proposes the same values in
-the same slots under the same ballot, and a tip stays true. No sockets and no clock: calls are given
-the time.
+This is safe: any network may delay messages, a merged Accept proposes the same values in the same
+slots under the same ballot, and an old tip stays true. The module uses no sockets and no clock:
+callers pass in the time.
 """
 
 from __future__ import annotations
@@ -32,32 +32,32 @@ from trex_paxos.core.wire.messages import (
 )
 
 BUSY_S: Final = 0.020
-"""An Accept is held only if it follows the one before within so many seconds."""
+"""An Accept is held only if it follows the previous one within this many seconds."""
 
 
 class AcceptBatcher:
-    """What a leader sends to others passes through here, and reaches ``send`` in its order.
-    :meth:`flush` is to be called at each tick."""
+    """Passes a leader's messages on to ``send`` in order, and holds back Accepts for spare
+    followers. Call :meth:`flush` at each tick."""
 
     def __init__(self, send: Callable[[int, PeerMessage], None]) -> None:
         self._send = send
         self._ballot = NO_BALLOT
         self._needed: tuple[int, ...] = ()
-        """Whose votes decided the newest commit, which was under that ballot."""
+        """The voters whose votes decided the latest commit, which was under ``_ballot``."""
         self._newest: Accept | None = None
         self._busy_until_s = 0.0
         self._may_hold = False
         """Whether the newest Accept may be held."""
         self._held: dict[int, list[Accept]] = {}
         self._slots = self._bytes = 0
-        """Of the Accepts since the last flush."""
+        """Totals of the Accepts since the last flush."""
         self._tip: Tip | None = None
-        """Of the first of them."""
+        """The tip of the first of those Accepts."""
         self._with_old_tip: Accept
         """The newest Accept with that tip."""
 
     def decided(self, role: Leader, voter: int) -> None:
-        """The vote of ``voter`` has fixed the oldest flight of ``role``."""
+        """Record that the vote of ``voter`` has fixed the oldest flight of ``role``."""
         self._ballot, self._needed = role.ballot, (*role.flights[0].votes, voter)
 
     def send(self, to: int, message: PeerMessage, now_s: float) -> None:
@@ -106,7 +106,7 @@ class AcceptBatcher:
         return self._may_hold and now_s < self._busy_until_s
 
     def flush(self) -> None:
-        """Send all that is held."""
+        """Send all held Accepts."""
         held, self._held = self._held, {}
         self._slots = self._bytes = 0
         self._tip = None

@@ -1,6 +1,6 @@
-"""The archive process of a voter, as the voter sees it: how it is started, and what it is told.
+"""Starting a voter's archive process, and sending it its settings.
 
-A voter works without its archive; only followers cannot catch up from it meanwhile.
+A voter keeps working while its archive is down, but other nodes cannot catch up from it.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from trex_paxos.voters.net.frame_server import port_in_time
 
 
 async def check_port(entry: VoterEntry) -> None:
-    """Raise ``StartError`` if the archive's port cannot be bound: one clear error of the voter,
-    instead of an archive that is started again and again."""
+    """Raise ``StartError`` if the archive's port cannot be bound. The voter then fails with one
+    clear error, instead of restarting its archive forever."""
     key = f"voters: archive_port of voter {entry.id}"
     (await port_in_time(entry.bind_host, entry.archive_port, key)).close()
 
 
 class ArchiveChild(Supervisor):
-    """The archive process of one voter. ``run`` keeps it running. Who uses ``pair`` closes it."""
+    """The supervisor of one voter's archive process; ``run`` keeps the process running. The user of
+    ``pair`` must close it."""
 
     def __init__(self, setup: ArchiveSetup) -> None:
         self.pair: Final = ArchiveChannel()
@@ -32,21 +33,21 @@ class ArchiveChild(Supervisor):
         options = ("--setup", setup.encode(), "--pair", str(end))
         module = "trex_paxos.voters.archive"
         self.monitors: Final = bool(setup.site.fds)
-        """Whether it serves metrics and health, so that the voter reports to it."""
+        """Whether the archive serves metrics and health, and so needs the voter's reports."""
         fields = {"voter": setup.voter}
         super().__init__((module, *options), LOG, "voter.archive", fields, (end, *setup.site.fds))
-        self._told = ArchiveSettings()
-        self.tell(self._told.encode())
+        self._settings = ArchiveSettings()
+        self.tell(self._settings.encode())
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """Tell it the revoked certificates, now and at each start."""
-        self._say(ArchiveSettings(tuple(sorted(serials)), self._told.archives))
+        """Send the archive the revoked certificates, now and after each restart."""
+        self._update(ArchiveSettings(tuple(sorted(serials)), self._settings.archives))
 
     def use_archives(self, archives: Mapping[int, Places]) -> None:
-        """Tell it where those of the other voters are, now and at each start."""
-        self._say(ArchiveSettings(self._told.revoked, dict(archives)))
+        """Send the archive the addresses of the other archives, now and after each restart."""
+        self._update(ArchiveSettings(self._settings.revoked, dict(archives)))
 
-    def _say(self, told: ArchiveSettings) -> None:
-        if told != self._told:
-            self._told = told
-            self.tell(told.encode())
+    def _update(self, settings: ArchiveSettings) -> None:
+        if settings != self._settings:
+            self._settings = settings
+            self.tell(settings.encode())

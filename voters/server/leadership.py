@@ -1,15 +1,15 @@
-"""One leadership: all that a voter keeps only while it leads under one ballot.
+"""The state that a voter keeps only while it leads under one ballot.
 
-A :class:`Leadership` is made when the voter begins to lead, and is dropped whole when that ends. It
-holds who waits for a proposed command, a linearizable read or the renewal of a lease, and the lease
-clock. It does not run the algorithm: what is to be proposed or begun is returned as an event, which
-the voter's loop folds in.
+A :class:`Leadership` is created when the voter becomes leader, and dropped when it stops leading.
+It holds the pending commands, linearizable reads and lease renewals, and the lease clock. It does
+not run the algorithm: it returns proposals and heartbeat rounds as events, and the voter's loop
+applies them.
 
-A linearizable read, or a lease renewal, is answered once a heartbeat round begun after its arrival
-is acknowledged by an accept quorum, everything recovered by this leadership is fixed, and what was
-fixed at its arrival is applied.
+A linearizable read or a lease renewal is answered when three conditions hold: an accept quorum has
+acknowledged a heartbeat round that began after the request arrived, all slots that this leader
+recovered are fixed, and all slots that were fixed when the request arrived are applied.
 
-Who asks is a :class:`Caller`: a client's connection, or any other front end.
+The sender of a request is a :class:`Caller`: a client's connection, or any other front end.
 """
 
 from __future__ import annotations
@@ -54,49 +54,49 @@ from trex_paxos.voters.server.status import percentiles_us, wall_ms
 from trex_paxos.voters.server.watches import Watches
 
 READS_MAX: Final = 8192
-"""Most reads and renewals waiting for a heartbeat round; further ones are refused as busy."""
+"""Maximum number of reads and renewals waiting for a heartbeat round. More are refused as busy."""
 READS_BYTES_MAX: Final = 16 << 20
-"""The same in bytes of what they ask."""
+"""The same limit in bytes of those requests."""
 ROUNDS_IN_FLIGHT_MAX: Final = 2
-"""Most heartbeat rounds begun for reads and not yet acknowledged; later reads share the next."""
+"""Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
-"""Most leases proposed for expiry at once."""
+"""Maximum number of lease expiries proposed at once."""
 ROOM_ACK_HEARTBEATS: Final = 4
-"""A voter whose newest answer is older than this many heartbeats is not counted as having room."""
+"""A voter counts as having free disk space only if it answered within this many heartbeats."""
 COMMIT_SAMPLES: Final = 512
-"""The newest proposals (each of one slot or more) of which commit times are told."""
+"""Number of recent proposals (of one or more slots each) used for the commit time percentiles."""
 _SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
 
 Read: TypeAlias = Query | SessionQuery | Renew | Await | AwaitEnd
-"""What is answered once a heartbeat round begun later is acknowledged."""
+"""A request that is answered only after a later heartbeat round has been acknowledged."""
 Reply: TypeAlias = Callable[[bool, str], None]
 """Callback for an administrative request. It gets True and the result, or False and the reason."""
 
 
 class Caller(Protocol):
-    """Who sent a request and waits for the reply."""
+    """The sender of a request, which waits for the reply."""
 
     @property
     def open(self) -> bool:
-        """Whether a reply can still reach it."""
+        """Whether a reply can still reach the caller."""
 
     @property
     def holder(self) -> Holder:
-        """Whose certificate the request came under."""
+        """The holder of the certificate with which the request was sent."""
 
     def reply(self, message: ClientReply) -> None:
-        """Give it a reply."""
+        """Send the caller a reply."""
 
 
 class Refuse(Protocol):
-    """Answers a request with a refusal, which also says who leads."""
+    """A callback that refuses a request. The refusal also names the current leader."""
 
     def __call__(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
         """``reason`` is one of ``RefusalReason``."""
 
 
 def answer_query(replica: Replica, caller: Caller, request: Query, refuse: Refuse) -> None:
-    """Answer a read from what is applied here."""
+    """Answer a read from the local replica."""
     try:
         body = replica.query(request.query)
     except QueryFailed as error:
@@ -107,7 +107,7 @@ def answer_query(replica: Replica, caller: Caller, request: Query, refuse: Refus
 
 
 class _Read(msgspec.Struct):
-    """A request that waits for a heartbeat round begun after ``after_beat`` and for ``applied``."""
+    """A read that waits for a heartbeat round after ``after_beat``, and for slot ``applied``."""
 
     caller: Caller
     request: Read
@@ -116,7 +116,8 @@ class _Read(msgspec.Struct):
 
 
 class Leadership:
-    """What the voter that leads as ``role`` owes to its callers. ``clock`` tells seconds."""
+    """The pending requests and the lease clock of the leader ``role``. ``clock`` returns
+    seconds."""
 
     def __init__(
         self,
@@ -128,22 +129,24 @@ class Leadership:
         clock: Callable[[], float],
         took: Callable[[int, int], None] = lambda _us, _commits: None,
     ) -> None:
-        """``took`` is given how long commits took, in microseconds, and how many did."""
+        """``took`` is called with a commit time in microseconds and the number of slots it
+        covers."""
         self.ballot: Final = role.ballot
         self.barrier: Final = max(role.barrier, role.next_slot - 1)
-        """What this leadership recovered, which must be fixed before it may answer a read."""
+        """The last slot that this leader recovered. It must be fixed before any read is
+        answered."""
         self.pending: Final[dict[int, tuple[Caller, int, bytes]]] = {}
-        """By slot: who waits for it, the id of the request, and the value proposed for it."""
+        """Proposed commands by slot: the caller, the request id and the proposed value."""
         self.reads: Final[deque[_Read]] = deque()
         self.reads_bytes = 0
         self.renewals: Final[list[_Read]] = []
-        """Those that wait until this leadership counts leases."""
+        """Renewals that wait for this leader's lease clock to start."""
         self.awaits: Final[Watches[Caller]] = Watches()
-        """Who waits for a change of a row."""
+        """Pending watch requests."""
         self.leases: LeaseClock | None = None
         self.lease_session = 0
         self.commit_figures_us = (0, 0)
-        """How long the newest commits took when last measured: median and 99th percentile."""
+        """Median and 99th percentile of recent commit times, as of the last :meth:`measure`."""
         self._config = config
         self._heartbeat_ms = heartbeat_ms
         self._replica = replica
@@ -156,9 +159,8 @@ class Leadership:
         self._commits_us: deque[tuple[int, int]] = deque(maxlen=COMMIT_SAMPLES)
 
     def end(self) -> list[tuple[Caller, Read]]:
-        """This voter does not lead under this ballot any more: refuse who waits for a command.
-        Returns the reads that wait, and who waits for a change; another leadership may answer
-        them."""
+        """End this leadership and refuse the pending commands. Returns the pending watches and
+        reads, which a later leadership may answer."""
         for caller, request_id, _ in self.pending.values():
             self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
         reads = [(read.caller, read.request) for read in (*self.renewals, *self.reads)]
@@ -167,7 +169,7 @@ class Leadership:
     # --- commands ---------------------------------------------------------------------------
 
     def quorum_has_room(self, state: State, role: Leader) -> bool:
-        """Whether the disks of an accept quorum have room for more."""
+        """Whether the voters with free disk space form an accept quorum."""
         if state.has_room and all(ack.has_room for ack in role.acks):
             return True
         fresh = state.tick - ROOM_ACK_HEARTBEATS * self._config.heartbeat_ticks
@@ -179,18 +181,18 @@ class Leadership:
     def propose(
         self, role: Leader, expired: Iterable[int], submits: Iterable[tuple[Caller, Submit]]
     ) -> Propose | None:
-        """What to propose: the expiry of leases, and the commands submitted. Those that cannot be
-        proposed are refused."""
+        """Build one proposal from the expired leases and the submitted commands. Commands that
+        cannot be proposed are refused."""
         time_ms, traced = wall_ms(), LOG.isEnabledFor(logging.DEBUG)
         values: list[bytes] = []
         for lease in expired:
             command = encode_command(LeaseExpire(lease))
             value = Value(Kind.ENGINE, role.ballot, time_ms, self.lease_session, command=command)
             values.append(encode_value(value))
-        allowed: tuple[Caller, int] | None = None  # the commands of a session come in a row
+        allowed: tuple[Caller, int] | None = None  # a session's commands are usually adjacent
         for caller, submit in submits:
             if not caller.open:
-                continue  # never proposed: who asked is gone, and will ask again elsewhere
+                continue  # not proposed: the client has disconnected and will retry elsewhere
             if submit.kind not in _SUBMITTED:
                 detail = f"kind {submit.kind} cannot be submitted"
                 self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
@@ -200,7 +202,8 @@ class Leadership:
             if submit.kind == Kind.OPEN:
                 command = caller.holder.grant.name.encode()
             elif allowed != (caller, submit.session):
-                # An OPEN that is under way is nobody's yet; one that is not proposed expires.
+                # An OPEN in flight has no owner yet. A session that was never proposed counts as
+                # expired.
                 if self._replica.applied < submit.session < slot:
                     detail = f"session {submit.session} is not open yet. Try again"
                     self._refuse(caller, submit.id, RefusalReason.BUSY, detail)
@@ -235,8 +238,8 @@ class Leadership:
         return Propose(tuple(values))
 
     def applied(self, slot: int, value: bytes, delivered: Delivered | None) -> None:
-        """Answer who waits for ``slot``, where ``value`` was fixed and applied, or for a change of
-        what it changed."""
+        """Handle ``value`` having been applied in ``slot``: reply to the caller that waits for the
+        slot, and wake the watches on the rows that it changed."""
         if self.awaits:
             for caller, request in self.awaits.changed(self._replica.rows_changed()):
                 self.reads.appendleft(_Read(caller, request, 0, slot))
@@ -250,8 +253,8 @@ class Leadership:
             self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
 
     def committed(self, fixed: int) -> float | None:
-        """Note how long the proposals took that are fixed by now, all up to ``fixed``. Returns when
-        the last of them was proposed, by the monotonic clock; None if there is none."""
+        """Record the commit times of the proposals up to slot ``fixed``. Returns the monotonic time
+        at which the last of them was proposed, or None if there is none."""
         proposed, at_s = self._proposed, None
         while proposed and proposed[0][0] <= fixed:
             _, slots, at_s = proposed.popleft()
@@ -261,13 +264,13 @@ class Leadership:
         return at_s
 
     def measure(self) -> None:
-        """Renew ``commit_figures_us``."""
+        """Recompute ``commit_figures_us``."""
         self.commit_figures_us = percentiles_us(self._commits_us)
 
     # --- reads ------------------------------------------------------------------------------
 
     def take_read(self, state: State, role: Leader, caller: Caller, request: Read) -> None:
-        """Have a read or a renewal wait until :meth:`answer_reads` may answer it."""
+        """Queue a read or a renewal for :meth:`answer_reads`, or refuse it."""
         size = bytes_of(request)
         waiting = len(self.reads) + len(self.renewals)
         if waiting >= READS_MAX or self.reads_bytes + size > READS_BYTES_MAX:
@@ -287,7 +290,7 @@ class Leadership:
         self.reads_bytes += size
 
     def next_round(self, role: Leader) -> Beat | None:
-        """A new heartbeat round, if some read came after the newest one began."""
+        """The event for a new heartbeat round, if a read arrived after the latest round began."""
         if (
             self.reads
             and self.reads[-1].after_beat == role.beat
@@ -297,10 +300,10 @@ class Leadership:
         return None
 
     def answer_reads(self, role: Leader, enough: Callable[[], bool]) -> bool:
-        """Answer the reads that may be; ``enough`` is asked after each. True: it said so, and the
-        others wait for the next turn."""
+        """Answer the reads that are ready, and call ``enough`` after each. If it returns True, stop
+        and return True: the remaining reads need another turn."""
         counts = self.leases is not None or not self._replica.lease_times_ms()
-        if counts:  # those that waited for that came first
+        if counts:  # the renewals that waited for the lease clock arrived first
             self.reads.extendleft(reversed(self.renewals))
             self.renewals.clear()
         while self.reads:
@@ -344,7 +347,7 @@ class Leadership:
         caller.reply(Answer(request.id, self._replica.applied, body))
 
     def _wait(self, caller: Caller, request: Await) -> None:
-        """Have a request wait until its row changes."""
+        """Register a watch, which waits until its row changes."""
         if self.awaits.is_full(caller):
             detail = "too many clients wait for changes"
             self._refuse(caller, request.id, RefusalReason.BUSY, detail)
@@ -357,21 +360,26 @@ class Leadership:
         return int(self._clock() * 1000)
 
     def _renew(self, request: Renew) -> tuple[int, ...]:
-        """Give leases their full time; those that are alive. At a renewal's arrival, and again when
-        it is answered: meanwhile what was recovered of an earlier leader may have granted or ended
-        some. A new leader gives all their full time once its clock starts, later than this."""
+        """Reset leases to their full time to live, and return those that are alive. Called when a
+        renewal arrives and again when it is answered, because slots recovered from an earlier
+        leader may have granted or ended leases in between. If the clock has not started yet, it
+        will give every lease its full time when it does."""
         times_ms = self._replica.lease_times_ms() or {}
         if self.leases is None:
             return tuple(lease for lease in dict.fromkeys(request.leases) if lease in times_ms)
         return self.leases.renew(request.leases, times_ms, self._now_ms())
 
     def open_lease_session(self, state: State, role: Leader) -> Propose | None:
-        """Once for each leadership, before it counts or renews leases: to open the leader's session
-        ends that of the one before, whose expiries may still lie unfixed with a voter that took no
-        part in this election. The next may recover them, after this one renewed the lease."""
+        """The proposal that opens this leader's session, if it is due. Each leader needs one before
+        it times or renews leases.
+
+        Opening it ends the previous leader's session, and so voids that leader's expiries. Such an
+        expiry may still be accepted but not fixed at a voter that took no part in this election. A
+        later leader could recover it after this one has renewed the lease.
+        """
         if (
             self.leases is not None
-            or self.lease_session >= role.counted  # under way; what was learned is another's
+            or self.lease_session >= role.counted  # in flight; a learned slot is another leader's
             or self._replica.applied < self.barrier
             or not self._replica.lease_times_ms()
             or window_left(state)[0] == 0
@@ -383,8 +391,8 @@ class Leadership:
         return Propose((encode_value(value),))
 
     def expired_leases(self, role: Leader) -> tuple[int, ...]:
-        """Advance the lease clock; the leases that are to be expired now. What of them is not
-        proposed is to be given back with :meth:`keep_leases`."""
+        """Advance the lease clock and return the leases that are due to expire. Pass those that are
+        not proposed to :meth:`keep_leases`."""
         if role.beat_acked == self._lease_round:
             return ()
         if self.leases is None and not (
@@ -398,7 +406,7 @@ class Leadership:
         if self.leases is None:
             self.leases = LeaseClock(self._heartbeat_ms, times_ms, now_ms)
             self._reconcile_ms = now_ms
-        elif now_ms - self._reconcile_ms >= self._heartbeat_ms:  # later is longer, hence safe
+        elif now_ms - self._reconcile_ms >= self._heartbeat_ms:  # late only extends leases: safe
             self.leases.reconcile(times_ms, now_ms)
             self._reconcile_ms = now_ms
         self._lease_round = role.beat_acked
@@ -406,6 +414,6 @@ class Leadership:
         return self.leases.expire(EXPIRIES_PER_TURN)
 
     def keep_leases(self, expired: tuple[int, ...]) -> None:
-        """The expiry of these was not proposed: they may live on, or expire later."""
+        """Take back leases whose expiry was not proposed. They may be renewed, or expire later."""
         if expired and self.leases is not None:
             self.leases.give_up(expired)

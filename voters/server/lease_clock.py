@@ -1,22 +1,22 @@
-"""The leader's lease clock: when a lease has run out.
+"""The leader's lease clock, which decides when a lease has expired.
 
-Pure: the caller passes in the time and the heartbeat rounds that an accept quorum acknowledged.
-Rules (DESIGN §7):
+The module is pure: the caller passes in the time, and the heartbeat rounds that an accept quorum
+has acknowledged. Rules (DESIGN §7):
 
-1. The clock advances only when a *newer* heartbeat round was acknowledged by an accept quorum, and
-   then by the real time since the last advance, but never by more than ADVANCE_HEARTBEATS_MAX
-   heartbeat intervals.  So a leader that is paused or cut off prolongs leases; it never shortens
-   one.
-2. A new leader gives every lease its full time again, once its own session is open: that voids
-   every expiry of an earlier leader that is not fixed yet (``sessions.LEADER``).  Until then it
-   answers no renewal, or such an expiry could be recovered later and end what was renewed.
-3. A renewal counts from its arrival here, which is later than its sending; it is answered once a
-   round begun after its arrival is acknowledged, so a deposed leader renews nothing.
-4. A lease that was proposed for expiry is not renewed any more: it is dead unless the proposal is
-   given up (:meth:`LeaseClock.give_up`) before it was ever sent.
+1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. It then
+   advances by the real time since the last advance, but by at most ADVANCE_HEARTBEATS_MAX heartbeat
+   intervals. So a paused or disconnected leader extends leases, and never shortens one.
+2. A new leader resets every lease to its full time once its own session is open. Opening that
+   session voids every expiry of an earlier leader that is not fixed yet (``sessions.LEADER``).
+   Until then the leader answers no renewal, because such an expiry could be recovered later and end
+   a renewed lease.
+3. A renewal counts from its arrival at the leader, which is after the client sent it. It is
+   answered once a later heartbeat round is acknowledged, so a deposed leader renews nothing.
+4. A lease whose expiry was proposed can no longer be renewed, unless the proposal is withdrawn
+   (:meth:`LeaseClock.give_up`) before it was ever sent.
 
-No wall clock is read and nothing here is replicated: what ends a lease is the command that the
-leader proposes, and that alone.
+No wall clock is read, and nothing here is replicated. A lease ends only through the command that
+the leader proposes.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 ADVANCE_HEARTBEATS_MAX: Final = 2
-"""Most heartbeat intervals that one advance may count. With one, each round that is a little late
-would prolong all leases: on a busy machine the next holder of a lock came much too late."""
+"""Maximum number of heartbeat intervals that one advance may count. With 1, every slightly late
+round would extend all leases, and on a busy machine a lock would pass on much too late."""
 QUEUE_SLACK: Final = 1024
-"""So many entries of leases that ended are left in the queue, beside one for each that is alive:
-one of a long time to live would stay for all of it."""
+"""The queue may hold this many entries of ended leases, plus one for each live lease, before it is
+rebuilt. Otherwise an ended lease would stay queued for its whole time to live."""
 
 
 class LeaseClock:
-    """Remaining times of the leases of one leadership. All times are milliseconds; there is a
-    heartbeat every ``heartbeat_ms``."""
+    """The remaining times of all leases under one leadership. All times are in milliseconds, and
+    ``heartbeat_ms`` is the heartbeat interval."""
 
     def __init__(self, heartbeat_ms: int, leases: Mapping[int, int], now_ms: int) -> None:
         """``leases`` maps each lease that exists to its time to live; all start full (rule 2)."""
@@ -49,7 +49,8 @@ class LeaseClock:
         self.reconcile(leases, now_ms)
 
     def reconcile(self, leases: Mapping[int, int], now_ms: int) -> None:
-        """Take over what exists now: new leases start full, ended ones are forgotten."""
+        """Update to the current set of leases. New ones get their full time; ended ones are
+        dropped."""
         for lease in self._ends.keys() - leases.keys():
             del self._ends[lease]
             self._expiring.discard(lease)
@@ -61,7 +62,7 @@ class LeaseClock:
             self._set(lease, leases[lease], now_ms)
 
     def _set(self, lease: int, time_ms: int, now_ms: int) -> None:
-        # The next advance may also count what passed before now: that is not this lease's time.
+        # The next advance also counts time before now, which must not be charged to this lease.
         end = self._clock_ms + self._passed_ms(now_ms) + time_ms
         if lease not in self._ends:
             heapq.heappush(self._queue, (end, lease))
@@ -82,8 +83,8 @@ class LeaseClock:
     def renew(
         self, leases: Iterable[int], times_ms: Mapping[int, int], now_ms: int
     ) -> tuple[int, ...]:
-        """Give ``leases`` their full time (of ``times_ms``: lease -> time to live) from now.
-        Returns those that are alive, each once, in the order asked."""
+        """Reset ``leases`` to their full time to live, which ``times_ms`` gives for each lease.
+        Returns those that are alive, without duplicates, in the order requested."""
         alive = []
         for lease in dict.fromkeys(leases):
             time_ms = times_ms.get(lease)
@@ -93,8 +94,8 @@ class LeaseClock:
         return tuple(alive)
 
     def expire(self, count_max: int) -> tuple[int, ...]:
-        """At most ``count_max`` leases that have run out and are not being expired yet, the
-        earliest first. They are taken as proposed for expiry (rule 4)."""
+        """Return up to ``count_max`` leases that have run out and were not returned before,
+        earliest first. From now on they count as proposed for expiry (rule 4)."""
         due: list[int] = []
         queue = self._queue
         while queue and queue[0][0] <= self._clock_ms and len(due) < count_max:
@@ -102,7 +103,7 @@ class LeaseClock:
             end = self._ends.get(lease)
             if end is None or lease in self._expiring:
                 continue
-            if end != queued:  # renewed since; so there is one entry of each, however often
+            if end != queued:  # renewed since: requeue, so that each lease has only one entry
                 heapq.heappush(queue, (end, lease))
                 continue
             self._expiring.add(lease)
@@ -110,13 +111,14 @@ class LeaseClock:
         return tuple(due)
 
     def give_up(self, leases: Iterable[int]) -> None:
-        """The expiry of ``leases`` was surely not proposed: they may live on, or expire later."""
+        """Take back ``leases``, whose expiry was certainly not proposed. They may be renewed, or
+        expire later."""
         for lease in leases:
             if lease in self._expiring:
                 self._expiring.discard(lease)
                 heapq.heappush(self._queue, (self._ends[lease], lease))
 
     def remaining_ms(self, lease: int) -> int | None:
-        """Lease-clock time left; None for an unknown lease."""
+        """The time left by the lease clock; None for an unknown lease."""
         end = self._ends.get(lease)
         return None if end is None else end - self._clock_ms

@@ -1,9 +1,9 @@
-"""Who waits until which listeners have applied a slot.
+"""Requests that wait until certain listeners have applied a slot.
 
-A voter knows it from the reports of the listeners. Many wait for the same at once: after a plan of
-the ring, every node that lost ranges. Those who ask the same are kept together, under one listener
-that is behind. Only when it has got there is the next one looked for; nothing is done in a tick, or
-for a slot.
+A voter learns the listeners' progress from their reports. Many clients often wait for the same
+thing: after a plan of the ring, every node that lost ranges does. Identical requests form a group,
+which is indexed under one listener that is behind. Only when that listener catches up is the next
+one looked for. No work is done per tick or per slot.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from trex_paxos.core.wire.messages import Answer, AppliedWait, ListenerReport
 from trex_paxos.voters.server.leadership import Caller
 
 WAITS_MAX: Final = 1024
-"""Most that wait at one voter; further ones are answered at once."""
+"""Maximum number of waiting requests at one voter. Further ones are answered at once."""
 WAIT_MS_MAX: Final = 10_000
-"""Longest that one request waits, in milliseconds."""
+"""Maximum time that one request waits, in milliseconds."""
 KNOWN_S: Final = 1.0
-"""How long the slots of all listeners are remembered beside the roster, in seconds."""
+"""How long the listeners' applied slots are cached outside the roster, in seconds."""
 
 _Asked: TypeAlias = tuple[int, tuple[str, ...]]
 """A slot, and the names of listeners."""
@@ -31,19 +31,19 @@ _Asked: TypeAlias = tuple[int, tuple[str, ...]]
 
 @dataclass(slots=True, eq=False)
 class _Group:
-    """All who ask the same."""
+    """The requests that wait for the same slot and the same listeners."""
 
     asked: _Asked
     behind: list[str]
-    """Who may be behind."""
+    """The listeners that may still be behind."""
     last: str = ""
-    """One of them that surely is."""
+    """One of them that is known to be behind."""
     waits: dict[tuple[Caller, int], asyncio.TimerHandle] = field(default_factory=dict)
 
 
 class ListenerWaits:
-    """Requests that wait at one voter. ``answered`` is called after replies that were not given in
-    :meth:`take`."""
+    """The pending ``AppliedWait`` requests of one voter. ``answered`` is called after replies are
+    queued outside :meth:`take`, so that the voter can send them."""
 
     def __init__(self, roster: Roster, answered: Callable[[], None]) -> None:
         self._roster = roster
@@ -54,20 +54,21 @@ class ListenerWaits:
         """Groups by the name of their ``last``."""
         self._count = 0
         self._applied: dict[str, int] | None = None
-        """What the roster said less than KNOWN_S ago, and each report since."""
+        """Applied slots by listener: a copy of the roster at most KNOWN_S old, plus later
+        reports."""
         self._bodies: dict[_Group, bytes] = {}
-        """The answer to each group, as long as no report comes."""
+        """The encoded reply for each group, valid until the next report."""
 
     def __len__(self) -> int:
         return self._count
 
     def take(self, caller: Caller, request: AppliedWait) -> None:
-        """Answer a request, or have it wait."""
+        """Answer a request now, or queue it."""
         asked = (request.slot, request.names)
         group = self._groups.get(asked)
         if group is None:
             group = _Group(asked, list(request.names))
-            self._look(group)
+            self._drop_caught_up(group)
         if not group.behind or request.wait_ms <= 0 or self._count >= WAITS_MAX:
             self._answer(group, caller, request.id)
             return
@@ -77,18 +78,18 @@ class ListenerWaits:
         self._count += 1
         within_s = min(request.wait_ms, WAIT_MS_MAX) / 1000
         group.waits[caller, request.id] = self._loop.call_later(
-            within_s, self._over, group, caller, request.id
+            within_s, self._time_out, group, caller, request.id
         )
 
     def heard(self, report: ListenerReport) -> None:
-        """A listener has reported."""
+        """Process a listener's report, and answer the requests that it completes."""
         if not self._groups and self._applied is None:
             return
         self._known()[report.name] = report.applied
         self._bodies.clear()
         for group in tuple(self._waited_for.get(report.name, ())):
             self._leave(group)
-            self._look(group)
+            self._drop_caught_up(group)
             if group.behind:
                 self._wait_for_last(group)
                 continue
@@ -99,8 +100,8 @@ class ListenerWaits:
             self._count -= len(group.waits)
             self._answered()
 
-    def _over(self, group: _Group, caller: Caller, number: int) -> None:
-        """One of them has waited long enough."""
+    def _time_out(self, group: _Group, caller: Caller, number: int) -> None:
+        """Answer a request that has timed out."""
         del group.waits[caller, number]
         self._count -= 1
         self._answer(group, caller, number)
@@ -119,8 +120,8 @@ class ListenerWaits:
         self._applied = None
         self._bodies.clear()
 
-    def _look(self, group: _Group) -> None:
-        """Drop the last names of ``behind`` as long as these are there."""
+    def _drop_caught_up(self, group: _Group) -> None:
+        """Remove listeners from the end of ``behind`` until one has not applied the slot yet."""
         applied, slot, behind = self._known(), group.asked[0], group.behind
         while behind and applied.get(behind[-1], -1) >= slot:
             behind.pop()

@@ -1,11 +1,14 @@
-"""The stream that a voter multicasts: what is sent, and when.
+"""Publishing the multicast stream: fixed slots, tips and repairs.
 
-Fixed runs are cut into datagrams that each carry the chain before their first slot.  A value too
-large for a datagram is left out, and the tip announces it.  The newest fixed slots are on a
-``shelf``, so repair requests to this voter need no disk.  A request costs the loop one datagram to
-read and a note of the range.  Repairs have a cap of bytes per second; commits do not count in it.
+Fixed runs are split into datagrams, each with the chain value before its first slot. A value that
+is too large for a datagram is left out, and the tip announces its slot. Recent fixed slots stay in
+a ``RepairCache``, so repair requests need no disk access. A request costs the loop only reading one
+datagram and recording the range. Repairs have a limit in bytes per second, which newly fixed slots
+do not count against.
 
-No sockets and no clock: ``send`` takes an encoded datagram body, every call is given the time.
+:class:`Publisher` builds the datagrams, and uses no sockets and no clock: ``send`` takes an encoded
+datagram body, and callers pass in the time. :class:`StreamScheduler` connects it to the voter's
+sockets and event loop.
 """
 
 from __future__ import annotations
@@ -41,18 +44,19 @@ from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.status import StatusReporter
 
 RECENT_BYTES_MAX: Final = 32 << 20
-"""Most bytes of fixed values kept for repair."""
+"""Maximum bytes of fixed values kept for repair."""
 RECENT_SLOTS_MAX: Final = 4096
-"""Most fixed slots kept for repair. A listener that lacks half as many uses catch-up instead."""
+"""Maximum number of fixed slots kept for repair. A listener that lacks half as many uses
+catch-up."""
 BACKLOG_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
-"""While more slots wait for the stream, a burst does not end: they wait on the shelf, and would
-drop off it if slots were fixed faster than bursts send them."""
+"""A burst continues while more slots than this wait to be sent. They wait in the repair cache, and
+would be evicted if slots were fixed faster than bursts send them."""
 EARLY_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
-"""A request for repair waits for slots that are at most so far ahead of this voter."""
+"""A repair request may wait for slots that are at most this far ahead of this voter."""
 EARLY_S_MAX: Final = 0.1
-"""And for so many seconds: by then its listener has asked somebody else."""
+"""It waits at most this many seconds. By then its listener has asked another node."""
 SIGNATURES_MAX: Final = 8
-"""Most signatures of one tip that are kept: while nothing is fixed, leaders may come and go."""
+"""Maximum number of cached signatures of one tip. The ballot can change while no slot is fixed."""
 REPAIRS_PER_TURN: Final = 16
 """Maximum number of datagrams from listeners that are read in one turn."""
 REPORTS_PER_TURN: Final = 4
@@ -73,8 +77,8 @@ PUMP_AGAIN_S: Final = 0.001
 
 
 class Publisher:
-    """What one voter multicasts, signed by it. ``repair_bytes_per_s`` caps repairs,
-    ``burst_datagrams`` is the most that :meth:`pump` sends of the stream at once."""
+    """Builds, signs and sends the stream datagrams of one voter. ``repair_bytes_per_s`` limits
+    repairs. ``burst_datagrams`` limits the datagrams of new slots in one call of :meth:`pump`."""
 
     def __init__(
         self,
@@ -90,40 +94,40 @@ class Publisher:
         self._voter = voter
         self._signed = (-1, b"")
         self._signatures: dict[Ballot, bytes] = {}
-        """Of the tip that was signed last; heartbeats need it under the leader's ballot too."""
+        """Signatures of the last signed tip, by ballot. Heartbeats also need the leader's
+        ballot."""
         self._send = send
         self._count = count
         self._burst_datagrams = burst_datagrams
-        self._shelf = RepairCache(
+        self._cache = RepairCache(
             count, repair_bytes_per_s, slots_max=RECENT_SLOTS_MAX, bytes_max=RECENT_BYTES_MAX
         )
         self._queue: deque[tuple[int, int]] = deque()
-        """Runs of slots to be streamed, not adjacent."""
+        """Slot ranges that wait to be sent. Adjacent ranges are merged."""
         self._early: dict[tuple[int, int], float] = {}
-        """Runs of slots that were asked for before they were fixed here, and until when."""
+        """Slot ranges requested before they were fixed here, each with its deadline."""
         self._ballot = NO_BALLOT
         self.announce = False
         """Whether the tip should be multicast now: a value was left out of the stream."""
 
-    # --- what is fixed ----------------------------------------------------------------------
+    # --- fixed slots ------------------------------------------------------------------------
 
     def reset(self, fixed: int, chain: bytes) -> None:
         """Start after slot ``fixed``: at boot, or after a snapshot was installed."""
-        self._shelf.reset(fixed, chain)
+        self._cache.reset(fixed, chain)
         self._queue.clear()
         self._early.clear()
 
     def fixed(self, run: FixedRun, ballot: Ballot, leading: bool) -> None:
-        """Take a newly fixed run; the leader queues it for the stream."""
-        self._shelf.add(run)
+        """Cache a newly fixed run. A leader also queues it for the stream."""
+        self._cache.add(run)
         self._ballot = ballot
         if self._early:
             early, self._early = self._early, {}
             for (first, last), until_s in () if leading else early.items():
                 self._request(first, last, until_s)
         if leading:
-            # Cut and signed by pump(), once for all that one turn fixes, after who waits for a
-            # reply has it.
+            # pump() splits and signs all runs of one turn together, after the replies are sent.
             first = run.first
             if self._queue and self._queue[-1][1] + 1 == first:
                 first, _ = self._queue.pop()
@@ -133,7 +137,7 @@ class Publisher:
         """The datagram of a piece; None when its value is too large for one."""
         if not piece.values:
             self._count("stream.too_large")
-            self.announce |= not repair  # who asks for it has the tip; and tips have no cap
+            self.announce |= not repair  # a requester has the tip, and tips have no rate limit
             return None
         ballot = self._marked or self._ballot
         run = StreamRun(
@@ -141,8 +145,8 @@ class Publisher:
             piece.first,
             piece.chain_before,
             piece.values,
-            self._shelf.last,
-            self._shelf.chain,
+            self._cache.last,
+            self._cache.chain,
             repair,
             self._voter,
             self._tip_signature(ballot),
@@ -150,8 +154,8 @@ class Publisher:
         return encode_body(run)
 
     def _tip_signature(self, ballot: Ballot) -> bytes:
-        """Of the tip as it is now; made once for all datagrams of a flush."""
-        tip = (self._shelf.last, self._shelf.chain)
+        """The signature of the current tip. It is computed once for all datagrams of a burst."""
+        tip = (self._cache.last, self._cache.chain)
         if tip != self._signed or len(self._signatures) > SIGNATURES_MAX:
             self._signed = tip
             self._signatures.clear()
@@ -169,9 +173,9 @@ class Publisher:
         digest: VoterDigest,
         listeners: Callable[[int], ListenerDigest] | None = None,
     ) -> None:
-        """Multicast the heartbeat of the stream, which is one datagram: ``listeners(bytes_max)``
-        are told in the space that ``digest`` leaves, which loses its oldest transitions if it
-        leaves too little."""
+        """Multicast the tip, the stream's heartbeat, in one datagram. ``listeners(bytes_max)``
+        fills the space that ``digest`` leaves. If that space is too small, the oldest transitions
+        are dropped from ``digest``."""
         self.announce = False
         mark = self._signer.mark
         if mark:
@@ -180,37 +184,37 @@ class Publisher:
         tip = StreamTip(
             ballot,
             leading,
-            self._shelf.last,
-            self._shelf.chain,
+            self._cache.last,
+            self._cache.chain,
             digest,
             self._voter,
             self._tip_signature(ballot),
             bytes(SIGNATURE_BYTES),
         )
         body = encode_body(tip)
-        room = DATAGRAM_BODY_BYTES_MAX - DIGEST_BYTES
-        while len(body) > room and digest.transitions:
+        size_max = DATAGRAM_BODY_BYTES_MAX - DIGEST_BYTES
+        while len(body) > size_max and digest.transitions:
             digest = replace(digest, transitions=digest.transitions[1:])
             body = encode_body(replace(tip, digest=digest))
         if listeners is not None:
             left = DATAGRAM_BODY_BYTES_MAX - len(body)
             digest = replace(digest, listeners=listeners(left))
             body = encode_body(replace(tip, digest=digest))
-        said = body[:-WORDS_BYTES]
-        words = self._signer.words(said)
-        self._send(b"".join((said, body[-WORDS_BYTES:-SIGNATURE_BYTES], words)))
+        signed = body[:-WORDS_BYTES]
+        body_signature = self._signer.words(signed)
+        self._send(b"".join((signed, body[-WORDS_BYTES:-SIGNATURE_BYTES], body_signature)))
 
     def request(self, request: RepairRequest, now_s: float) -> None:
-        """Note a repair request that names this voter; it is served by :meth:`pump`. Listeners
-        may hear of a commit before followers do, so a request may have to wait for it."""
+        """Queue a repair request addressed to this voter for :meth:`pump`. Listeners can learn of a
+        commit before followers do, so a request may have to wait for its slots."""
         self._request(request.first, request.last, now_s + EARLY_S_MAX)
 
     def _request(self, first: int, last: int, until_s: float) -> None:
-        tip = self._shelf.last
+        tip = self._cache.last
         early = max(first, tip + 1), last
         may_wait = early[0] <= last <= tip + EARLY_SLOTS_MAX
         if first <= tip or not may_wait:
-            self._shelf.request(first, last)
+            self._cache.request(first, last)
         if not may_wait:
             return
         if early in self._early:
@@ -221,39 +225,39 @@ class Publisher:
             self._early[early] = until_s
 
     def expire(self, now_s: float) -> None:
-        """Forget the requests that have waited for their slots for too long."""
+        """Drop the repair requests that have waited too long for their slots."""
         for early in [early for early, until_s in self._early.items() if now_s >= until_s]:
             del self._early[early]
             self._count("repair.not_held")
 
     @property
     def awaits_slots(self) -> bool:
-        """Whether a request for repair waits for slots that :meth:`fixed` has not been given."""
+        """Whether a repair request waits for slots that :meth:`fixed` has not received yet."""
         return bool(self._early)
 
     @property
     def waiting(self) -> bool:
-        """Is there something that :meth:`pump` has not sent yet?"""
-        return bool(self._queue) or self._shelf.waiting
+        """Whether :meth:`pump` has something to send."""
+        return bool(self._queue) or self._cache.waiting
 
     def pump(self, now_s: float) -> bool:
-        """Send a burst of the stream, and then repairs as far as their cap allows. True if
-        something is left for another time."""
+        """Send a burst of new slots, then repairs up to their rate limit. Returns True if there is
+        more to send later."""
         for _ in range(self._burst_datagrams):
             if not self._queue:
                 break
-            self._stream_on()
-        while self._queue and self._shelf.last - self._queue[0][0] >= BACKLOG_SLOTS_MAX:
-            self._stream_on()
-        self._shelf.repair(now_s, self._repair)
+            self._send_next()
+        while self._queue and self._cache.last - self._queue[0][0] >= BACKLOG_SLOTS_MAX:
+            self._send_next()
+        self._cache.repair(now_s, self._repair)
         return self.waiting
 
-    def _stream_on(self) -> None:
-        """Send one datagram of what is to be streamed."""
+    def _send_next(self) -> None:
+        """Send the next datagram of new slots."""
         first, last = self._queue.popleft()
-        if first < self._shelf.first:  # more bytes than the shelf holds: catch-up serves them
+        if first < self._cache.first:  # already evicted from the cache: catch-up serves them
             self._count("stream.skipped")
-        piece = self._shelf.cut(max(first, self._shelf.first), last)
+        piece = self._cache.cut(max(first, self._cache.first), last)
         if piece is None:
             return
         if piece.after <= last:

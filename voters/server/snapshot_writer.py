@@ -1,4 +1,4 @@
-"""Writing snapshots in the background, in slices, so that commits go on meanwhile."""
+"""Writing snapshots in the background, in slices, so that commits continue meanwhile."""
 
 from __future__ import annotations
 
@@ -18,27 +18,29 @@ if TYPE_CHECKING:  # the archive process does without them
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 CAPTURES_MAX: Final = 4
-"""Most captured states waiting to be written as snapshots; the oldest are skipped."""
+"""Maximum number of captured states waiting to be written. The oldest are skipped."""
 SMALL_S: Final = 0.005
-"""A snapshot that takes less processor time, in seconds, is written without pause or rest."""
+"""A snapshot that needs less processor time than this, in seconds, causes no pause and no rest."""
 SLICE_S: Final = 0.001
 PAUSE_RATIO: Final = 10.0
-"""After each SLICE_S of work the writer pauses so many times as long, unless somebody or another
-snapshot waits. All voters write at the same slot, so no majority would be quick meanwhile."""
+"""After each SLICE_S of work the writer pauses for this multiple of it, unless a client or another
+snapshot is waiting. All voters write at the same slot, so without pauses every majority would be
+slow at the same time."""
 REST_RATIO: Final = 100.0
-"""After a snapshot it rests so many times as long as it worked. Of the states captured meanwhile
-only the newest is written: else a large state under full load would be written all the time."""
+"""After a snapshot the writer rests for this multiple of the time that it worked. Of the states
+captured meanwhile, only the newest is written. Otherwise a large state under full load would be
+written continuously."""
 SKIPPED_MAX: Final = 3
-"""Most snapshots that are skipped in a row for a rest."""
+"""Maximum number of consecutive snapshots that are skipped during a rest."""
 
 Waiting: TypeAlias = list[Callable[[bool, str], None]]
-"""Who asked for a snapshot. Each is called with True and its slot, or False and the reason."""
+"""Callbacks of snapshot requests. Each gets True and the slot, or False and the reason."""
 
 
 class SnapshotWriter:
-    """Writes the snapshots of a running voter: captured states, one at a time, in a thread. Then
-    older snapshots are deleted but for the newest ``kept``, and what ``journal`` needs no more.
-    ``on_done`` is called after each. All methods belong to the event loop."""
+    """Writes a running voter's captured states as snapshots, one at a time, in a thread. After each
+    it deletes all but the newest ``kept`` snapshots and the journal segments that are no longer
+    needed, and calls ``on_done``. Call all methods from the event loop."""
 
     def __init__(
         self,
@@ -59,21 +61,22 @@ class SnapshotWriter:
         self._writing = False
         self._may_pause = False
         self._rest_until_s = 0.0
-        self._put_off: Capture | None = None
+        self._deferred: Capture | None = None
 
     def add(self, capture: Capture, every: int) -> None:
-        """Have the state at a multiple of ``every`` slots written, unless newer ones come too soon.
-        Which ones wait for no rest follows from the slot, so all voters have those."""
-        if self._put_off is not None:
-            self._put_off = None
+        """Queue the state captured at a multiple of ``every`` slots. During a rest a newer state
+        may replace it. The slot number decides which states are written despite a rest, so all
+        voters have those snapshots."""
+        if self._deferred is not None:
+            self._deferred = None
             self._report.count("snapshot.skipped")
         if time.monotonic() < self._rest_until_s and capture.slot // every % (SKIPPED_MAX + 1):
-            self._put_off = capture
+            self._deferred = capture
             return
         self._captures.append((capture, []))
 
     def add_now(self, replica: Replica, waiting: Waiting) -> None:
-        """Have what is applied now written, unless it is already, and tell those ``waiting``."""
+        """Queue a snapshot of the current state, unless one exists. ``waiting`` get the result."""
         if replica.genesis is None:
             for reply in waiting:
                 reply(False, "there is nothing to write yet")
@@ -83,15 +86,16 @@ class SnapshotWriter:
         elif self._captures and self._captures[-1][0].slot == replica.applied:
             self._captures[-1][1].extend(waiting)
         else:
-            self._put_off = None
+            self._deferred = None
             self._captures.append((replica.capture(), waiting))
 
     def start(self) -> asyncio.Task[None] | None:
-        """Begin to write if something waits for it; the task that does, or None."""
-        if self._put_off is not None and time.monotonic() >= self._rest_until_s:
-            if self._put_off.slot > self._report.snapshot_slot:  # else a newer one was installed
-                self._captures.append((self._put_off, []))
-            self._put_off = None
+        """Start writing if a state is queued and no write is running. Returns the new task or
+        None."""
+        if self._deferred is not None and time.monotonic() >= self._rest_until_s:
+            if self._deferred.slot > self._report.snapshot_slot:  # else a newer one was installed
+                self._captures.append((self._deferred, []))
+            self._deferred = None
         while len(self._captures) > CAPTURES_MAX and not self._captures[0][1]:
             self._captures.popleft()
             self._report.count("snapshot.skipped")
@@ -107,7 +111,7 @@ class SnapshotWriter:
                 started_s, self._may_pause = time.monotonic(), not waiting
                 try:
                     oldest = await asyncio.to_thread(self._save, capture)
-                except OSError as error:  # nothing is left of it; the log goes on until the next
+                except OSError as error:  # no file is left; the log grows until the next one
                     self._report.count("snapshot.failed")
                     log(
                         logging.ERROR,
@@ -137,12 +141,12 @@ class SnapshotWriter:
             self._writing = self._may_pause = False  # a voter that stops waits for the thread
 
     def _save(self, capture: Capture) -> int:
-        """Make a snapshot durable; the slot of the oldest one kept. Runs in a thread."""
+        """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept."""
         self._snapshots.save(capture.slot, self._paced(capture.encode()))
         return self._snapshots.keep(self._kept)
 
     def _paced(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """``pieces``, with pauses in which the voting loop has the interpreter for itself."""
+        """Yield ``pieces``, with pauses that leave the GIL to the voter's loop."""
         began_s, paused_for_s = time.thread_time(), SMALL_S
         for piece in pieces:
             yield piece

@@ -1,6 +1,6 @@
-"""Start a voter: recover what its disk holds, open its ports, and run it while a context is open.
+"""Starting a voter: recovery from disk, opening the ports, and running inside a context manager.
 
-A voter that was told to stop for good leaves a mark in its directory, and is not started again.
+A voter that must stop permanently leaves a marker file in its directory, which prevents a restart.
 """
 
 from __future__ import annotations
@@ -39,16 +39,17 @@ from trex_paxos.voters.storage.segments import JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 FENCED_FILE: Final = "FENCED"
-"""In a voter's directory: why it must not run again."""
+"""The marker file in a voter's directory. It holds the reason why the voter must not run again."""
 RECOVERY_PAUSE_S: Final = 0.05
-"""While recovering, other tasks of the loop get their turn this often."""
+"""Interval, in seconds, at which recovery yields to other tasks of the event loop."""
 
 
 async def recover(
     journal: Journal, snapshots: Snapshots, machine: Machine, cluster_id: bytes
 ) -> tuple[State, Replica, int]:
-    """Newest intact snapshot, then the journal: the state as it was, the applied replica, and the
-    slot of that snapshot (0: none). Raises :class:`JournalError`, or what the machine raises."""
+    """Load the newest intact snapshot and replay the journal on it. Returns the recovered state,
+    the replica, and the snapshot's slot (0: none). Raises :class:`JournalError`, or whatever the
+    state machine raises."""
     state = first_state(cluster_id)
     replica = Replica(machine, state.chain)
     snapshot, damaged = snapshots.newest()
@@ -89,17 +90,17 @@ def format_voter(
     *,
     journal_directory: Path | None = None,
 ) -> int:
-    """Make the first journal of a new voter; returns its incarnation. Once in a voter's life.
-    Raises ``JournalError`` if there is a journal, and ``ConfigError`` for an unknown voter."""
+    """Create the journal of a new voter and return its incarnation. Call it only once for each
+    voter. Raises ``JournalError`` if a journal exists, and ``ConfigError`` for an unknown voter."""
     cluster.voter(voter_id)
     paths = directories(directory, journal_directory)
     return format_journal(paths.journal, cluster.cluster_id_bytes, voter_id)
 
 
 def fence(directory: Path, why: str) -> None:
-    """Leave a mark that this voter must not run again: it was told that its journal is not the
-    one the cluster knows. Without it a rolled-back voter would get in by starting often enough,
-    since each start raises its boot number."""
+    """Write the marker file that keeps this voter from running again, because its journal is not
+    the one that the cluster knows. Each start raises the boot number, so without the marker a voter
+    with a rolled-back disk could rejoin by restarting often enough."""
     try:
         with (directory / FENCED_FILE).open("w") as file:
             file.write(why + "\n")
@@ -110,7 +111,7 @@ def fence(directory: Path, why: str) -> None:
 
 
 def refuse_fenced(directory: Path) -> None:
-    """Raises :class:`JournalError` when :func:`fence` was called here before."""
+    """Raise :class:`JournalError` if :func:`fence` has marked ``directory``."""
     mark = directory / FENCED_FILE
     if mark.exists():
         why = mark.read_text(errors="replace").strip()
@@ -134,22 +135,23 @@ async def open_voter(
 ) -> AsyncIterator[Voter]:
     """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
 
-    ``cluster`` is what ``read_cluster`` returned, a configuration, the path of a cluster file, or
-    None for the one that TREX_CONFIG names. Without ``directory`` and ``journal_directory`` the
-    voter uses those of the cluster file.
-    ``machine`` is the deterministic state machine to replicate (see ``trex_core.machine``); the
-    metadata service unless given.  The journal must have been made by :func:`format_voter` and is
-    in ``directory/journal`` unless ``journal_directory`` says otherwise.  ``credentials`` is the
-    folder of this voter's certificate and keys; without it, the one that TREX_CREDENTIALS names, or
-    ``credentials/voter-N`` beside the cluster file.  When the context is
-    entered the voter has recovered, listens, and takes part; its archive process is starting.  On
-    leaving it hands leadership over, if it leads, for up to HAND_OVER_S seconds, and ends its
-    journal in order.  Needs an asyncio event loop.
-    ``web`` says where metrics and health are served, instead of the cluster file.
+    ``cluster`` is the result of ``read_cluster``, a configuration, the path of a cluster file, or
+    None for the file named by TREX_CONFIG. ``directory`` and ``journal_directory`` default to those
+    in the cluster file. If only ``directory`` is given, the journal is in ``directory/journal``.
+    The journal must have been created by :func:`format_voter`.
 
-    Raises ``ConfigError`` (no such voter, or credentials of no use), ``StartError`` (a port is
-    taken), ``JournalError`` (missing, foreign, in use or damaged journal); ``VoterFailedError`` out
-    of the context, whose body is cancelled, when the voter had to stop itself.
+    ``machine`` is the deterministic state machine to replicate (see ``trex_core.machine``); the
+    default is the metadata service. ``credentials`` is the folder with this voter's certificate and
+    keys; the default is the folder named by TREX_CREDENTIALS, or else ``credentials/voter-N``
+    beside the cluster file. ``web`` overrides where the cluster file serves metrics and health.
+
+    On entry the voter has recovered, is listening and takes part in the cluster, and its archive
+    process is starting. On exit a leader first hands over leadership, for up to HAND_OVER_S
+    seconds. Then the journal is closed cleanly. Needs an asyncio event loop.
+
+    Raises ``ConfigError`` (no such voter, or unusable credentials), ``StartError`` (a port is in
+    use) or ``JournalError`` (the journal is missing, foreign, in use or damaged). If the voter has
+    to stop itself, the body of the context is cancelled and ``VoterFailedError`` is raised.
     """
     if sys.flags.optimize:
         raise StartError("a voter does not run under python -O: its assertions are part of it")
@@ -182,8 +184,8 @@ async def open_voter(
     try:
         if journal.survey.cut is not None:
             log(logging.WARNING, "voter.journal.cut", voter=voter_id, cut=str(journal.survey.cut))
-        # Before the journal is written: a voter that tries again and again would use up a boot
-        # number and a segment each time.
+        # Check the ports before writing to the journal. Otherwise each failed attempt to start
+        # would use up a boot number and a segment.
         await check_port(entry)
         asked = web or HttpOptions(entry.http, entry.health)
         site = sockets.enter_context(bound(asked, cluster, held.folder))

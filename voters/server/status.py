@@ -1,7 +1,7 @@
-"""What a voter reports: its status to who asks, a digest of it in the tips of the stream, and why
-its role changed.
+"""A voter's status: the reply to status requests, the digest in the stream's tips, and the reasons
+for role changes.
 
-:class:`StatusReporter` counts and measures. It decides nothing and sends nothing.
+:class:`StatusReporter` only counts and measures. It makes no decisions and sends no messages.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import Journal
 
-TRANSITIONS_TOLD: Final = 8
-"""So many newest changes of role are in each tip."""
+TRANSITIONS_PER_TIP: Final = 8
+"""Number of recent role changes in each tip."""
 WHY_CHARS_MAX: Final = 96
-"""Longest reason told with one, in (ASCII) characters."""
+"""Maximum length of the reason for each, in ASCII characters."""
 
 
 def wall_ms() -> int:
@@ -52,8 +52,8 @@ def _own_ballot(role: Role) -> Ballot:
 
 
 class RoleChange(msgspec.Struct, frozen=True):
-    """What an operator must know of a change of role, or of leader: ``ballot`` is the one stood or
-    led under, or followed."""
+    """A change of role or of leader, as shown to an operator. ``ballot`` is the voter's own as a
+    candidate or leader, and otherwise the one that it follows."""
 
     role: str
     was: str
@@ -64,8 +64,7 @@ class RoleChange(msgspec.Struct, frozen=True):
 
 
 def difference(before: State, after: State) -> RoleChange | None:
-    """How the role or the leader changed from one state to another, and why; None if neither
-    did."""
+    """The change of role or leader between two states, with its reason; None if there is none."""
     role, was = after.role, before.role
     same_role = type(role) is type(was) and _own_ballot(role) == _own_ballot(was)
     if same_role and after.leader == before.leader:
@@ -93,7 +92,7 @@ def difference(before: State, after: State) -> RoleChange | None:
 
 
 def percentiles_us(samples: Iterable[tuple[int, int]]) -> tuple[int, int]:
-    """Median and 99th percentile of (value, weight); 0 of nothing."""
+    """Median and 99th percentile of (value, weight) pairs; zeros if there are none."""
     ranked = sorted(samples)
     total = sum(weight for _, weight in ranked)
     found = [0, 0]
@@ -108,7 +107,7 @@ def percentiles_us(samples: Iterable[tuple[int, int]]) -> tuple[int, int]:
 
 
 class StatusReporter:
-    """The figures of one running voter, and what it tells of them."""
+    """The counters and measurements of a running voter, and the reports built from them."""
 
     def __init__(
         self,
@@ -123,10 +122,10 @@ class StatusReporter:
     ) -> None:
         self.counters: Final[dict[str, int]] = {}
         self.heard_s: Final[dict[int, float]] = {}
-        """When each other voter was heard last, by the clock of the event loop."""
+        """The time of the last message from each other voter, by the event loop's clock."""
         self.free_bytes = 0
         self.snapshot_slot = snapshot_slot
-        """The newest durable snapshot; 0: none."""
+        """The slot of the newest durable snapshot; 0: none."""
         self._tick_ms = cluster.timing.tick_ms
         self._config = config
         self._journal = journal
@@ -136,25 +135,25 @@ class StatusReporter:
         self._version = product_version()
         self._started_s = time.monotonic()
         self._sync_figures_us = (0, 0)
-        self._transitions: deque[tuple[int, float, RoleChange]] = deque(maxlen=TRANSITIONS_TOLD)
+        self._transitions: deque[tuple[int, float, RoleChange]] = deque(maxlen=TRANSITIONS_PER_TIP)
         self._changed = 0
         self.commits: Final = Histogram()
-        """How long commits took, whenever this voter led."""
+        """Commit times of all periods in which this voter led."""
         self._free_bytes_min = cluster.journal.free_bytes_min
         self._leader = NO_BALLOT
         self._leaders = 0
-        """How often another ballot led."""
+        """The number of leader changes, counted by ballot."""
         self._quorum_s: float | None = None
         """When a majority last answered a leader, as far as this voter knows."""
         started = RoleChange(role_name(state), "", NO_BALLOT, 0, state.fixed, "started")
         self.changed(started, self._started_s)
 
     def count(self, name: str) -> None:
-        """Count one occurrence of a named thing (see ``Status.counters``)."""
+        """Increment the counter ``name`` (see ``Status.counters``)."""
         self.counters[name] = self.counters.get(name, 0) + 1
 
     def changed(self, change: RoleChange, at_s: float) -> None:
-        """Take down a change of role, made at ``at_s`` of ``time.monotonic()``."""
+        """Record a role change that happened at ``at_s``, by ``time.monotonic()``."""
         self._changed += 1
         self._transitions.append((self._changed, at_s, change))
         if (
@@ -162,40 +161,40 @@ class StatusReporter:
             and change.leader
             and change.ballot != self._leader
         ):
-            self._leaders += self._leader != NO_BALLOT  # to find one at the start is no change
+            self._leaders += self._leader != NO_BALLOT  # the first leader found is not a change
             self._leader = change.ballot
 
     def measure(self) -> None:
-        """Ask the journal for figures that are too dear for each tip."""
+        """Refresh the journal's figures that are too expensive to compute for each tip."""
         self.free_bytes = self._journal.free_bytes()
         self._sync_figures_us = self._journal.sync_percentiles_us()
 
     def heard_ms(self, voter: int, now_s: float) -> int:
-        """How long ago another voter was heard, in milliseconds; -1: never."""
+        """Milliseconds since the last message from ``voter``; -1 if there was none."""
         heard_s = self.heard_s.get(voter)
         return -1 if heard_s is None else int((now_s - heard_s) * 1000)
 
     def _quorum_age_ms(self, state: State) -> int:
-        """How long ago a leader had the answer of an accept quorum, and any other voter the word
-        of a leader that had."""
+        """Milliseconds since an accept quorum last answered the leader, as far as this voter
+        knows."""
         role = state.role
         heard_tick = role.quorum_tick if isinstance(role, Leader) else state.heard_tick
         return (state.tick - heard_tick) * self._tick_ms
 
     def _role(self, state: State) -> str:
-        """As :func:`role_name`; but "learner" for a disk that has no seat."""
+        """Like :func:`role_name`, but "learner" if this incarnation has no seat."""
         config, eras = self._config, state.eras
         seated = eras is None or eras.now.has(config.voter, config.incarnation)
         return role_name(state) if seated else "learner"
 
     def status(self, state: State, now_s: float, request_id: int) -> Status:
-        """What this voter thinks, for ``trex status``."""
+        """This voter's view of itself and the cluster, as shown by ``trex status``."""
         config, journal, role = self._config, self._journal, state.role
         acks = {ack.voter: ack for ack in role.acks} if isinstance(role, Leader) else {}
         era = state.eras.now if state.eras is not None else None
         boots = {v: boot for v, disk, boot in state.boots if era is None or era.has(v, disk)}
-        p50, p99 = self._sync_figures_us  # each client asks now and then
-        if not p99:  # there are few syncs to sort, and a second ago there may have been none
+        p50, p99 = self._sync_figures_us  # cached, because every client polls the status
+        if not p99:  # few syncs are cheap to sort, and the cached figures may predate them
             p50, p99 = journal.sync_percentiles_us()
         peers = []
         for voter in voters_now(config, state):
@@ -249,7 +248,7 @@ class StatusReporter:
     def vitals(
         self, state: State, now_s: float, *, clients: int, listeners: int, revoked: bool
     ) -> VoterVitals:
-        """How it is, for metrics and health."""
+        """The figures for the metrics and health endpoints."""
         if state.leader != NO_BALLOT:
             alone = isinstance(state.role, Leader) and len(voters_now(self._config, state)) == 1
             age_s = 0.0 if alone else self._quorum_age_ms(state) / 1000
@@ -273,8 +272,8 @@ class StatusReporter:
         )
 
     def digest(self, state: State, now_s: float, commit_us: tuple[int, int]) -> VoterDigest:
-        """The same in short, for each tip. ``commit_us``: how long the newest commits of a leader
-        took, their median and 99th percentile."""
+        """The short status that goes into each tip. ``commit_us`` is the median and 99th percentile
+        of a leader's recent commit times."""
         config, journal, role = self._config, self._journal, state.role
         sync_us = self._sync_figures_us
         since_s = time.monotonic()

@@ -1,20 +1,23 @@
-"""The voter: one loop that alone owns the :class:`State` and does what ``paxos.step`` asks for.
+"""The voter's main loop. It owns the :class:`State` and carries out the effects of ``paxos.step``.
 
-A *turn* is synchronous and is run whenever something came: datagrams, a finished sync, clients'
-requests, a tick.  It drains what came (within bounds), folds ``step`` over it, each step checked
-by ``invariants.check_step`` before any of its effects leave, and then, in this order:
+A *turn* is one synchronous pass of the loop. It runs whenever there is input: datagrams, a finished
+sync, client requests or a tick. It reads a bounded amount of input and *folds* it: each event goes
+through ``step``, and ``invariants.check_step`` checks the result before any effect is carried out.
+Then, in this order:
 
-1. what needs no disk is sent at once (but see ``accept_batching``);
-2. records are handed to the journal. Its thread syncs them while this loop goes on; a follower
-   whose disk is quick syncs them in the turn itself. Votes wait for the sync; a vote for oneself
-   becomes an event of the turn that sees it done;
-3. fixed runs are applied, answered to the clients that wait, and published to the stream. A
-   follower that only got Accepts leaves this to a tick (see APPLY_S) or to its next request.
+1. Messages that do not depend on the disk are sent at once (but see ``accept_batching``).
+2. Records are passed to the journal, whose thread syncs them while the loop continues. A follower
+   with a fast disk syncs them within the turn. Votes wait for the sync. A voter's vote for itself
+   becomes an event in the turn that sees the sync completed.
+3. Fixed runs are applied, waiting clients get their replies, and the runs are published to the
+   stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to its next
+   request.
 
-What lives only as long as this voter leads is in ``leadership``.
+The turn delegates to ``leadership`` (state that exists only while this voter leads), ``requests``
+(requests other than commands), ``admin``, ``publisher`` (the stream) and ``checks``.
 
-Nothing here decides anything of the protocol.  What must never be swallowed (a broken invariant, a
-failed disk, a fenced journal, a newer feature level) ends the voter with :class:`VoterFailedError`.
+This module makes no protocol decisions. Fatal errors (a broken invariant, a failed disk, a fenced
+journal, an unknown feature level) stop the voter with :class:`VoterFailedError`.
 """
 
 from __future__ import annotations
@@ -99,29 +102,30 @@ from trex_paxos.voters.storage.snapshots import Snapshots
 
 _NEVER_TICK: Final = 1 << 63
 FIXED_HELD_TICKS: Final = CHASE_PATIENCE_TICKS
-"""Longest that records of what is fixed are held back, so that the sync of a vote takes them along:
-one of their own would be in the way of the next vote's. What is fixed is on disk at a majority
-already, as accepted; a voter that crashes meanwhile hears of it again. But archives read of it in
-the journal: it is to be there when a voter that missed it asks. Anything else waits a tick."""
+"""Maximum time that records of fixed slots are held back, so that they share the sync of the next
+vote. A sync of their own would delay that vote. This is safe: a majority already has the values on
+disk as accepted, and a voter that crashes meanwhile learns again that they are fixed. The limit
+exists because archives read these records from the journal, and must find them when a voter that
+missed the slots asks. Other records wait one tick."""
 APPLY_S: Final = 0.05
-"""A follower under load applies what is fixed at its first tick after so many seconds."""
+"""A busy follower applies fixed slots at its first tick after this many seconds."""
 APPLY_SLOTS: Final = 256
-"""When so many slots wait to be applied, it does so at its next tick."""
+"""It applies them at its next tick if this many are waiting."""
 DATAGRAMS_PER_TURN: Final = 512
-"""Most datagrams of peers taken in one turn."""
+"""Maximum number of datagrams from other voters that are read in one turn."""
 HAND_OVER_S: Final = 2.0
 """How long a stopping leader waits for its successor, in seconds."""
 NO_QUORUM_TIMEOUTS: Final = 2
-"""A voter that knows no leader for this many longest election timeouts says "no quorum" rather
-than "not the leader"."""
+"""After this many maximum election timeouts without a leader, a voter refuses commands with "no
+quorum" instead of "not the leader"."""
 
 
 class HaltedError(Exception):
-    """The algorithm says that this voter must stop for good (``State.halted``)."""
+    """The algorithm requires this voter to stop permanently (``State.halted``)."""
 
 
 class Voter:
-    """A running voter. Made by :func:`open_voter`; everything happens on its event loop."""
+    """A running voter, created by :func:`open_voter`. All its work runs on one event loop."""
 
     def __init__(
         self,
@@ -158,23 +162,23 @@ class Voter:
         self._me = config.voter
         self._timing = cluster.timing
         self._tick_s = cluster.timing.tick_ms / 1000
-        # one turn
+        # state of the current turn
         self._running = False
         self._scheduled = False
         self._is_for_votes = True
-        """Whether the next turn was asked for only because peers sent, a sync is done, or for a
-        tick that may leave everything else for later."""
+        """Whether the only reasons for the next turn are messages from peers, a finished sync, or a
+        tick that may defer all other work."""
         self._synced_ready = False
         self._tick_due = False
         self._events: deque[Event] = deque()
         self._records: list[Record] = []
         self._fixed: list[FixedRun] = []
         self._votes: list[Send] = []
-        # across turns
+        # state that lasts across turns
         self._held: deque[tuple[int, list[Send]]] = deque()
         self._due_tick = _NEVER_TICK
         self._applied_s = 0.0
-        """When a turn last left nothing for later."""
+        """The time of the last turn that deferred nothing."""
         self._leadership: Leadership | None = None
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._reconfiguration = Reconfiguration(
@@ -199,7 +203,7 @@ class Voter:
         self._handovers = HandOvers(config, cluster.timing.tick_ms, self._heard_ms, self._is_heard)
         self._changes: list[RoleChange] = []
         self._leaderless_tick: int | None = state.tick
-        self._differs = False
+        self._logged_other_data = False
         """Whether it has been logged that another voter was formatted with different data."""
         self._installed: deque[Snapshot] = deque()
         self._writer = SnapshotWriter(
@@ -218,10 +222,10 @@ class Voter:
         self._next_report_s = 0.0
         self._tasks: list[asyncio.Task[None]] = []
 
-    # --- life -------------------------------------------------------------------------------
+    # --- start and stop ---------------------------------------------------------------------
 
     async def bind(self) -> None:
-        """Bind all ports. Raises ``StartError`` naming the port and its key."""
+        """Bind all ports. Raises ``StartError``, which names the port and its configuration key."""
         stream = self.cluster.stream
         entry = self.cluster.voter(self._me)
         self._catchup = VoterCatchup(
@@ -261,7 +265,7 @@ class Voter:
             self._report,
             self._schedule,
         )
-        # Of another machine's commands nobody here knows what they change.
+        # The voter cannot know which keys the commands of a user's state machine change.
         names = what_changes if isinstance(self.replica.machine, MetadataMachine) else nothing_named
         self._clients = await ClientServer.open(
             self.identity, entry, self._credentials, names, self.count, self._schedule
@@ -281,8 +285,8 @@ class Voter:
         )
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
-        """Begin to take part. ``archive`` runs beside; ``on_failure`` is called if the voter must
-        stop itself, with ``failure`` set."""
+        """Start taking part in the cluster, and run ``archive`` alongside. If the voter has to stop
+        itself, it sets ``failure`` and calls ``on_failure``."""
         self._on_failure = on_failure
         self._transport.use_pair(archive.pair)
         self._archive = archive
@@ -304,7 +308,7 @@ class Voter:
         self._on_tick()
 
     async def aclose(self) -> None:
-        """Stop: replies are flushed, the journal gets its stop record, all sockets are closed."""
+        """Stop the voter: flush replies, close all sockets, and write the journal's stop record."""
         self._running = False
         if self._tick_timer is not None:
             self._tick_timer.cancel()
@@ -329,7 +333,7 @@ class Voter:
                 self.failure = VoterFailedError(str(error))
 
     def _fail(self, why: str, error: BaseException | None = None) -> None:
-        """End this voter: nothing more is sent, written, or answered."""
+        """Stop after a fatal error. Nothing more is sent, written or answered."""
         if self.failure is not None:
             return
         self._running = False
@@ -351,13 +355,15 @@ class Voter:
             self._loop.call_soon(self.turn)
 
     def _turn_now(self) -> None:
-        """Votes and ticks wait for no further pass of the event loop, unless a turn is scheduled
-        anyway. Only for callbacks of that loop: turns do not nest."""
+        """Run a turn at once, unless one is already scheduled, so that votes and ticks do not wait
+        for another pass of the event loop. Call it only from callbacks of that loop: turns must not
+        nest."""
         if not self._scheduled:
             self._guarded(self._turn)
 
     def _on_alone(self) -> None:
-        """Between turns nothing else is due, so a leader only has to propose."""
+        """Handle commands from the only client that writes. If no turn is scheduled, no other work
+        is due, so a leader only needs to propose."""
         if self._scheduled or self._leadership is None:
             self._schedule()
         else:
@@ -370,7 +376,7 @@ class Voter:
     def _on_tick(self) -> None:
         now = self._loop.time()
         self._next_tick_s += self._tick_s
-        if self._next_tick_s <= now:  # time that was slept through does not count
+        if self._next_tick_s <= now:  # missed ticks are not made up for
             self._next_tick_s = now + self._tick_s
             self.count("loop.late_tick")
         self._tick_timer = self._loop.call_at(self._next_tick_s, self._on_tick)
@@ -379,7 +385,7 @@ class Voter:
         self._turn_now()
 
     def _may_apply_later(self, now_s: float) -> bool:
-        """Whether this is a follower under load that has little to apply, and not for long."""
+        """Whether this is a busy follower that applied recently and has few slots to apply."""
         state = self.state
         return (
             type(state.role) is Follower
@@ -389,24 +395,24 @@ class Voter:
         )
 
     def inject(self, event: Event) -> None:
-        """Hand in an event from a task of this loop."""
+        """Queue an event for the next turn. Call it from the voter's event loop."""
         self._events.append(event)
         self._schedule()
 
     def install(self, snapshot: Snapshot) -> None:
-        """Hand in a snapshot that is durable on disk and verified."""
+        """Queue a snapshot for installation. It must be verified and durable on disk."""
         self._installed.append(snapshot)
         self._schedule()
 
     # --- the turn ---------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Drain, fold, act."""
+        """Run one turn: read the input, run the algorithm, and carry out its effects."""
         self._scheduled = False
         self._guarded(self._turn)
 
     def _guarded(self, work: Callable[[], None]) -> None:
-        """Do ``work``. Ends the voter when something must not be survived."""
+        """Call ``work``, and stop the voter if it raises."""
         if not self._running:
             return
         try:
@@ -415,7 +421,7 @@ class Voter:
             self._fail(f"a rule of the protocol was broken: {error}", error)
         except (JournalFailedError, TooOld, HaltedError) as error:
             self._fail(str(error), error)
-        except Exception as error:  # noqa: BLE001 - a state nobody foresaw must not go on
+        except Exception as error:  # noqa: BLE001 - it is unsafe to continue in an unknown state
             LOG.exception("voter.turn.raised")
             self._fail(f"unexpected {type(error).__name__}: {error}", error)
 
@@ -448,11 +454,11 @@ class Voter:
         if self._leadership is None and type(self.state.role) is Follower:
             self._write()  # the leader waits for the votes
             if only_votes and not (self._events or self._publisher.awaits_slots):
-                return  # nobody waits for the rest: a tick applies many runs at once
+                return  # the rest is not urgent: a tick applies many runs at once
             self._apply()  # before any request is answered
         elif only_votes and not (self._fixed or self._votes or self._publisher.waiting):
-            return  # votes that fix nothing give nobody anything to do: most of a leader's turns
-        elif only_votes and not self._clients.submits:  # nothing to propose: answer before all else
+            return  # the votes fixed nothing, so there is no work: most of a leader's turns
+        elif only_votes and not self._clients.submits:  # nothing to propose: reply first
             self._apply(answer=True)
         self._applied_s = now_s
         if self._installed:
@@ -467,12 +473,12 @@ class Voter:
         if self._reconfiguration.waiting:
             self._change_voters()
         if self.replica.genesis is None and self._leadership is not None:
-            self._apply()  # the first slot says to which level the leader raises the cluster
+            self._apply()  # the first slot names the level to which the leader raises the cluster
         if raising := self._levels.go_on(self.state):
             self._fold(raising)
         self._propose()
         if self._fixed and self._leadership is not None:
-            # To apply it, to answer and to tell of it takes a leader longer: sync meanwhile.
+            # Start the sync first, so that it overlaps applying, replying and publishing.
             self._write()
         self._apply()
         self._note_leadership()
@@ -483,14 +489,14 @@ class Voter:
             self._writer.add_now(self.replica, requests.take_snapshot_requests())
         if writing := self._writer.start():
             self._tasks.append(writing)
-        self._answer_commits()  # before the stream is fed
+        self._answer_commits()  # before publishing to the stream
         if self._changes:
             self._note_changes()
         self._stream.publish(self.state, self._leadership, now_s)
         if now_s >= self._next_report_s:
             self._next_report_s = now_s + REPORT_S
             self._report_vitals(now_s)
-        # Else last: the sync thread wakes when this loop is about to wait, and lets go of the GIL.
+        # Otherwise write last: the sync thread then wakes just as this loop releases the GIL.
         self._write()
         if now_s >= self._next_second_s:
             self._next_second_s = now_s + 1.0
@@ -501,8 +507,8 @@ class Voter:
             self._schedule()
 
     async def until(self, holds: Callable[[], bool], deadline_s: float) -> None:
-        """Wait until ``holds()``, which is asked now and after each turn. Raises ``TimeoutError``
-        at the deadline, or the failure of this voter if it ends meanwhile."""
+        """Wait until ``holds()`` is true. It is called now and after each turn. Raises
+        ``TimeoutError`` after ``deadline_s`` seconds, or ``failure`` if the voter fails first."""
         if self.failure is not None:
             raise self.failure
         if holds():
@@ -564,21 +570,22 @@ class Voter:
                 self._events.append(self._to_myself(send))
             else:
                 self._batcher.send(send.to, message, self._now_s)
-        if after.eras is not before.eras:  # last: who has lost its seat is told so
+        if after.eras is not before.eras:  # after the sends, so that a removed voter is notified
             self._seats.use(after.eras)
             self._transport.use_seats()
-            self._due_tick = 0  # new voters look for it in the journal, and are waited for
+            self._due_tick = 0  # sync now: new voters read the change from the journal
 
     def _compare_data(self, event: Receive) -> None:
-        """Say once why a first election fails, if another voter begins with other data."""
+        """Log once that the first election fails because another voter has different initial
+        data."""
         message, state = event.message, self.state
         if (
-            not self._differs
+            not self._logged_other_data
             and isinstance(message, Prepare)
             and message.first == state.fixed + 1
             and message.chain not in (b"", state.chain)
         ):
-            self._differs = True
+            self._logged_other_data = True
             why = (
                 f"Voter {event.sender} was formatted with other data than voter {self._me}, so they"
                 " form no cluster. Stop both, delete their folders, and format them with the same "
@@ -593,7 +600,7 @@ class Voter:
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)
 
     def _hold(self, send: Send) -> None:
-        """Keep a vote until its records are synced. Votes for adjacent runs become one."""
+        """Hold a vote until its records are synced. Votes for adjacent runs are merged."""
         message = send.message
         if self._votes and isinstance(message, Accepted):
             last = self._votes[-1]
@@ -610,7 +617,7 @@ class Voter:
         self._votes.append(send)
 
     def _write(self) -> None:
-        """Hand records to the journal if a vote waits for them, or if they are due."""
+        """Append the records to the journal, and sync if a vote waits for them or they are due."""
         if self._records:
             self._journal.append(self._records)
             if not self._votes:
@@ -620,7 +627,8 @@ class Voter:
             self._records = []
         if not self._votes and self.state.tick < self._due_tick:
             return
-        # Without its disk a follower is no help anyway. A leader goes on with those of others.
+        # A follower may block on its disk, because it cannot vote without it. A leader must not: it
+        # can commit with the disks of the others.
         batch = self._journal.submit(self.state, may_wait=self._leadership is None)
         self._due_tick = _NEVER_TICK
         if self._votes:
@@ -630,7 +638,7 @@ class Voter:
                 self._release(batch)
 
     def _release(self, synced: int) -> None:
-        """All batches up to ``synced`` are on disk: their votes may leave."""
+        """Send the votes of all batches up to ``synced``, which are now on disk."""
         while self._held and self._held[0][0] <= synced:
             for send in self._held.popleft()[1]:
                 if send.to == self._me:
@@ -638,11 +646,11 @@ class Voter:
                 else:
                     self._transport.send(send.to, send.message)
 
-    # --- what is fixed ----------------------------------------------------------------------
+    # --- fixed slots ------------------------------------------------------------------------
 
     def _apply(self, *, answer: bool = False) -> None:
-        """Apply what was fixed, and hand it to the publisher. Replies are queued; with ``answer``
-        they also leave before the publisher has its turn."""
+        """Apply the fixed runs and pass them to the publisher. Replies are queued. With ``answer``
+        they are also sent, before the publisher gets the runs."""
         if not self._fixed:
             return
         runs, self._fixed = self._fixed, []
@@ -675,7 +683,7 @@ class Voter:
         """Log that the command in ``slot`` is applied here."""
         value = decode_value(data)
         if not value.sequence:
-            return  # no command of a client
+            return  # not a client's command
         name = command_id(value.session, value.sequence)
         log(logging.DEBUG, "voter.command.applied", voter=self._me, command=name, slot=slot)
 
@@ -697,7 +705,7 @@ class Voter:
     # --- leadership -------------------------------------------------------------------------
 
     def _note_leadership(self) -> None:
-        """Begin a leadership, or end it, if the role says so."""
+        """Create or drop the :class:`Leadership`, so that it matches the current role."""
         role, leadership = self.state.role, self._leadership
         ballot = role.ballot if isinstance(role, Leader) else None
         if ballot == (leadership.ballot if leadership is not None else None):
@@ -731,7 +739,7 @@ class Voter:
         """Propose what clients submitted, and the expiry of leases, as the window allows."""
         role, leadership, clients = self.state.role, self._leadership, self._clients
         if type(role) is Candidate:
-            return  # who asks waits for the end of the election: mostly it is this voter's
+            return  # keep requests queued until the election ends; this voter usually wins it
         if leadership is None or not isinstance(role, Leader):
             if clients.submits:
                 patience = NO_QUORUM_TIMEOUTS * self.config.election_ticks_max
@@ -777,7 +785,7 @@ class Voter:
     # --- reads ------------------------------------------------------------------------------
 
     def _forget(self, client: ClientConnection) -> None:
-        """The connection of ``client`` has ended: it waits for nothing any more."""
+        """Drop the watches of a client whose connection has closed."""
         if self._leadership is not None:
             self._leadership.awaits.gone(client)
 
@@ -808,13 +816,13 @@ class Voter:
         return 0 <= self._heard_ms(voter) <= timeout_ms
 
     def _change_voters(self) -> None:
-        """Do what is to be done next for changes of the voters that were asked for."""
+        """Take the next steps for the requested changes of the voters."""
         while event := self._reconfiguration.go_on(self.state):
             self._fold_now(event)
 
     async def hand_over(self, deadline_s: float = HAND_OVER_S) -> bool:
-        """Hand leadership to the most up to date voter. True when this voter does not lead any
-        more, or never did; False when nobody took over in time."""
+        """Hand leadership to the most up to date voter. Returns True if this voter no longer leads,
+        or did not lead; False if no voter took over within ``deadline_s`` seconds."""
         if not self._running or not isinstance(self.state.role, Leader):
             return True
         if len(voters_now(self.config, self.state)) == 1:
@@ -836,7 +844,7 @@ class Voter:
     # --- periodic work ----------------------------------------------------------------------
 
     def _report_vitals(self, now_s: float) -> None:
-        """Report to the archive, if it serves metrics and health."""
+        """Send the voter's vitals to the archive process, if that serves metrics and health."""
         if self._archive.monitors:
             vitals = self._report.vitals(
                 self.state,
@@ -848,9 +856,9 @@ class Voter:
             self._archive.report(encode_vitals(vitals))
 
     def _greet(self) -> None:
-        """Send every other voter a message, so that each knows whom it hears: between elections
-        followers have nothing else to say to each other. It repeats the newest chain report, which
-        may have been lost."""
+        """Send every other voter a message, so that each knows which peers are reachable. Between
+        elections, followers exchange no other messages. The message repeats the latest chain
+        report, which may have been lost."""
         marks = self.state.chain_marks
         slot, chain = marks[-1] if marks else (0, b"")
         report = ChainReport(slot, chain)
@@ -882,7 +890,7 @@ class Voter:
                 self._events.append(moved)
 
     def _update_archive(self) -> None:
-        """Where the archives of the other voters are."""
+        """Give the archive process the addresses of the other voters' archives."""
         where = self._seats.where
         self._archive.use_archives(
             {
@@ -892,7 +900,7 @@ class Voter:
         )
 
     def _note_changes(self) -> None:
-        """Log the changes of role since the last turn, and let the stream tell them soon."""
+        """Log the role changes since the last turn, and publish them soon in a tip."""
         at_s = time.monotonic()
         for change in self._changes:
             self._report.changed(change, at_s)
@@ -915,5 +923,5 @@ class Voter:
             self._leaderless_tick = self.state.tick
 
     def status(self, request_id: int = 0) -> Status:
-        """What this voter thinks, for ``trex status``."""
+        """This voter's view of itself and the cluster, as shown by ``trex status``."""
         return self._report.status(self.state, self._loop.time(), request_id)

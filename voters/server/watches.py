@@ -1,7 +1,7 @@
-"""Who waits for a change of which row.
+"""Pending watch requests, indexed by row.
 
-A leader keeps one :class:`Watches`. A slot looks up the rows that it changed, and nothing else is
-done for whoever waits: not in a tick, and not for a slot that changes other rows.
+A leader has one :class:`Watches`. Applying a slot looks up only the rows that it changed. A watch
+costs nothing per tick, and nothing for slots that change other rows.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from typing import Final, Generic, TypeAlias, TypeVar
 from trex_paxos.core.wire.messages import Await
 
 AWAITS_MAX: Final = 65_536
-"""Most that wait for a change at one leader; further ones are refused as busy."""
+"""Maximum number of watches at one leader. Further ones are refused as busy."""
 AWAITS_OF_CALLER_MAX: Final = 16_384
-"""The same, of one connection."""
+"""The same limit for one connection."""
 
 Row: TypeAlias = tuple[str, str]
-"""A table and a key of it."""
+"""A table name and a key in that table."""
 
 C = TypeVar("C")
 
 
 class Watches(Generic[C]):
-    """Requests that wait, by row and by caller."""
+    """Watch requests, indexed by row and by caller."""
 
     def __init__(self) -> None:
         self._rows: dict[Row, dict[tuple[C, int], Await]] = {}
@@ -34,20 +34,20 @@ class Watches(Generic[C]):
         return self._count
 
     def is_full(self, caller: C) -> bool:
-        """Whether one more of ``caller`` would be too many."""
+        """Whether another watch of ``caller`` would exceed a limit."""
         return self._count >= AWAITS_MAX or (
             len(self._callers.get(caller, ())) >= AWAITS_OF_CALLER_MAX
         )
 
     def add(self, caller: C, request: Await) -> None:
-        """Have a request wait."""
+        """Register a watch."""
         self.end(caller, request.id)
         self._rows.setdefault((request.table, request.key), {})[caller, request.id] = request
         self._callers.setdefault(caller, {})[request.id] = request
         self._count += 1
 
     def changed(self, rows: Iterable[Row]) -> list[tuple[C, Await]]:
-        """These rows have changed: take out who waited for them."""
+        """Remove and return the watches on ``rows``, which have changed."""
         found = []
         for row in rows:
             for (caller, number), request in tuple(self._rows.get(row, {}).items()):
@@ -56,7 +56,7 @@ class Watches(Generic[C]):
         return found
 
     def end(self, caller: C, number: int) -> None:
-        """``caller`` waits no more for its request ``number``."""
+        """Remove the watch of ``caller`` with the request id ``number``, if there is one."""
         requests = self._callers.get(caller, {})
         request = requests.pop(number, None)
         if request is None:
@@ -70,12 +70,12 @@ class Watches(Generic[C]):
         self._count -= 1
 
     def gone(self, caller: C) -> None:
-        """The connection of ``caller`` has ended."""
+        """Remove all watches of ``caller``, whose connection has closed."""
         for number in tuple(self._callers.get(caller, ())):
             self.end(caller, number)
 
     def all(self) -> list[tuple[C, Await]]:
-        """All that wait."""
+        """All watches, each with its caller."""
         return [
             (caller, request)
             for caller, requests in self._callers.items()

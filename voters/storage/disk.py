@@ -11,9 +11,9 @@ from pathlib import Path
 
 
 class Disk:
-    """Every call to the operating system that the journal and the snapshots make.
+    """The file operations of the journal and the snapshots.
 
-    The one seam for faults: tests put in a subclass. All methods raise ``OSError``.
+    Tests inject faults with a subclass. All methods raise ``OSError``.
     """
 
     def lock(self, path: Path, flags: int) -> int:
@@ -31,7 +31,7 @@ class Disk:
         return [path.name for path in directory.iterdir()]
 
     def read(self, path: Path) -> bytes:
-        """The whole file."""
+        """Read a whole file."""
         return path.read_bytes()
 
     def create(self, path: Path) -> int:
@@ -43,8 +43,9 @@ class Disk:
         os.posix_fallocate(fd, 0, size_bytes)
 
     def cache_in_pages(self, fd: int, offset: int, size_bytes: int) -> None:
-        """Have the kernel cache this part of a file page by page. For a large write it would take
-        one large unit (a folio), and go through all blocks of that at each later write and sync."""
+        """Make the kernel cache this part of a file in single pages. For a large write it would
+        otherwise use one large unit (a folio), and scan all its blocks at every later write and
+        sync."""
         with suppress(OSError):  # only advice
             os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_WILLNEED)
 
@@ -69,7 +70,7 @@ class Disk:
             os.close(fd)
 
     def truncate(self, path: Path, size_bytes: int) -> None:
-        """Cut a file to a size and wait until that is on the disk."""
+        """Truncate a file and wait until that is on the disk."""
         fd = os.open(path, os.O_RDWR)
         try:
             os.ftruncate(fd, size_bytes)
@@ -113,7 +114,8 @@ def write_all(disk: Disk, fd: int, data: bytes, offset: int) -> None:
 
 @contextmanager
 def naming(path: Path) -> Iterator[None]:
-    """Errors of the system that name no file (those of reads, writes and syncs) name ``path``."""
+    """Add ``path`` to any ``OSError`` that has no file name, as those of reads, writes and
+    syncs."""
     try:
         yield
     except OSError as error:

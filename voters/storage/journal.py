@@ -1,25 +1,24 @@
-"""The journal of a running voter, and the threads that write it. Its format: ``segments``.
+"""The journal of a running voter, and the threads that write it. See ``segments`` for the format.
 
 The journal makes promises, accepts and fixed slots survive a crash.
 
-What was read may be on no disk
-===============================
+Readable data may not be on the disk
+====================================
 When a sync fails, Linux marks the pages as written and keeps their content in memory. A restarted
-voter then reads records that are on no disk, and a later sync writes nothing (Rebello et al.,
-USENIX ATC 2020). So ``open`` writes all that it read of the last segment once more and syncs it,
-before any vote depends on it. A crash in the middle of that loses nothing: the bytes are the same,
-and a disk writes a sector whole or not at all. Only the last segment needs this. Each earlier one
-was synced to its end before the next was used; a prepared one is made again by ``start``, which
-also syncs the directory; and :mod:`voters.storage.snapshots` does the same for the snapshot it
-reads.
+voter then reads records that are not on the disk, and a later sync writes nothing (Rebello et al.,
+USENIX ATC 2020). So ``open`` rewrites everything that it read from the last segment and syncs it,
+before any vote depends on it. A crash during this loses nothing: the bytes are the same, and a disk
+writes a sector atomically. Only the last segment needs this. Each earlier one was fully synced
+before the next was used. A prepared segment is recreated by ``start``, which also syncs the
+directory. :mod:`voters.storage.snapshots` rewrites the snapshot that it reads in the same way.
 
 Threads
 =======
-One loop calls ``append`` and ``submit``. The sync thread writes batches; while it is idle and the
-disk is quick, the loop of a follower writes them itself. The keeper thread prepares the next
-segment and deletes old ones. The loop is woken through an eventfd. A failed or
-short write or sync is never tried again: the journal has failed for good and the voter must end,
-because after a failed sync nobody knows what is on the disk.
+One event loop calls ``append`` and ``submit``. The sync thread writes the batches, and wakes the
+loop through an eventfd. While that thread is idle and the disk is fast, a follower's loop writes
+them itself. The keeper thread prepares the next segment and deletes old ones. A failed or short
+write or sync is never retried, because the content of the disk is unknown after it. The journal has
+then failed permanently, and the voter must stop.
 """
 
 from __future__ import annotations
@@ -73,34 +72,36 @@ from trex_paxos.voters.storage.segments import (
 SEGMENT_BYTES: Final = 16 << 20
 """Default size of a segment, in bytes."""
 RETAIN_BYTES: Final = 1 << 30
-"""Default of what is kept of segments that snapshots have made superfluous, in bytes."""
+"""Default for how many bytes of segments are kept although snapshots have made them unnecessary."""
 FILL_BYTES: Final = 1 << 18
-"""The next segment is filled this many bytes at a time, each synced, so that a batch never waits
-for more than one such piece."""
+"""The next segment is filled and synced in pieces of this size, so that a batch never waits for
+more than one piece."""
 SYNC_SAMPLES: Final = 1024
 """The 99th percentile is taken over this many of the newest syncs."""
 SYNC_MEDIAN_SAMPLES: Final = 20
-"""The median over this many, so that a disk that has become slow is noticed within seconds."""
+"""The median is taken over this many, so that a disk that becomes slow is noticed within
+seconds."""
 SYNC_SAMPLES_MIN: Final = 100
-"""With fewer syncs than this the 99th percentile is not known: it would be their maximum."""
+"""With fewer syncs than this the 99th percentile is not reported: it would be their maximum."""
 QUICK_US: Final = 10_000
-"""A disk is quick while each sync takes less than this, in microseconds."""
+"""A disk counts as fast while each sync takes less than this, in microseconds."""
 QUICK_SYNCS: Final = 20
-"""After a slower sync, and at first, the thread makes so many."""
+"""At the start, and after a slow sync, this many consecutive syncs must be fast before the loop may
+sync by itself."""
 SYNC_AGE_S: Final = 600.0
-"""Older syncs do not count."""
+"""Syncs older than this many seconds are left out of the percentiles."""
 _FORMAT_NAME: Final = "format.tmp"
 _LOCK_NAME: Final = "lock"
 
 
 class JournalFailedError(Exception):
-    """A write or sync failed while running. Final: the voter must end."""
+    """A write or sync failed while the voter was running. This is fatal: the voter must stop."""
 
 
 def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
-    """Lock the directory, or the lock file in it. A running voter holds both: on a network file
-    system the lock of a directory holds on one machine only, and that of a file that is open for
-    writing holds on all; and older versions of TRex lock and look at the directory alone."""
+    """Lock the directory, or the lock file in it. A running voter holds both locks. On a network
+    file system a directory lock covers only one machine, while the lock of a file that is open for
+    writing covers all. Older versions of TRex take and check only the directory lock."""
     try:
         if file:
             return disk.lock(directory / _LOCK_NAME, os.O_RDWR | os.O_CREAT)
@@ -137,11 +138,12 @@ def format_journal(
     after: tuple[int, bytes] | None = None,
     prepare: Callable[[], None] = lambda: None,
 ) -> int:
-    """Make the first journal of a new voter and return its incarnation (drawn at random unless
-    given). Refuses with :class:`JournalError` if anything is there. Source: DESIGN §4, amnesia.
+    """Create the journal of a new voter and return its incarnation, which is random unless given.
+    Raises :class:`JournalError` if the directory is not empty. See DESIGN §4, amnesia.
 
-    ``after`` is the slot and chain of the snapshot that the voter begins with, if it does;
-    ``prepare`` is called once it is certain that the voter is new, to write that snapshot."""
+    ``after`` is the slot and chain of the voter's initial snapshot, if it has one. ``prepare``
+    writes that snapshot. It is called once it is certain that the voter is new.
+    """
     if len(cluster_id) != CLUSTER_ID_BYTES:
         raise ValueError(f"a cluster id has {CLUSTER_ID_BYTES} bytes, not {len(cluster_id)}")
     disk = disk or Disk()
@@ -163,7 +165,7 @@ def format_journal(
         identity = Identity(cluster_id, voter, incarnation, 0)
         slot, chain = after or (0, chain_start(cluster_id))
         nothing = State(NO_BALLOT, slot, chain, (), None)
-        # Longer than what is in it, as all segments are until there is a next one.
+        # The file is longer than its content, like every segment until the next one exists.
         write, tail = open_segment(identity, 1, nothing, slot, 0, SECTOR_BYTES)
         stop = encode_entry(identity, 1, tail.offset, Stop(0))
         data = (write.data + stop).ljust(SECTOR_BYTES, b"\0")
@@ -193,7 +195,7 @@ class _Kept(msgspec.Struct, frozen=True):
 
 
 class _SyncJob(msgspec.Struct, frozen=True):
-    """A batch, encoded. ``last_slot_before`` is the highest slot named before it."""
+    """An encoded batch. ``last_slot_before`` is the highest slot in any earlier record."""
 
     batch: int
     write: Write
@@ -211,7 +213,7 @@ class Journal:
         def on_wakeup(): done = journal.completed()              # all batches <= done are synced
         journal.close()                                          # orderly stop
 
-    All methods belong to one thread, the loop's.
+    Call all methods from the event loop's thread.
     """
 
     def __init__(self, directory: Path, disk: Disk, locks: ExitStack, found: Survey) -> None:
@@ -228,7 +230,7 @@ class Journal:
         self._fd = -1
         self._closed = False
         self._stop_in_order = True
-        # between loop and sync thread
+        # shared by the loop and the sync thread
         self._collected: list[Record] = []
         self._waiting: tuple[tuple[Record, ...], State] | None = None
         """The records of the next batch, and the state after them."""
@@ -238,12 +240,12 @@ class Journal:
         self._jobs: queue.SimpleQueue[_SyncJob | None] = queue.SimpleQueue()
         self._sync_us: deque[tuple[float, int]] = deque(maxlen=SYNC_SAMPLES)
         """When each of the newest syncs ended, and how long it took."""
-        self._trial = QUICK_SYNCS
-        """So many more syncs must be quick until the disk counts as quick."""
+        self._quick_syncs_needed = QUICK_SYNCS
+        """The number of fast syncs still needed before the disk counts as fast."""
         self.sync_times: Final = Histogram()
-        """How long they took."""
+        """The durations of all syncs."""
         self._before: State | None = None
-        # between all and the keeper thread
+        # shared with the keeper thread
         self._changed = threading.Condition()
         self._kept: tuple[_Kept, ...] = ()
         self._next_fd = -1
@@ -262,21 +264,21 @@ class Journal:
         retain_bytes: int = RETAIN_BYTES,
         disk: Disk | None = None,
     ) -> Journal:
-        """Lock and read the journal, and make what was read durable; no byte of it is changed yet.
-        ``survey`` says what was found. Raises :class:`JournalError` when the journal is missing, in
-        use, foreign or damaged, and ``OSError``, which names a file."""
+        """Lock, read and validate the journal, and make what was read durable. No byte is changed
+        yet. ``survey`` holds the findings. Raises :class:`JournalError` if the journal is missing,
+        in use, foreign or damaged, and ``OSError``, which names a file."""
         disk = disk or Disk()
         with ExitStack() as locks:
             locks.callback(disk.close, _lock(disk, directory))
-            if segment_numbers(disk.names(directory)):  # nothing is made where a disk is missing
+            if segment_numbers(disk.names(directory)):  # create nothing if the disk is not mounted
                 locks.callback(disk.close, _lock(disk, directory, file=True))
             numbers = segment_numbers(disk.names(directory))
             read = lru_cache(maxsize=2)(_reader(disk, directory))
             found = survey(numbers, read, cluster_id, voter, directory)
             last = directory / segment_name(found.last.number)
             with naming(last):
-                # These are the bytes that were judged: survey() reads this segment last, or last
-                # but one. See "What was read may be on no disk" above.
+                # These are the validated bytes, still cached: survey() reads this segment last or
+                # second to last. See "Readable data may not be on the disk" above.
                 disk.overwrite(last, read(found.last.number), 0)
             journal = cls(directory, disk, locks.pop_all(), found)
         journal._segment_bytes = segment_bytes
@@ -284,9 +286,10 @@ class Journal:
         return journal
 
     def replay(self, state: State) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
-        """Fold the journal onto ``state`` (``first_state``, or the slot, chain and genesis of a
-        snapshot): each step gives the state so far and the slots newly fixed, to be applied.
-        Raises :class:`JournalError` when the records contradict each other or the snapshot."""
+        """Replay the journal on ``state``, which is ``first_state`` or has the slot, chain and
+        genesis of a snapshot. Each step yields the state so far and the newly fixed runs, which the
+        caller applies. Raises :class:`JournalError` if the records contradict each other or the
+        snapshot."""
         read = _reader(self._disk, self.directory)
         genesis = self.survey.last.header.genesis
         for number, offset, record in records_of(self.survey, read, state.fixed, self.directory):
@@ -304,8 +307,8 @@ class Journal:
             )
 
     def start(self, state: State) -> Identity:
-        """Cut what is torn, open a new segment under the next boot number, and start the threads.
-        ``state`` is the recovered one. When this returns, the boot number is durable.
+        """Discard a torn write, open a new segment with the next boot number, and start the
+        threads. ``state`` is the recovered state. When this returns, the boot number is durable.
         Returns the identity to send to peers. Raises ``OSError``, which names a file or folder."""
         assert self._tail is None, "start once"
         with naming(self.directory):
@@ -359,12 +362,14 @@ class Journal:
         self._collected.extend(records)
 
     def submit(self, after: State, *, may_wait: bool = False) -> int:
-        """Hand everything appended to the sync thread, now or as soon as the batch under way is
-        done. ``after`` is the state after all that was appended. Returns the number of the batch
-        which, once ``synced`` reaches it, means all appended so far is durable.
+        """Pass all appended records to the sync thread, now or as soon as the current batch is
+        done. ``after`` is the state after those records. Returns a batch number: once ``synced``
+        reaches it, all records appended so far are durable.
 
-        If the caller ``may_wait`` and the disk is quick, it is written and synced here: to wake two
-        threads takes longer than such a disk does. Raises :class:`JournalFailedError`."""
+        If ``may_wait`` is set and the disk is fast, the batch is written and synced in this call,
+        because waking two threads takes longer than such a sync. Raises
+        :class:`JournalFailedError`.
+        """
         if self._failure is not None:
             raise self._failure
         if self._collected:
@@ -373,14 +378,14 @@ class Journal:
             if self._waiting is not None:
                 records = self._waiting[0] + records
             self._waiting = records, after
-        self._hand(here=may_wait and not self._trial and self._next_fd >= 0)
+        self._start_batch(here=may_wait and not self._quick_syncs_needed and self._next_fd >= 0)
         return self._handed + (self._waiting is not None)
 
-    def _hand(self, *, here: bool = False) -> None:
+    def _start_batch(self, *, here: bool = False) -> None:
         if self._waiting is not None and self._done == self._handed:
             try:
                 if here:
-                    self._do(self._next_job())
+                    self._write_batch(self._next_job())
                 else:
                     self._jobs.put(self._next_job())
             except Exception as error:
@@ -389,7 +394,7 @@ class Journal:
                 raise self._failure from error
 
     def _next_job(self) -> _SyncJob:
-        """Encode the batch that waits. The loop does it: a thread that has just woken is slower."""
+        """Encode the waiting batch. The loop does this, because a newly woken thread is slower."""
         assert self._waiting is not None
         assert self._tail is not None
         assert self._before is not None
@@ -401,9 +406,9 @@ class Journal:
         return _SyncJob(self._handed, write, tail.last_slot)
 
     def completed(self) -> int:
-        """Take the wakeup and return the newest durable batch; hands the next one to the sync
-        thread. Call it whenever ``wakeup_fd`` is readable. Raises :class:`JournalFailedError`,
-        now and at every later call, when a write or sync failed: the voter must end."""
+        """Consume the wakeup, pass the next batch to the sync thread, and return the newest durable
+        batch. Call it whenever ``wakeup_fd`` is readable. After a failed write or sync, this and
+        every later call raise :class:`JournalFailedError`, and the voter must stop."""
         try:
             os.eventfd_read(self.wakeup_fd)
         except BlockingIOError:
@@ -411,7 +416,7 @@ class Journal:
         if self._failure is not None:
             raise self._failure
         done = self._done
-        self._hand()
+        self._start_batch()
         return done
 
     @property
@@ -457,8 +462,9 @@ class Journal:
         return newest[len(newest) // 2], p99
 
     def free_bytes(self) -> int:
-        """Bytes free on the journal's disk, not counting the prepared next segment, which is kept
-        for promises. 0 when that segment could not be prepared; it is tried again from here."""
+        """Free bytes on the journal's disk, not counting the prepared next segment, which is
+        reserved for promises. Returns 0 if that segment could not be prepared, and retries
+        preparing it once there is space."""
         free = self._disk.free_bytes(self.directory)
         with self._changed:
             if self._next_error is None:
@@ -469,14 +475,14 @@ class Journal:
         return 0
 
     def delete_below(self, slot: int) -> None:
-        """Delete, in the background, the oldest segments while more than ``retain_bytes`` are kept
-        and all slots in them are at or below ``slot``, that of the oldest kept snapshot."""
+        """Delete the oldest segments in the background, as long as more than ``retain_bytes`` are
+        kept and they hold no slot above ``slot``, the slot of the oldest kept snapshot."""
         self._chores.put(lambda: self._delete_below(slot))
 
     def close(self) -> None:
-        """End in order: wait for what was submitted, write the stop record, unlock; what was only
-        appended is dropped, as no vote was sent for it. Blocks for at most three syncs.
-        Raises :class:`JournalFailedError` when that did not work."""
+        """Close cleanly: wait for the submitted batches, write the stop record, and unlock. Records
+        that were appended but not submitted are dropped, as no vote was sent for them. Blocks for
+        at most three syncs. Raises :class:`JournalFailedError` on failure."""
         if self._closed:
             return
         self._closed = True
@@ -499,8 +505,8 @@ class Journal:
             raise self._failure
 
     def abandon(self) -> None:
-        """End as a crash would, for tests and for a voter that must stop at once: what was handed
-        to the sync thread is written, nothing else, and no stop record."""
+        """Close like a crash, for tests and for a voter that must stop at once. Only batches that
+        the sync thread already has are written, and there is no stop record."""
         self._waiting = None
         self._stop_in_order = False
         try:
@@ -513,7 +519,7 @@ class Journal:
     def _sync_thread(self) -> None:
         try:
             while (job := self._jobs.get()) is not None:
-                self._do(job)
+                self._write_batch(job)
                 os.eventfd_write(self.wakeup_fd, 1)
             if not self._stop_in_order or self._done < self._handed:
                 return
@@ -522,11 +528,11 @@ class Journal:
             stop = encode_entry(self._identity, tail.number, tail.offset, Stop(tail.offset))
             write_all(self._disk, self._fd, stop, tail.offset)
             self._disk.fdatasync(self._fd)
-        except BaseException as error:  # noqa: BLE001 - the loop raises it; no thread dies in silence
+        except BaseException as error:  # noqa: BLE001 - passed to the loop, which raises it
             self._fail(error)
 
-    def _do(self, job: _SyncJob) -> None:
-        """Write a batch, and sync it. In one thread at a time."""
+    def _write_batch(self, job: _SyncJob) -> None:
+        """Write and sync a batch. Only one thread at a time may call this."""
         started_s, write = time.monotonic(), job.write
         opened, end = write.offset == 0, write.offset + len(write.data)
         if opened:
@@ -547,9 +553,9 @@ class Journal:
         self._sync_us.append((now_s, took_us))
         self.sync_times.add(took_us)
         if took_us >= QUICK_US:
-            self._trial = QUICK_SYNCS
-        elif self._trial:
-            self._trial -= 1
+            self._quick_syncs_needed = QUICK_SYNCS
+        elif self._quick_syncs_needed:
+            self._quick_syncs_needed -= 1
         self._done = job.batch
 
     def _take_next(self, number: int) -> int:
@@ -598,8 +604,8 @@ class Journal:
             self._changed.notify_all()
 
     def _allocate(self, number: int, *, paced: bool) -> int:
-        """Create segment ``number`` full of zeros, with its name durable. ``paced``: piece by
-        piece, so that batches need not wait for all of it."""
+        """Create segment ``number``, filled with zeros, and make its name durable. With ``paced``,
+        sync piece by piece, so that batches need not wait for the whole file."""
         disk, path = self._disk, self.directory / segment_name(number)
         fd = disk.create(path)
         try:
@@ -648,8 +654,8 @@ def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
 
 
 def verify(directory: Path, cluster_id: bytes, voter: int) -> Survey:
-    """Read and judge a journal without locking or changing it (``trex-voter verify``).
-    Raises :class:`JournalError`."""
+    """Read and validate a journal without locking or changing it (``trex-voter verify``). Raises
+    :class:`JournalError`."""
     disk = Disk()
     numbers = segment_numbers(disk.names(directory)) if directory.is_dir() else []
     return survey(numbers, _reader(disk, directory), cluster_id, voter, directory)

@@ -1,12 +1,13 @@
-"""Fixed slots out of the journal and snapshot files of a voter, which may be running.
+"""Reading fixed slots from the journal and snapshot files of a voter, which may be running.
 
-How a slot is found. No value is kept in memory, only *bases*: places in the journal from which
-``state.replay`` can begin, each a (fixed slot, chain, segment, offset) such that every value above
-that slot is behind it. A segment's header is one, a snapshot is another, and more are noted while
-reading, BASE_SLOTS apart. A :class:`Cursor` replays from a base, which checks the hash chain of
-everything that is read. What is read may not be synced yet, or be half written: a slot is fixed
-whether or not this disk keeps it, and half an entry fails its checksum and counts as "not there
-yet".
+To find a slot, the reader keeps no values in memory, only *bases*: positions in the journal at
+which ``state.replay`` can start. A base is a (fixed slot, chain, segment, offset) such that every
+value above that slot is at or after that position. Segment headers and snapshots give bases, and
+more are recorded while reading, BASE_SLOTS apart. A :class:`Cursor` replays from a base, which
+verifies the hash chain of everything that it reads.
+
+The data may be unsynced or half written, and both are harmless. A slot is fixed whether or not this
+disk keeps it, and a partial entry fails its checksum and counts as "not there yet".
 """
 
 from __future__ import annotations
@@ -50,18 +51,19 @@ from trex_paxos.voters.storage.snapshots import snapshot_name, snapshot_slots
 
 BASE_SLOTS: Final = 256
 BASE_BYTES: Final = 1 << 20
-"""While reading, a base is noted after this many slots or bytes. A seek reads at most so much too
-much."""
+"""While reading, a base is recorded after this many slots or bytes. This bounds how much a seek
+reads before it reaches its slot."""
 READ_BYTES: Final = 1 << 17
-"""Bytes read from a segment at a time, at least."""
+"""Minimum number of bytes read from a segment at a time."""
 
 
 class DamagedError(Exception):
-    """The journal cannot be read where it must be readable; the voter will say so at its start."""
+    """A part of the journal that must be readable is not. The voter reports it when it next
+    starts."""
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The start of a segment: whose it is, its header, and where its first batch begins."""
+    """The start of a segment: its writer, its header, and the offset of its first batch."""
 
     number: int
     identity: Identity
@@ -70,8 +72,8 @@ class Head(msgspec.Struct, frozen=True):
 
 
 class Base(msgspec.Struct, frozen=True):
-    """Replaying can begin at ``offset`` of segment ``number``: all values above slot ``fixed``,
-    where the chain is ``chain``, stand there or later."""
+    """A position at which replay can start: ``offset`` of segment ``number``. All values above slot
+    ``fixed``, whose chain value is ``chain``, are at or after it."""
 
     fixed: int
     chain: bytes
@@ -80,8 +82,8 @@ class Base(msgspec.Struct, frozen=True):
 
 
 class Files:
-    """What stands in the journal and snapshot directories: read-only, and looked at again by
-    :meth:`refresh` only. All methods raise ``FileNotFoundError`` when a file was deleted since."""
+    """A read-only view of the journal and snapshot directories, updated only by :meth:`refresh`.
+    All methods raise ``FileNotFoundError`` if a file has been deleted since."""
 
     def __init__(self, paths: VoterPaths, cluster_id: bytes) -> None:
         self.paths = paths
@@ -92,7 +94,7 @@ class Files:
         self._noted: list[Base] = []
 
     def refresh(self) -> None:
-        """Look which segments and snapshots came and went."""
+        """Rescan the directories for new and deleted segments and snapshots."""
         numbers = segment_numbers(_names(self.paths.journal))
         present = set(numbers)
         self.heads = [head for head in self.heads if head.number in present]
@@ -136,11 +138,11 @@ class Files:
         return None
 
     def read(self, number: int, offset: int, size_bytes: int) -> bytes:
-        """Bytes of a segment; fewer at its end."""
+        """Read from a segment. Returns fewer bytes at its end."""
         return _read(self.paths.journal / segment_name(number), offset, size_bytes)
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
-        """Bytes of a snapshot; fewer at its end."""
+        """Read from a snapshot. Returns fewer bytes at its end."""
         return _read(self.paths.snapshots / snapshot_name(slot), offset, size_bytes)
 
     def head(self, number: int) -> Head | None:
@@ -151,7 +153,7 @@ class Files:
         return self.heads[index]
 
     def note(self, base: Base) -> None:
-        """Remember a place to begin, if there is none near it."""
+        """Record a base, unless there is already one near it."""
         index = bisect_right(self._noted, base.fixed, key=lambda held: held.fixed)
         if index:
             before = self._noted[index - 1]
@@ -164,7 +166,7 @@ class Files:
         self._noted.insert(index, base)
 
     def base_below(self, first: int) -> Base | None:
-        """The place nearest to slot ``first`` from which it can be reached; None: there is none."""
+        """The nearest base from which slot ``first`` can be reached; None if there is none."""
         best = -1
         found: Base | None = None
         index = bisect_right(self._noted, first - 1, key=lambda held: held.fixed)
@@ -201,7 +203,7 @@ def _read(path: Path, offset: int, size_bytes: int) -> bytes:
 
 
 class Cursor:
-    """Replays the journal from a base on, entry by entry; ``take`` hands out what is fixed."""
+    """Replays the journal from a base, entry by entry. ``take`` returns the fixed slots."""
 
     def __init__(self, files: Files, base: Base) -> None:
         self._files = files
@@ -216,7 +218,7 @@ class Cursor:
         self._ready: deque[FixedRun] = deque()
         self.ready_slots = 0
         self.ready_bytes = 0
-        """What ``take`` can give."""
+        """The slots and bytes that ``take`` can return."""
         self.keeps_runs = True
         """Whether fixed runs are kept for ``take``; the cursor at the tip keeps none."""
 
@@ -232,7 +234,7 @@ class Cursor:
 
     @property
     def next_slot(self) -> int:
-        """The slot that ``take`` gives next."""
+        """The slot that ``take`` returns next."""
         return self._ready[0].first if self._ready else self._state.fixed + 1
 
     def skip_below(self, first: int) -> None:
@@ -263,7 +265,7 @@ class Cursor:
         state = self._state
         match record:
             case InstallRecord(slot=slot, chain=chain) if slot > state.fixed:
-                # The values in between never were in this journal: it goes on above them.
+                # The slots in between were never in this journal, which continues above them.
                 self._state = State(NO_BALLOT, slot, chain, above(state.accepted, slot), None)
                 return
             case AcceptRecord(first=first, values=values):
@@ -340,9 +342,9 @@ class Cursor:
                 return entry, self._data_at + end
 
     def take(self, bytes_max: int) -> tuple[int, bytes, tuple[bytes, ...], bytes] | None:
-        """Fixed entries that were read: first slot, chain before it, values, chain at the last of
-        them; at least one, at most RUN_SLOTS_MAX and, beyond the first, ``bytes_max`` bytes. None:
-        nothing was read."""
+        """Remove and return a run of fixed slots that were read, as (first slot, chain before it,
+        values, chain at the last slot); None if there is none. The run has 1 to RUN_SLOTS_MAX
+        values, and exceeds ``bytes_max`` only if its first value does."""
         if not self._ready:
             return None
         first, chain_before = self._ready[0].first, self._ready[0].chain_before

@@ -1,4 +1,4 @@
-"""The segment files of a journal: their format, and what recovery accepts. No I/O.
+"""The journal's segment files: their format, and the rules of recovery. This module does no I/O.
 
 Format
 ======
@@ -17,37 +17,38 @@ sender/incarnation/boot = the voter's), without padding between them, then zeros
 
 An entry is one of
 
-* :class:`SegmentHeader`, the first entry of each segment and nowhere else: the promise, fixed slot,
-  chain and genesis *before* the batch that follows it, the highest slot named in any earlier
-  segment, the end of the segment before, and the size that this file was filled to. So no promise
-  is forgotten when an old segment is deleted: the next header repeats all that still holds.
-* :class:`Batch`: records, and the offset below which this segment was synced before the batch was
-  written (all earlier segments were synced whole). One write is one or more Batch frames, preceded
-  by the header when it opens a segment, followed by one ``fdatasync``.
-* :class:`Stop`: the voter ended in order; nothing follows in this segment.
+* :class:`SegmentHeader`, only as the first entry of each segment. It holds the promise, fixed slot,
+  chain and genesis from *before* the batch that follows it, the highest slot in any earlier
+  segment, the end of the previous segment, and the size to which this file was filled. Each header
+  repeats what is still valid, so deleting an old segment loses no promise.
+* :class:`Batch`: records, and the offset up to which this segment was synced before the batch was
+  written (all earlier segments were fully synced). One write is one or more Batch frames, preceded
+  by the header if it opens a segment, and followed by one ``fdatasync``.
+* :class:`Stop`: the voter shut down cleanly. Nothing follows in this segment.
 
 Reading
 =======
 Only the last write can be unfinished, since the next waits for its sync. So at the first
 unreadable frame, at offset o of segment n, the reader decides:
 
-1. Everything from o on is zero, or the file ends at o: this is the end.
-2. n is not the last segment, or a readable frame behind o names a synced offset above o, or a Stop
-   is among the entries before: synced data was lost. Refused.
-3. The frame is cut off by the end of the file, or one of its 512-byte sectors is still zero: a torn
-   write, which was never synced, so no vote depends on it (etcd's rule). Cut, and reported.
-4. Anything else is damage. Refused.
+1. Everything from o on is zero, or the file ends at o: this is the end of the journal.
+2. n is not the last segment, or a readable frame after o has a synced offset above o, or a Stop
+   precedes o: synced data was lost. The journal is refused.
+3. The frame is cut off by the end of the file, or one of its 512-byte sectors is still zero: this
+   is a torn write. It was never synced, so no vote depends on it (etcd's rule). It is discarded and
+   reported.
+4. Anything else is damage. The journal is refused.
 
-Files that are missing or too short are damage too: a file is filled, and its name and size are
-durable, before its first use, and a start shortens it only when the header of the next one is
-durable. So the last segment must be as long as its header says (only a batch larger than that can
-be cut off by the end of the file). If it is shorter, its end is lost, or all that was written after
-it. And a segment that was prepared proves that the one before it exists and has its header.
+Missing or short files are damage too. A file is filled, and its name and size are durable, before
+its first use. A start truncates it only after the next segment's header is durable. So the last
+segment must have the size given in its header, and only a batch that extends beyond that size can
+be cut off by the end of the file. If the file is shorter, its end or all later segments are lost.
+Also, a prepared segment proves that the previous one exists and has a header.
 
-Some damage looks like a torn write: in the very last write only, damage that turns a sector to
-zeros, or any damage in a frame whose values hold an aligned sector of zeros. And if the last
-segment is zero from the start of some entry on, or is gone together with the segment prepared after
-it, it looks as if no more had been written.
+Some damage cannot be detected. In the very last write, two kinds look like a torn write: a sector
+that was turned to zeros, and any damage to a frame whose values contain an aligned sector of zeros.
+And if the last segment is zero from the start of some entry on, or is missing together with the
+prepared segment after it, the journal seems to end there.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ from trex_paxos.core.wire.messages import TCP_BODY_BYTES_MAX, Ballot, Genesis
 
 SEGMENT_SUFFIX: Final = ".journal"
 SECTOR_BYTES: Final = 512
-"""What a disk writes whole or not at all, in bytes."""
+"""The unit that a disk writes atomically, in bytes."""
 
 _GUARD_BYTES: Final = 4
 _END: Final = b"\xff"
@@ -101,9 +102,9 @@ assert HEADER_BYTES + _OVERHEAD_BYTES < SECTOR_BYTES, "a frame's header spans tw
 
 
 class JournalError(Exception):
-    """The journal cannot be used. The message says which file, where, and what to do.
+    """The journal cannot be used. The message names the file and the position, and what to do.
 
-    ``path`` is the file or directory, ``offset`` the byte in it (None: the whole).
+    ``path`` is the file or directory. ``offset`` is the byte position, or None for the whole file.
     """
 
     def __init__(self, path: str | Path, why: str, offset: int | None = None) -> None:
@@ -117,9 +118,9 @@ class JournalError(Exception):
 
 
 class SegmentHeader(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """First entry of a segment. ``last_slot`` is the highest slot named by any record of an
-    earlier segment, ``previous_end`` the end of the segment before, ``size_bytes`` what this file
-    was filled to before its first use (0: it was not), both in bytes."""
+    """The first entry of a segment. ``last_slot`` is the highest slot in any record of an earlier
+    segment. ``previous_end`` is the end offset of the previous segment. ``size_bytes`` is the size
+    to which this file was filled before its first use (0: it was not filled)."""
 
     promised: Ballot
     fixed: int
@@ -138,7 +139,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Stop(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The voter ended in order; all below ``synced`` was synced."""
+    """The record of a clean shutdown. Everything below the offset ``synced`` was synced."""
 
     synced: int
 
@@ -165,12 +166,12 @@ def segment_numbers(names: Sequence[str]) -> list[int]:
     )
 
 
-# --- writing, purely ------------------------------------------------------------------------
+# --- encoding -------------------------------------------------------------------------------
 
 
 class Tail(msgspec.Struct, frozen=True):
-    """Where the next batch goes: ``offset`` in segment ``number``. ``last_slot`` is the highest
-    slot named in the journal; ``fresh``: the segment holds nothing but its header."""
+    """The position of the next batch: ``offset`` in segment ``number``. ``last_slot`` is the
+    highest slot in the journal. ``fresh`` means that the segment holds only its header."""
 
     number: int
     offset: int
@@ -179,7 +180,7 @@ class Tail(msgspec.Struct, frozen=True):
 
 
 class Write(msgspec.Struct, frozen=True):
-    """``data`` for ``offset`` of segment ``number``; offset 0 opens that segment."""
+    """One write: ``data`` at ``offset`` of segment ``number``. Offset 0 opens that segment."""
 
     number: int
     offset: int
@@ -187,7 +188,7 @@ class Write(msgspec.Struct, frozen=True):
 
 
 def highest_slot(records: Sequence[Record], highest: int = 0) -> int:
-    """The highest slot that any of the records names, if that is above ``highest``."""
+    """The highest slot in ``records``, or ``highest`` if that is higher."""
     for record in records:
         if type(record) is AcceptRecord or type(record) is LearnedRecord:
             slot = record.first + len(record.values) - 1
@@ -213,8 +214,8 @@ def encode_entry(identity: Identity, number: int, offset: int, entry: Entry) -> 
 def encode_batch(
     identity: Identity, number: int, offset: int, synced: int, records: tuple[Record, ...]
 ) -> bytes:
-    """The bytes of one batch for ``offset`` of segment ``number``, of which all below ``synced``
-    is on the disk: one frame, or several when one would exceed TCP_BODY_BYTES_MAX."""
+    """Encode a batch for ``offset`` of segment ``number``, which is on disk up to ``synced``. The
+    result is one frame, or several if one would exceed TCP_BODY_BYTES_MAX."""
     data = encode_entry(identity, number, offset, Batch(synced, records))
     if len(data) - HEADER_BYTES <= TCP_BODY_BYTES_MAX:
         return data
@@ -233,7 +234,8 @@ def open_segment(
     previous_end: int,
     size_bytes: int = 0,
 ) -> tuple[Write, Tail]:
-    """The header of a new segment, with what holds in ``state`` (whose records all are synced)."""
+    """The write that opens a segment with a header from ``state``, and the tail after it. All
+    records of ``state`` must be synced."""
     header = SegmentHeader(
         state.promised, state.fixed, state.chain, state.genesis, last_slot, previous_end, size_bytes
     )
@@ -244,10 +246,10 @@ def open_segment(
 def place(
     identity: Identity, tail: Tail, records: tuple[Record, ...], before: State, segment_bytes: int
 ) -> tuple[Write, Tail]:
-    """The one write that adds a batch behind ``tail``, and the tail after it.
+    """The single write that appends a batch at ``tail``, and the tail after it.
 
-    A batch that does not fit opens the next segment, whose header repeats what holds in ``before``,
-    the state before these records; a batch larger than a segment makes that segment larger.
+    A batch that does not fit opens the next segment. Its header is built from ``before``, the state
+    before these records. A batch that is larger than a segment makes that segment larger.
     """
     last_slot = highest_slot(records, tail.last_slot)
     data = encode_batch(identity, tail.number, tail.offset, tail.offset, records)
@@ -262,11 +264,12 @@ def place(
     return write, Tail(fresh.number, len(write.data), last_slot, False)
 
 
-# --- reading, purely ------------------------------------------------------------------------
+# --- decoding and recovery ------------------------------------------------------------------
 
 
 class UnreadableError(Exception):
-    """No entry can be read here. ``end_at``: where the frame ends, if its length is certain."""
+    """No entry can be read at this offset. ``end_at`` is the frame's end, if its length is
+    certain."""
 
     def __init__(self, why: str, end_at: int | None = None) -> None:
         super().__init__(why)
@@ -274,8 +277,8 @@ class UnreadableError(Exception):
 
 
 def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]:
-    """The header of a segment from its first bytes: whose it is, the header, its end.
-    Raises :class:`UnreadableError`, or :class:`FrameError` for a format version we do not know."""
+    """Decode the start of a segment. Returns the writer's identity, the header and its end offset.
+    Raises :class:`UnreadableError`, or :class:`FrameError` for an unknown format version."""
     cluster_id = data[4:_SAME_BYTES]
     try:
         length = body_bytes(data[:HEADER_BYTES], cluster_id)
@@ -293,7 +296,8 @@ def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]
 
 
 def unframed_version(data: bytes) -> bool:
-    """Whether the bytes are a journal frame of another format version with a right checksum."""
+    """Whether ``data`` starts with a journal frame of another format version and a valid
+    checksum."""
     length = int.from_bytes(data[_LENGTH_AT : _LENGTH_AT + 4], "big")
     whole = data[: HEADER_BYTES + length]
     crc = zlib.crc32(whole[64:], zlib.crc32(bytes(4), zlib.crc32(whole[:60])))
@@ -303,8 +307,9 @@ def unframed_version(data: bytes) -> bool:
 def read_entry(
     data: bytes, at: int, number: int, identity: Identity, base: int = 0
 ) -> tuple[Entry, int]:
-    """The entry at ``data[at:]``, where ``data`` begins at byte ``base`` of segment ``number`` of
-    that voter and boot; and where it ends in ``data``. Raises :class:`UnreadableError`."""
+    """Decode the entry at ``data[at:]``, and return it with its end in ``data``. ``data`` starts at
+    byte ``base`` of segment ``number``, which ``identity`` wrote. Raises
+    :class:`UnreadableError`."""
     expected = frame(identity, Channel.JOURNAL, b"", salt=number, counter=base + at)
     if data[at : at + _LENGTH_AT] != expected[:_LENGTH_AT]:
         raise UnreadableError("not the header of a frame")
@@ -355,8 +360,8 @@ def _is_torn(data: bytes, at: int, end: int | None) -> bool:
 
 
 def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int | None:
-    """Offset of a readable frame behind ``at`` that says ``at`` had been synced. Whatever its boot
-    number: the header that names it may be what is damaged."""
+    """The offset of a readable frame after ``at`` which proves that ``at`` was synced. Any boot
+    number is accepted, because the segment header that holds it may be the damaged part."""
     same = frame(Identity(cluster_id), Channel.JOURNAL, b"")[:_SAME_BYTES]
     found = data.find(same, at + 1)
     while found >= 0:
@@ -374,8 +379,8 @@ def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int 
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """One segment as found: whose, its header, the end of its last entry, the size of the file,
-    the highest slot named in it or earlier, and whether it ends with a Stop."""
+    """A segment as found on disk: its writer, its header, the end of its last entry, its file size,
+    the highest slot in it or in earlier segments, and whether it ends with a Stop."""
 
     number: int
     identity: Identity
@@ -387,8 +392,8 @@ class Segment(msgspec.Struct, frozen=True):
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """A torn write that was cut: ``size_bytes`` from ``offset`` of segment ``number`` on (0: the
-    whole segment, it had no header yet)."""
+    """A torn write to discard: ``size_bytes`` at ``offset`` of segment ``number``. Offset 0 means
+    the whole segment, which had no header yet."""
 
     number: int
     offset: int
@@ -396,8 +401,8 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """What a journal holds: its segments, the torn write to be cut (None: none), and the segment
-    that was prepared but not used (0: none)."""
+    """The result of reading a journal: its segments, the torn write to discard (None: none), and
+    the number of the segment that was prepared but not used (0: none)."""
 
     segments: tuple[Segment, ...]
     cut: Cut | None
@@ -417,8 +422,8 @@ class Survey(msgspec.Struct, frozen=True):
 def entries(
     number: int, data: bytes, cluster_id: bytes, is_last: bool, path: str | Path = ""
 ) -> Iterator[tuple[int, Entry, Identity, int]]:
-    """The entries of a segment: (offset, entry, whose, end). Returns at the end; raises
-    :class:`JournalError` for damage, :class:`UnreadableError` for a torn write (last segment)."""
+    """Yield the entries of a segment as (offset, entry, writer, end). Raises :class:`JournalError`
+    for damage, and :class:`UnreadableError` for a torn write in the last segment."""
     path = path or segment_name(number)
     try:
         identity, header, at = read_header(data, number)
@@ -427,7 +432,7 @@ def entries(
             path, "written by another version of TRex. Use that version, or a newer one", 0
         ) from error
     except UnreadableError as error:
-        _judge(data, 0, number, cluster_id, error, is_last, False, path)
+        _require_torn(data, 0, number, cluster_id, error, is_last, False, path)
         raise
     yield 0, header, identity, at
     stopped = False
@@ -435,7 +440,7 @@ def entries(
         try:
             entry, end = read_entry(data, at, number, identity)
         except UnreadableError as error:
-            _judge(data, at, number, cluster_id, error, is_last, stopped, path)
+            _require_torn(data, at, number, cluster_id, error, is_last, stopped, path)
             raise
         if stopped or isinstance(entry, SegmentHeader) or entry.synced > at:
             raise JournalError(path, f"an entry that cannot stand here. {KEEP}", at)
@@ -444,7 +449,7 @@ def entries(
         at = end
 
 
-def _judge(
+def _require_torn(
     data: bytes,
     at: int,
     number: int,
@@ -475,8 +480,8 @@ def survey(
     voter: int,
     directory: str | Path = "journal",
 ) -> Survey:
-    """Read a whole journal and judge it, by the rules in this module's docstring. Pure but for
-    ``read``, which gives the bytes of a segment. Raises :class:`JournalError`."""
+    """Read and validate a whole journal by the rules in this module's docstring. The only I/O is
+    ``read``, which returns the bytes of a segment. Raises :class:`JournalError`."""
     directory = Path(directory)
     if not numbers:
         raise JournalError(
@@ -616,8 +621,8 @@ def first_needed(found: Survey, base_slot: int, directory: str | Path = "journal
 def records_of(
     found: Survey, read: Callable[[int], bytes], base_slot: int, directory: str | Path = "journal"
 ) -> Iterator[tuple[int, int, Record]]:
-    """The records to fold with ``state.replay`` onto the state at ``base_slot``, each with its
-    segment and offset. A segment's header counts as a promise and a fixed slot."""
+    """Yield the records to replay with ``state.replay`` on the state at ``base_slot``, each with
+    its segment and offset. A segment's header counts as a promise and a fixed slot."""
     for segment in found.segments[first_needed(found, base_slot, directory) :]:
         data = read(segment.number)[: segment.end]
         for offset, entry, _, _ in entries(segment.number, data, segment.identity.cluster_id, True):

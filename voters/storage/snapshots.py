@@ -1,15 +1,14 @@
 """Snapshot files of one voter.
 
-A snapshot is a file ``<16 digits of the slot>.snapshot``; its bytes are those of
-:mod:`trex_core.snapshot`. A file under that name is always whole: it is written under another name
-(``.writing``, ``.download``), synced, renamed, and then its directory is synced. The next start
-deletes what a crash left unfinished. A file whose bytes have changed since is renamed to
-``.damaged`` and never deleted; the snapshot before it is used, and the journal still has every slot
-after that one. An older version of TRex takes what it does not know for damage, so a start looks at
-renamed files again and gives the intact ones their name back.
+A snapshot is a file ``<16 digits of the slot>.snapshot`` in the format of
+:mod:`trex_core.snapshot`. A file with such a name is always complete: it is written under another
+name (``.writing``, ``.download``), synced and renamed, and then its directory is synced. The next
+start deletes files that a crash left unfinished. A corrupted file is renamed to ``.damaged`` and
+never deleted. The previous snapshot is used instead, and the journal still has every slot after
+that one. An older version of TRex treats an unknown format as damage, so each start checks the
+renamed files again and restores the names of intact ones.
 
-All methods but those of :class:`SnapshotWriter` wait for the disk: call them in a thread while a
-loop runs.
+The methods here block on the disk. While an event loop is running, call them in a thread.
 """
 
 from __future__ import annotations
@@ -47,7 +46,8 @@ def snapshot_slots(names: Iterable[str]) -> list[int]:
 
 
 def decode_named(data: bytes, slot: int) -> Snapshot:
-    """Decode the snapshot whose file name says ``slot``. Raises :class:`SnapshotError`."""
+    """Decode a snapshot and check that it has ``slot``, the slot in its file name. Raises
+    :class:`SnapshotError`."""
     snapshot = decode_snapshot(data)
     if snapshot.slot != slot:
         raise SnapshotError(f"holds slot {snapshot.slot}")
@@ -55,8 +55,8 @@ def decode_named(data: bytes, slot: int) -> Snapshot:
 
 
 def write_whole(path: Path, pieces: Iterable[bytes]) -> int:
-    """Write a file that only its owner can read, and that is there whole or not at all; it is
-    durable when this returns its size in bytes. Replaces what was there. Raises ``OSError``."""
+    """Atomically create or replace a file that only its owner can read. Returns its size in bytes
+    once it is durable. Raises ``OSError``."""
     if path.exists() and not path.is_file():
         raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))
     draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}{_WRITING}")
@@ -68,9 +68,9 @@ def write_whole(path: Path, pieces: Iterable[bytes]) -> int:
 
 
 class Snapshots:
-    """The snapshot directory of a running voter; nobody else writes there. Makes the directory if
-    it is missing and deletes what a crash left unfinished. Methods raise ``OSError`` when the disk
-    fails."""
+    """The snapshot directory of a running voter, which must be its only writer. The constructor
+    creates the directory if needed and deletes files that a crash left unfinished. Methods raise
+    ``OSError`` if the disk fails."""
 
     def __init__(self, directory: Path, disk: Disk | None = None) -> None:
         self.directory = directory
@@ -86,10 +86,10 @@ class Snapshots:
         return tuple(snapshot_slots(self._disk.names(self.directory)))
 
     def newest(self) -> tuple[Snapshot | None, tuple[str, ...]]:
-        """The newest intact snapshot (None: there is none), which is durable when this returns; and
-        for each newer one that was damaged, and was renamed, what is wrong with it."""
+        """Return the newest intact snapshot (None if there is none), after making it durable. Newer
+        damaged ones are renamed, and the second result describes the damage of each."""
         damaged = []
-        self._take_back()
+        self._restore_names()
         for slot in reversed(self.slots):
             path = self.directory / snapshot_name(slot)
             with naming(path):
@@ -101,17 +101,17 @@ class Snapshots:
                 self._disk.sync_directory(self.directory)
                 damaged.append(f"{path}: {error}. Renamed to {path.stem}{_DAMAGED}")
                 continue
-            # Its name may be on no disk after a crash, nor its bytes if somebody copied it here;
-            # but the journal's next header will rest on it. As in journal.py, the same bytes are
-            # written once more.
+            # After a crash its name may not be on the disk, nor its bytes if it was copied here.
+            # The journal's next header will depend on it, so rewrite the same bytes, as journal.py
+            # does.
             with naming(path):
                 self._disk.overwrite(path, data, 0)
                 self._disk.sync_directory(self.directory)
             return snapshot, tuple(damaged)
         return None, tuple(damaged)
 
-    def _take_back(self) -> None:
-        """Give intact files their name back that an older version took for damaged."""
+    def _restore_names(self) -> None:
+        """Restore the names of intact files that an older version marked as damaged."""
         for name in self._disk.names(self.directory):
             path = self.directory / name
             named = path.with_suffix(SUFFIX)
@@ -121,8 +121,8 @@ class Snapshots:
                     self._disk.rename(path, named)
 
     def save(self, slot: int, pieces: Iterable[bytes]) -> int:
-        """Write the snapshot at ``slot``; it is durable when this returns its size in bytes.
-        Nothing is left of it when this raises."""
+        """Write the snapshot at ``slot``, and return its size in bytes once it is durable. If this
+        raises, no partial file is left."""
         path = self.directory / f"{slot:016d}{_WRITING}"
         with naming(path), _Writing(path, self._disk) as writing:
             for piece in pieces:
@@ -150,8 +150,9 @@ class Snapshots:
 
 
 class Download:
-    """A snapshot on its way here: ``add`` chunks in order, from any voter that offers the same
-    (slot, digest), until ``offset`` is the offered size; then ``finish``, or ``abort``."""
+    """A snapshot download in progress. ``add`` chunks in order until ``offset`` reaches the offered
+    size, then call ``finish``; or call ``abort``. The chunks may come from any voter that offers
+    the same slot and digest."""
 
     def __init__(self, directory: Path, path: Path, disk: Disk, offer: SnapshotOffer) -> None:
         self.offer = offer
@@ -163,11 +164,11 @@ class Download:
 
     @property
     def offset(self) -> int:
-        """Bytes held: ask for the chunk from here."""
+        """The number of bytes received, which is the offset of the next chunk to request."""
         return self._writing.size_bytes
 
     def add(self, data: bytes) -> None:
-        """Take the chunk at ``offset``. Raises :class:`SnapshotError` when it is too long."""
+        """Append the chunk at ``offset``. Raises :class:`SnapshotError` if it is too long."""
         if self.offset + len(data) > self.offer.size_bytes:
             self.abort()
             raise SnapshotError("more bytes than were offered")
@@ -175,8 +176,8 @@ class Download:
         self._digest.update(data)
 
     def finish(self) -> Snapshot:
-        """Check all of it; the snapshot is durable under its name when this returns it. Raises
-        :class:`SnapshotError`, and deletes the download, when it is not what was offered."""
+        """Verify the download, make it durable under its final name, and return it. If it does not
+        match the offer, delete it and raise :class:`SnapshotError`."""
         try:
             if self._digest.digest() != self.offer.digest:
                 raise SnapshotError("the bytes received are not those that were offered")
@@ -189,12 +190,12 @@ class Download:
         return snapshot
 
     def abort(self) -> None:
-        """Give up what was received. Allowed at any time, also twice."""
+        """Delete the partial download. It is safe to call this at any time, and repeatedly."""
         self._writing.close()
 
 
 class _Writing:
-    """A file that is written beside and gets its name when whole."""
+    """A file that is written under a temporary name and renamed when complete."""
 
     def __init__(self, path: Path, disk: Disk) -> None:
         self.size_bytes = 0
@@ -223,5 +224,5 @@ class _Writing:
         if self._fd >= 0:
             self._disk.close(self._fd)
             self._fd = -1
-            with suppress(FileNotFoundError):  # a rename may have worked and yet said it failed
+            with suppress(FileNotFoundError):  # a rename can take effect and still report an error
                 self._disk.unlink(self._path)

@@ -1,4 +1,4 @@
-"""Voters that begin with the data of an older cluster: real sockets and journals, in one loop."""
+"""Restoring: voters that start with an old cluster's data, on real sockets and journals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From the files of dead voters to the first snapshot of a new cluster."""
+"""Salvaging: building a new cluster's first snapshot from the files of stopped voters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Followers that a commit does not need get the same Accepts, later and merged."""
+"""Accept batching: followers that a commit does not need get the same values, later and merged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a leader proposes of one batch of commands."""
+"""Leadership: which commands of a batch are proposed, and which are refused."""
 
 import itertools
 from types import SimpleNamespace

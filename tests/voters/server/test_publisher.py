@@ -1,4 +1,4 @@
-"""The stream of one voter: cut to datagrams, announced by tips, repaired under a cap."""
+"""The publisher: splitting slots into datagrams, tips, and rate-limited repairs."""
 
 from __future__ import annotations
 
@@ -395,10 +395,10 @@ def test_memory_is_bounded_and_the_oldest_goes(monkeypatch):
     for _ in range(300):
         stream.fix(1000)
         drain(stream)
-    assert stream.publisher._shelf._bytes <= 100_000
-    assert sum(map(bool, stream.publisher._shelf._values)) < 100
+    assert stream.publisher._cache._bytes <= 100_000
+    assert sum(map(bool, stream.publisher._cache._values)) < 100
     stream.ask(1, 300)
-    assert {m.first for m in drain(stream)} == set(range(stream.publisher._shelf.first, 301))
+    assert {m.first for m in drain(stream)} == set(range(stream.publisher._cache.first, 301))
 
 
 def test_a_run_larger_than_all_memory_harms_nobody(monkeypatch):
@@ -415,7 +415,7 @@ def test_a_range_that_went_while_it_waited_is_let_go(monkeypatch):
     stream.fix(*[100] * 10)
     drain(stream)
     stream.ask(1, 10)
-    monkeypatch.setattr(stream.publisher._shelf, "_slots_max", 5)
+    monkeypatch.setattr(stream.publisher._cache, "_slots_max", 5)
     stream.fix(*[100] * 10)
     assert [m.first for m in drain(stream) if m.repair] == []
 

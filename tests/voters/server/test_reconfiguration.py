@@ -1,4 +1,4 @@
-"""Voters that come, go and are replaced while a cluster runs, in the test's own loop."""
+"""Reconfiguration: adding, removing and replacing voters in a running cluster."""
 
 from __future__ import annotations
 

@@ -98,7 +98,7 @@ from trex_paxos.voters.server import (
     startup,
 )
 from trex_paxos.voters.server import voter as server
-from trex_paxos.voters.server.status import TRANSITIONS_TOLD, difference, percentiles_us
+from trex_paxos.voters.server.status import TRANSITIONS_PER_TIP, difference, percentiles_us
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal
 
@@ -1414,7 +1414,7 @@ async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_
         told = stream.tips[1].digest.transitions
     followed = [t for t in told if t.ballot.round > 1000]
     assert [t.ballot.round for t in followed] == list(range(1011 - len(followed), 1011))
-    assert len(followed) >= TRANSITIONS_TOLD - 1
+    assert len(followed) >= TRANSITIONS_PER_TIP - 1
     assert [t.leader for t in followed] == [t.ballot.voter for t in followed]
     assert {t.why for t in followed} == {"voter 2 leads", "voter 3 leads"}
     assert len({t.age_ms for t in followed}) == 1

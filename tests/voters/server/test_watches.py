@@ -1,4 +1,4 @@
-"""Waiting for a change: who is answered when, and what is left of who went away."""
+"""Watches: when they are answered, and that those of disconnected clients are removed."""
 
 from __future__ import annotations
 

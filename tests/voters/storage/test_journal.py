@@ -1,4 +1,4 @@
-"""The journal: what was synced is there after a crash, or the voter is refused with the place."""
+"""The journal: synced data survives a crash, or the start fails with the position of the damage."""
 
 from __future__ import annotations
 

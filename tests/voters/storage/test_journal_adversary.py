@@ -1,7 +1,8 @@
-"""Every byte of a journal and of a snapshot, hurt: the durable prefix, or a refusal in words.
+"""Corruption of every byte of a journal and a snapshot: recovery returns the durable prefix, or
+refuses with a clear error.
 
-What is done to journals, and the oracle, are in tests/adversary/journal.py; all of it runs with
-``python -m tests.adversary.journal``.
+The corruptions and the oracle are in tests/adversary/journal.py. Run the full set with ``python -m
+tests.adversary.journal``.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Every call to the system that a voter's files need fails once, in turn: the journal ends in clear
-words, nothing is acknowledged that is not durable, and a restart has what was acknowledged."""
+"""Fault injection: each system call on a voter's files fails once, in turn. The journal must stop
+with a clear error, acknowledge only durable data, and recover all acknowledged data on restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshot files: whole under their name or not there, and a damaged one is renamed."""
+"""Snapshot files: they are written atomically, and damaged ones are renamed."""
 
 from __future__ import annotations
 

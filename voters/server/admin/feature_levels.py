@@ -1,16 +1,16 @@
-"""Raising the cluster's feature level: the side of the leader.
+"""Raising the cluster's feature level, on the leader's side.
 
-A command of a new feature level would stop every program that does not know that level.  So the
-leader raises the level by a command of its own, in one of two cases:
+A command of a new feature level stops every node that does not know that level. So the leader
+raises the level with a command of its own, and only in two cases:
 
-- An admin asks for it, and every voter and every known listener can follow.  Otherwise the refusal
-  names who cannot, and what to do.
-- The cluster is new.  The first election needs every voter, so whoever proposes the first slot
-  knows what all of them know, and writes it down there (``Config.level``).  Whoever leads then
-  brings the cluster to that level before anything else: a crash in between changes nothing.  The
-  first slot of an older cluster names no level, so an admin has to raise that cluster.
+- An admin requests it, and every voter and every known listener supports the level. Otherwise the
+  refusal names the nodes that do not, and what to do.
+- The cluster is new. The first election needs every voter, so the first leader knows the level that
+  all support, and records it in the first slot (``Config.level``). Any leader raises the cluster to
+  that level before doing anything else, so a crash in between does no harm. The first slot of an
+  older cluster has no level, so an admin has to raise that cluster.
 
-What is to be proposed is returned as an event, which the voter's loop folds in.
+Proposals are returned as events, and the voter's loop applies them.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import wall_ms
 
 NAMES_MAX: Final = 5
-"""A refusal names so many listeners, and counts the others."""
+"""A refusal lists this many listeners by name, and counts the rest."""
 SILENT_MS: Final = 2000
-"""A request waits so long for a silent voter: in an upgrade it has just been restarted."""
+"""How long a request waits for an unreachable voter. In an upgrade it has just been restarted."""
 
 
 class LevelRaiser:
-    """What one voter was asked to raise. ``is_heard`` says whether a voter was heard a moment ago,
-    ``now_ms`` is the clock of ``roster``."""
+    """Handles one voter's requests to raise the feature level. ``is_heard(voter)`` is whether that
+    voter was heard from recently. ``now_ms`` is the clock that ``roster`` uses."""
 
     def __init__(
         self,
@@ -69,16 +69,16 @@ class LevelRaiser:
         self._refuse = refuse
         self._since_ms = now_ms()
         self._asked: list[tuple[Caller, LevelRequest, int]] = []
-        """With the time until which each waits for a silent voter."""
+        """Pending requests, each with the time until which it waits for an unreachable voter."""
         self._proposed = (NO_BALLOT, 0, 0)
         """The ballot, level and slot of the newest proposal."""
         seats.levels[config.voter] = replica.level_known
 
-    # --- what is known ----------------------------------------------------------------------
+    # --- known levels -----------------------------------------------------------------------
 
     def common(self) -> int:
-        """The level that all voters know, for the first slot; 0 if that is no more than the one
-        every cluster has."""
+        """The highest level that all voters support, for the first slot; 0 if that is the base
+        level."""
         known = min(self._seats.levels.get(voter, 0) for voter in self._config.voters)
         return known if known > 1 else 0
 
@@ -94,14 +94,14 @@ class LevelRaiser:
         rows.sort(key=lambda row: (row.level_known, row.name))
         return Levels(self._replica.level, len(rows), tuple(rows[:LISTENER_LEVELS_MAX]))
 
-    # --- what is to be done -----------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------
 
     def take(self, caller: Caller, request: LevelRequest) -> None:
-        """Have a request wait for :meth:`go_on`."""
+        """Queue a request for :meth:`go_on`."""
         self._asked.append((caller, request, self._now_ms() + SILENT_MS))
 
     def go_on(self, state: State) -> Propose | None:
-        """Answer who can be answered. Returns what is to be proposed, if anything."""
+        """Answer the requests that can be answered now. Returns the proposal to make, if any."""
         role, replica = state.role, self._replica
         wanted = replica.level_first
         if self._asked:
@@ -119,7 +119,7 @@ class LevelRaiser:
         return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
 
     def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
-        """Whether the level is to be raised for this request now. It is answered, or waits on."""
+        """Answer a request or queue it again. Returns whether to raise the level for it now."""
         role, replica = state.role, self._replica
         if not isinstance(role, Leader | Candidate):
             self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
@@ -137,12 +137,12 @@ class LevelRaiser:
         return isinstance(role, Leader) and not waits and self._knows_listeners()
 
     def _knows_listeners(self) -> bool:
-        """Whether this voter runs for so long that it has heard of every listener."""
+        """Whether this voter has run long enough to have had a report from every listener."""
         now_ms = self._now_ms()
         return now_ms - self._since_ms >= self._roster.heard_all_ms(now_ms)
 
     def _why_not(self, role: Leader, level: int) -> str:
-        """What speaks against ``level``, and what to do; "" if nothing does."""
+        """Why the cluster cannot be raised to ``level``, and what to do; "" if it can."""
         replica, me = self._replica, self._config.voter
         if replica.level_known == 1:
             return "The state machine of this cluster has no feature levels"
@@ -163,7 +163,7 @@ class LevelRaiser:
             )
         if old := [str(voter) for voter in voters if self._seats.levels.get(voter, 0) < level]:
             return _too_old("Voter", old, level, "Upgrade {} first")
-        if isinstance(replica.machine, MetadataMachine):  # listeners follow no other
+        if isinstance(replica.machine, MetadataMachine):  # only this machine has listeners
             rows = self.view().listeners
             if old := sorted({row.name for row in rows if row.level_known < level}):
                 return _too_old(
@@ -172,11 +172,11 @@ class LevelRaiser:
         return ""
 
 
-# --- sentences ------------------------------------------------------------------------------
+# --- messages -------------------------------------------------------------------------------
 
 
 def _too_old(kind: str, names: list[str], level: int, advice: str) -> str:
-    """Who would stop. ``advice`` has {} where they are meant."""
+    """The message about nodes that are too old. Each {} in ``advice`` becomes "it" or "them"."""
     run, them = ("run", "them") if names[1:] else ("runs", "it")
     return (
         f"{_named(kind, names)} {run} an older version, which would stop at feature level {level}. "

@@ -1,13 +1,14 @@
-"""Changing who votes, as an admin asked for it.
+"""Reconfiguration: changing the set of voters at an admin's request.
 
-The leader takes a :class:`VoterRequest`, says what must be done first if the cluster would hardly
-live with it (E8), or has the change proposed, and answers once the new voters have fixed a slot.
-Whoever lost the answer asks again, any leader: what is done is not done twice.
+The leader receives a :class:`VoterRequest`. If the change would endanger the cluster's availability
+(E8), it refuses and explains what to do first. Otherwise it proposes the change, and replies once
+the new voters have fixed a slot. Requests are idempotent: a client that lost the reply can repeat
+its request to any leader.
 
-It also writes down where a voter is reached, if that has changed for good.
+The leader also records a voter's address in the log when it has changed permanently.
 
-It does not run the algorithm: what is to be proposed or begun is returned as an event, which the
-voter's loop folds in.  Agreement rests on ``trex_core.eras`` alone, and on nothing here.
+This module does not run the algorithm: it returns proposals and hand-overs as events, and the
+voter's loop applies them. Safety depends only on ``trex_core.eras``, not on anything here.
 """
 
 from __future__ import annotations
@@ -49,11 +50,11 @@ from trex_paxos.voters.server.leadership import Caller, Refuse
 from trex_paxos.voters.server.status import wall_ms
 
 MOVED_S: Final = 10.0
-"""An address that changed for so many seconds is written into the log."""
+"""A changed address is written to the log once it has lasted this many seconds."""
 
 
 class _PendingChange(msgspec.Struct):
-    """A request that waits, and what was done for it."""
+    """A pending request and its progress."""
 
     caller: Caller
     request: VoterRequest
@@ -61,12 +62,13 @@ class _PendingChange(msgspec.Struct):
     """Whether leadership was offered to a voter that stays."""
     ballot: Ballot = NO_BALLOT
     slot: int = 0
-    """Under which ballot the change was proposed, and where."""
+    """The ballot and slot in which the change was proposed."""
 
 
 class Reconfiguration:
-    """What one voter was asked to change. ``public`` gives the voters' public keys as its
-    credentials have them; ``is_heard`` says whether a voter was heard a moment ago."""
+    """Handles one voter's requests to change the set of voters. ``public`` returns the voters'
+    public keys from its credentials. ``is_heard(voter)`` is whether that voter was heard from
+    recently."""
 
     def __init__(
         self,
@@ -85,20 +87,20 @@ class Reconfiguration:
         self._refuse = refuse
         self._asked: list[_PendingChange] = []
         self._moved_s: float | None = None
-        """Since when some voter is reached elsewhere than the log says."""
+        """Since when some voter's address has differed from the one in the log."""
 
     @property
     def waiting(self) -> bool:
-        """Whether somebody waits for a change."""
+        """Whether any request is pending."""
         return bool(self._asked)
 
     def take(self, caller: Caller, request: VoterRequest) -> None:
-        """Have a request wait for :meth:`go_on`."""
+        """Queue a request for :meth:`go_on`."""
         self._asked.append(_PendingChange(caller, request))
 
     def go_on(self, state: State) -> Propose | StartHandOver | None:
-        """Answer who can be answered. Returns what is to be done next for the others, if anything;
-        then call it again."""
+        """Answer the requests that can be answered now, and return the next event for the others,
+        if any. After applying that event, call this method again."""
         waiting, self._asked = self._asked, []
         event = None
         for index, asked in enumerate(waiting):
@@ -115,7 +117,7 @@ class Reconfiguration:
     def _next(
         self, state: State, asked: _PendingChange
     ) -> tuple[Propose | StartHandOver | None, bool]:
-        """What to do for one request, and whether it is over."""
+        """The next event for one request, and whether the request is finished."""
         role, eras, request = state.role, state.eras, asked.request
         if eras is None or not isinstance(role, Leader | Candidate):
             self._refuse(asked.caller, request.id, RefusalReason.NOT_LEADER)
@@ -146,8 +148,8 @@ class Reconfiguration:
         me = self._seats.me
         if not asked.handed and not any(_same(seat, me) for seat in change.seats):
             asked.handed = True
-            if heir := self._heir(state, role, change.seats):
-                return StartHandOver(heir), False
+            if successor := self._successor(state, role, change.seats):
+                return StartHandOver(successor), False
         if not window_left(state)[0]:
             return None, False
         asked.ballot, asked.slot = role.ballot, role.next_slot
@@ -158,22 +160,22 @@ class Reconfiguration:
         return Propose((era_value(change, Value(Kind.ERA, role.ballot, wall_ms())),))
 
     def _wanted(self, era: Era, request: VoterRequest) -> tuple[Seat, ...]:
-        """All seats as they are to be, with the addresses and keys of today."""
+        """The seats after the change, with current addresses and keys."""
         gone = {*request.remove, *(seat.id for seat in request.add)}
         stay = [seat for seat in era.seats if seat.id not in gone]
-        seats = (*self._today(stay), *request.add)
+        seats = (*self._current(stay), *request.add)
         return tuple(sorted(seats, key=lambda seat: seat.id))
 
-    def _today(self, seats: Iterable[Seat]) -> tuple[Seat, ...]:
+    def _current(self, seats: Iterable[Seat]) -> tuple[Seat, ...]:
         public = self._public()
         return tuple(self._seats.today(seat, public) for seat in seats)
 
-    # --- what speaks against it (E8) --------------------------------------------------------
+    # --- reasons to refuse (E8) -------------------------------------------------------------
 
     def _why_not(
         self, state: State, role: Leader, eras: Eras, change: EraChange, request: VoterRequest
     ) -> str:
-        """What must be done before this change is proposed; "" if nothing."""
+        """What must be done before this change can be proposed; "" if nothing."""
         if self._config.quorum is not None:
             return "This cluster does not count by majority, so its voters cannot be changed"
         if why := why_no_effect(eras, change):
@@ -193,7 +195,7 @@ class Reconfiguration:
         return self._why_too_few(state, fresh, change, request)
 
     def _why_not_together(self, seats: tuple[Seat, ...]) -> str:
-        """Why no cluster file could name these voters; "" if one can."""
+        """Why these seats would not make a valid cluster file; "" if they would."""
         try:
             self._cluster.with_seats(seats)
         except ValueError as error:
@@ -203,18 +205,18 @@ class Reconfiguration:
     def _why_too_few(
         self, state: State, fresh: dict[int, Ack], change: EraChange, request: VoterRequest
     ) -> str:
-        """Whether a majority of the voters after the change is there and up to date."""
+        """The refusal if no majority of the new set is reachable and up to date; otherwise ""."""
         fixed = {voter: ack.fixed for voter, ack in fresh.items()}
         fixed[self._config.voter] = state.fixed
         new = [seat.id for seat in request.add]
         fixed = {voter: slot for voter, slot in fixed.items() if voter not in new}
-        fixed.update(zip(new, request.learned, strict=False))  # as the command saw them
+        fixed.update(zip(new, request.learned, strict=False))  # as reported by the client
         seats = [seat.id for seat in change.seats]
         able = [v for v in seats if v in fixed and state.fixed - fixed[v] <= ERA_SLOTS]
         needed = len(seats) // 2 + 1
         if len(able) >= needed:
             return ""
-        # Who only copies the log answers no heartbeat, but it speaks.
+        # A voter without a seat answers no heartbeats, but it does send other messages.
         behind = [v for v in seats if v not in able and (v in fixed or self._is_heard(v))]
         silent = [v for v in seats if v not in able and v not in behind]
         why = ""
@@ -232,7 +234,7 @@ class Reconfiguration:
         return f"{why}{without}, {must}. {todo}"
 
     def _heard_all(self, state: State, role: Leader, era: Era) -> bool:
-        """Whether a new leader has heard all who are there, or had the time to."""
+        """Whether a new leader has heard from all voters, or has waited long enough."""
         heard = {ack.voter for ack in role.acks} | {self._config.voter}
         led = state.tick - role.since_tick
         return heard >= set(era.voters) or led >= self._config.election_ticks_max
@@ -241,8 +243,8 @@ class Reconfiguration:
         """Whether a voter answered one of the last two heartbeats."""
         return state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
 
-    def _heir(self, state: State, role: Leader, seats: tuple[Seat, ...]) -> int:
-        """The most up to date voter that is here now and keeps its seat; 0: there is none."""
+    def _successor(self, state: State, role: Leader, seats: tuple[Seat, ...]) -> int:
+        """The most up to date voter that is reachable and keeps its seat; 0 if there is none."""
         assert state.eras is not None
         stay = {seat.id for seat in seats if state.eras.now.has(seat.id, seat.incarnation)}
         able = [
@@ -277,12 +279,12 @@ class Reconfiguration:
             now_s - self._moved_s < MOVED_S
             or eras.coming is not None
             or self._config.quorum is not None
-            or not all(ack.knows_eras for ack in heard)  # who is too old would have to stop
+            or not all(ack.knows_eras for ack in heard)  # an older version would stop
             or not window_left(state)[0]
         ):
             return None
         self._moved_s = None
-        change = EraChange(eras.now.slot, self._today(eras.now.seats))
+        change = EraChange(eras.now.slot, self._current(eras.now.seats))
         if any(map(why_no_seat, change.seats)) or self._why_not_together(change.seats):
             return None
         return self._proposal(role, change)
@@ -300,14 +302,14 @@ def _same(one: Seat, other: Seat) -> bool:
 
 
 def _is_done(request: VoterRequest, era: Era) -> bool:
-    """Whether the voters of ``era`` are as was asked."""
+    """Whether ``era`` already has the requested voters."""
     added = {seat.id for seat in request.add}
     return all(era.has(seat.id, seat.incarnation) for seat in request.add) and not any(
         voter in era.voters for voter in request.remove if voter not in added
     )
 
 
-# --- sentences ------------------------------------------------------------------------------
+# --- messages -------------------------------------------------------------------------------
 
 
 def _voters(ids: Iterable[int]) -> str:

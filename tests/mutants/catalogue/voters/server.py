@@ -140,8 +140,8 @@ MUTANTS = (
         "session-that-was-not-fixed",
         "a leader counts leases under a session that it fixed itself",
         LEADERSHIP,
-        "            or self.lease_session >= role.counted  # under",
-        "            or self.lease_session > 0  # under",
+        "            or self.lease_session >= role.counted  # in flight",
+        "            or self.lease_session > 0  # in flight",
         "voters/server/test_voter.py::test_a_leader_whose_session_was_not_fixed_after_all_opens_another",
     ),
     one(
@@ -277,8 +277,8 @@ MUTANTS = (
         "leader-removes-itself-first",
         "a leader that goes hands over first",
         RECONFIGURATION,
-        "            if heir := self._heir(state, role, change.seats):\n",
-        "            if heir := 0:\n",
+        "            if successor := self._successor(state, role, change.seats):\n",
+        "            if successor := 0:\n",
         "voters/server/test_reconfiguration.py::test_a_leader_that_goes_hands_over_first_if_somebody_stays",
     ),
     one(
@@ -293,8 +293,8 @@ MUTANTS = (
         "sent-away-during-the-election",
         "who asks a voter that stands waits for the end of the election",
         VOTER,
-        "        if type(role) is Candidate:\n            return  # who asks",
-        "        if role is None:\n            return  # who asks",
+        "        if type(role) is Candidate:\n            return  # keep requests",
+        "        if role is None:\n            return  # keep requests",
         "voters/server/test_voter.py::test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election",
     ),
     one(
