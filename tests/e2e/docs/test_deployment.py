@@ -1,4 +1,4 @@
-"""What docs/deployment.md says of a copy for tests is true."""
+"""The program in docs/deployment.md copies a cluster's data into a test cluster."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ def test_the_data_of_a_cluster_is_copied_into_another(tmp_path):
             cluster.start_voters()
         with connect_blocking(production.config_path, deadline_s=90) as client:
             client.put("colour", "green")
+            client.put("logo", b"\x89PNG")
+            client.put("trex/revoked", '["1f"]')
             client.join("engine-7", zone="a", weight=2, attributes={"rack": "4"})
             members = client.members()
         subprocess.run(
@@ -33,7 +35,8 @@ def test_the_data_of_a_cluster_is_copied_into_another(tmp_path):
             timeout=60,
         )
         with connect_blocking(copy.config_path, deadline_s=90) as client:
-            assert [(entry.key, entry.value) for entry in client.list()] == [("colour", "green")]
+            entries = [(entry.key, entry.value, entry.raw) for entry in client.list()]
+            assert entries == [("colour", "green", b"green"), ("logo", None, b"\x89PNG")]
             (member,) = client.members()
             (original,) = members
             assert (member.id, member.zone, member.weight) == ("engine-7", "a", 2)
