@@ -1,5 +1,5 @@
 # Where to run `trex`: kubectl -n trex exec -it trex-admin -- trex status
-# It may do everything. Delete it, and the Secret trex-admin, while you do not need it.
+# It has admin credentials. Delete it, and the Secret trex-admin, while you do not need it.
 apiVersion: v1
 kind: Pod
 metadata:

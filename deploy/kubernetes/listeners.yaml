@@ -1,4 +1,4 @@
-# A listener on each node. docs/kubernetes.md says how to install it.
+# A listener on each node. docs/kubernetes.md describes how to install it.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

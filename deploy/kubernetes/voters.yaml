@@ -1,4 +1,4 @@
-# Three voters. docs/kubernetes.md says how to install, upgrade and repair them.
+# Three voters. docs/kubernetes.md describes how to install, upgrade and repair them.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,9 +52,9 @@ spec:
       initContainers:
         - name: format
           image: &image trex:0.2.0
-          # A volume without a journal is new, or it was lost. Only you know which: format/POD says
-          # that it may be formatted. Otherwise voters that all lost their volumes would begin anew,
-          # and nobody would notice that the data is gone.
+          # A volume without a journal is new, or it was lost. Only you know which: the file
+          # format/POD permits formatting it. Otherwise voters that all lost their volumes would start
+          # as an empty cluster, and the loss of the data would go unnoticed.
           command:
             - sh
             - -euc

@@ -3,9 +3,9 @@
 //   node follow.mjs unix:/run/trex/http.sock KEY
 //   node follow.mjs http://127.0.0.1:8270 KEY
 //
-// Prints a line for each change: its slot, who came or changed, who left, how many members there
-// are, and who owns KEY now. It goes on through restarts of the listener and of the voters, and
-// misses nothing.
+// Prints a line for each change: its slot, the members that joined, changed or left, the number of
+// members, and the current owner of KEY. It continues through restarts of the listener and of the
+// voters, and misses nothing.
 
 import { createHash } from "node:crypto";
 import http from "node:http";
@@ -16,7 +16,7 @@ if (!address) {
   console.error("usage: node follow.mjs unix:PATH|http://HOST:PORT [KEY]");
   process.exit(2);
 }
-const SILENCE_MS = 60_000; // the service says something every 15 s
+const SILENCE_MS = 60_000; // the service sends a comment every 15 s
 
 /** The response to GET `path`. */
 function get(path, headers = {}) {
@@ -36,7 +36,7 @@ function withResolvers() {
   return made;
 }
 
-/** All events after slot `since`, for ever: what a broken connection loses comes again. */
+/** All events after slot `since`, without end. It reconnects and resumes after a failure. */
 async function* events(query, since = 0) {
   let last = String(since);
   for (;;) {
@@ -68,7 +68,7 @@ async function* blocks(response) {
   }
 }
 
-/** The ring, to look up keys without asking anybody. */
+/** The ring, to look up keys locally. */
 class Ring {
   constructor(ranges) {
     this.ranges = ranges.map(({ end, replicas }) => ({ end: BigInt(end), replicas }));

@@ -44,7 +44,7 @@ class Server:
 
 
 class Load:
-    """Requests for one key after the other, and what became of them."""
+    """Requests for one key after the other, with counts of their outcomes."""
 
     def __init__(self, client: Client, cache: Cache) -> None:
         self._client = client
@@ -73,7 +73,7 @@ class Load:
                 counts["hit"] += 1
         except OSError:
             counts["unanswered"] += 1
-        if asked not in owners:  # the ring may have changed after the first question
+        if asked not in owners:  # the ring may have changed after the first lookup
             owners = (await self._client.owner(key)).replicas[:1]
         counts["misrouted"] += asked not in owners
         counts["all"] += 1
@@ -81,7 +81,7 @@ class Load:
 
 
 async def main(here: LocalCluster) -> None:
-    """Tell the story."""
+    """Run the load while servers join, crash and drain."""
     async with (
         connect(here.config_path, deadline_s=WAIT_S) as client,
         open_listener(here.config_path, name="load") as listener,
@@ -100,7 +100,7 @@ async def main(here: LocalCluster) -> None:
         await load.run("cache-1 and cache-2 are empty", lambda: True)
         third = Server(here, "cache-3")
         await load.run("cache-3 joins", lambda: ring_is(first, second, third))
-        first.node.kill()  # as if the machine had died: nobody says that the server is gone
+        first.node.kill()  # as if the machine had died: the server does not leave the ring itself
         first.memcached.kill()
         await load.run("cache-1 crashes", lambda: ring_is(second, third))
         second.node.send(signal.SIGTERM)

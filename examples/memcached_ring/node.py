@@ -1,6 +1,6 @@
 """Keep a memcached server in the ring while it runs: ``python node.py NAME HOST:PORT``.
 
-SIGTERM drains it: other servers get its keys at once, and it may be stopped when this has ended.
+SIGTERM drains it: other servers get its keys at once. Stop the server when this program exits.
 """
 
 import signal
@@ -13,9 +13,9 @@ import anyio
 from trex_paxos import connect
 
 LEASE_MS = 3000
-"""If this machine dies, others get its keys after so long. The election of a leader takes less."""
+"""If this machine dies, other servers get its keys after this time. An election takes less."""
 DRAIN_S = 0.5
-"""Requests that are under way meanwhile are still answered."""
+"""Time for requests in flight to be answered before the server leaves."""
 
 
 async def main(name: str, address: str) -> None:

@@ -54,7 +54,7 @@ class Writer:
             raise TimeoutError("No user could be added")
 
     def end(self) -> None:
-        """Let it add one more user."""
+        """Stop the thread after one more user."""
         self._enough.set()
         self._thread.join()
 
@@ -70,7 +70,7 @@ def start(here: LocalCluster, voter: int, program: str) -> None:
 
 
 async def finish(here: LocalCluster) -> list[tuple[int, str, str]]:
-    """What is stored. Each voter also writes a snapshot."""
+    """Have each voter write a snapshot, and return the stored users."""
     async with open_driver(here.config_path, deadline_s=START_S) as driver:
         for voter in here.voter_ids:
             await driver.snapshot_now(voter)
@@ -85,7 +85,7 @@ async def raise_level(here: LocalCluster) -> int:
 
 
 def main(folder: Path) -> None:
-    """Tell the story."""
+    """Start the first version, upgrade each voter under load, and print the result."""
     with LocalCluster(folder, voters=3) as here:
         for voter in here.voter_ids:
             start(here, voter, "users.py")

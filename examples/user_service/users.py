@@ -1,5 +1,5 @@
 """Users in SQLite, the same at each voter. ``python users.py 1`` runs voter 1."""
-# ruff: noqa: D102, D103 - docs/api.md says what the methods of a state machine do
+# ruff: noqa: D102, D103 - docs/api.md describes the methods of a state machine
 
 import json
 import signal

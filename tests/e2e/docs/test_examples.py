@@ -1,4 +1,4 @@
-"""The examples that are folders do what their READMEs say."""
+"""The examples that are folders behave as their READMEs describe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every command of the HTTP manual does what the manual says."""
+"""The commands and the program in docs/http.md work as described."""
 
 from __future__ import annotations
 

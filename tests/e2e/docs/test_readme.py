@@ -1,4 +1,4 @@
-"""Every block of the README and of the API document does what it says.
+"""The code blocks of the README and of docs/api.md work as described.
 
 The two set-up commands: see tests/test_house.py, and `.ci/run`, which runs them.
 """
