@@ -1,102 +1,70 @@
-"""The command ``trex``: assembled out of ``dashboard.cli.commands``.
+"""The entry point of ``trex`` and its global options. The subcommands are in ``commands``.
 
 =====  ===========================================================================================
 exit   meaning
 =====  ===========================================================================================
 0      done
 1      refused by the cluster, by a listener, or because of what the arguments name
-2      usage: no such verb or option, or a wrong argument
+2      usage: no such subcommand or option, or a wrong argument
 3      I/O error: a disk, a file, or an output that cannot be written
 4      no quorum, no voter reached, or the deadline passed; the command was certainly not done
 5      outcome unknown: the command may have been done, or may be done later
 =====  ===========================================================================================
 
-Data goes to stdout, everything else to stderr. What is slow to import (Rich, the listener, the
-demo) is imported by the verb that needs it.
+Data goes to stdout, everything else to stderr. Only the command that was asked for is loaded, and
+it imports what is slow (Rich, the client, the listener) when it runs.
 
-Flags can also be set by a variable of the environment, ``TREX_<FLAG>``. Where that name could
-be meant for another command, the variable names the command too (``TREX_MEMBERS_UPDATE_ZONE``), so
+Most flags can also be set by an environment variable, ``TREX_<FLAG>``. Where that name could be
+meant for another command, the variable names the command too (``TREX_MEMBERS_UPDATE_ZONE``), so
 that no variable changes what another command writes.
 """
 
 from __future__ import annotations
 
 import codecs
+import gc
 import io
-import json
-import logging
 import os
 import sys
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
-from trex_paxos.dashboard.cli.commands import (
-    certs,
-    cluster,
-    config,
-    demo,
-    leases,
-    locks,
-    members,
-    ring,
-    snapshots,
-    txn,
-    upgrade,
-    voters,
-    watch_sql,
-)
+from trex_paxos.dashboard.cli.commands import Trex
 from trex_paxos.dashboard.cli.common import (
     Config,
     Credentials,
-    environment,
+    GlobalOptions,
     help_of,
     reports_errors,
 )
-from trex_paxos.dashboard.cli.suggestions import Verbs
-from trex_paxos.runtime.logs import log_to_stderr
-from trex_paxos.runtime.process import product_version
+from trex_paxos.version import VERSION
 
+GC_OBJECTS: Final = 200_000
+"""New objects between two garbage collections. Most commands end before the first."""
 SETTINGS = {"help_option_names": ["-h", "--help"]}
 
 
 app = typer.Typer(
-    cls=Verbs,
+    cls=Trex,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     context_settings=SETTINGS,
 )
 
 
-def _tell_version(asked: bool) -> None:
+def _print_version(asked: bool) -> None:
     if asked:
-        print(f"trex {product_version()}")
+        print(f"trex {VERSION}")
         raise typer.Exit
 
 
-for verbs in (cluster.app, txn.app, locks.app, watch_sql.app, demo.app):
-    app.add_typer(verbs)
-for name, group in (
-    ("config", config.config_app),
-    ("members", members.members_app),
-    ("ring", ring.ring_app),
-    ("lease", leases.lease_app),
-    ("leader", cluster.leader_app),
-    ("voters", voters.voters_app),
-    ("upgrade", upgrade.upgrade_app),
-    ("snapshot", snapshots.snapshot_app),
-    ("cert", certs.cert_app),
-    ("keys", certs.keys_app),
-):
-    app.add_typer(group, name=name, cls=Verbs)
-
-
 @app.callback()
-def _whole(
+def _trex(
     context: typer.Context,
     version: Annotated[
         bool,
-        typer.Option("--version", callback=_tell_version, is_eager=True, help="Show the version."),
+        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
     ] = False,
     config: Config = None,
     credentials: Credentials = None,
@@ -109,11 +77,15 @@ def _whole(
     """
     del version
     if "TREX_LOG_LEVEL" in os.environ:
+        import logging
+
+        from trex_paxos.runtime.logs import log_to_stderr
+
         log_to_stderr(logging.getLogger("trex.client"))
-    context.with_resource(environment(TREX_CONFIG=config, TREX_CREDENTIALS=credentials))
+    context.obj = GlobalOptions(config, credentials)
 
 
-_whole.__doc__ = help_of(_whole)
+_trex.__doc__ = help_of(_trex)
 
 
 @app.command("help", hidden=True)
@@ -126,18 +98,20 @@ def _help(verb: Annotated[list[str] | None, typer.Argument(metavar="VERB")] = No
 @reports_errors
 def _version() -> None:
     """Show the version."""
-    _tell_version(True)
+    _print_version(True)
 
 
 def _escaped(error: UnicodeError) -> tuple[str, int]:
-    """What an output cannot show, as JSON spells it: so JSON stays valid, and nothing is lost."""
+    """Escape characters that the output cannot encode, as JSON does, so that JSON stays valid."""
+    import json
+
     assert isinstance(error, UnicodeEncodeError), error
     return json.dumps(error.object[error.start : error.end])[1:-1], error.end
 
 
 def _prepare_output() -> None:
-    """Make sure that printing works: closed streams lead nowhere, and what the encoding of a stream
-    lacks is escaped."""
+    """Make sure that printing works: redirect closed streams to /dev/null, and escape characters
+    that the encoding of a stream lacks."""
     while (free := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
     os.close(free)
@@ -151,8 +125,12 @@ def _prepare_output() -> None:
 
 def main() -> None:
     """Entry point of the console script."""
+    gc.set_threshold(GC_OBJECTS)
     _prepare_output()
-    app(prog_name="trex")
+    try:
+        app(prog_name="trex")
+    finally:
+        gc.freeze()  # Python would search all modules for garbage before it exits
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""What the verbs of ``trex`` share: options, clients, values, errors as one line and a code."""
+"""The frame of every ``trex`` command: shared options, the client, error messages and exit codes.
+
+``trex --help`` imports this module, so anything slow is imported inside the functions.
+"""
 
 from __future__ import annotations
 
@@ -10,24 +13,13 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Final, NoReturn, ParamSpec
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
 
-import anyio
 import typer
 
-from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.commands import text_or_bytes
-from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
-from trex_paxos.voters.client import (
-    Client,
-    Fenced,
-    NoQuorum,
-    OutcomeUnknown,
-    TrexError,
-    Unavailable,
-    connect,
-)
+if TYPE_CHECKING:
+    from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.voters.client import Client
 
 REFUSED: Final = 1
 USAGE: Final = 2
@@ -40,6 +32,7 @@ DEADLINE: Final = 5.0
 STANDARD_INPUT: Final = "-"
 
 P = ParamSpec("P")
+Rows: TypeAlias = list[dict[str, object]]
 
 Key = Annotated[str, typer.Argument(metavar="KEY")]
 Config = Annotated[
@@ -81,8 +74,8 @@ FromFile = Annotated[
 
 
 def end(code: int, text: str) -> NoReturn:
-    """Print one line on stderr and exit with ``code``. What steers a terminal is spelled out: some
-    of it may come from a voter."""
+    """Print one line on stderr and exit with ``code``. Control characters are escaped, because
+    part of the text may come from a voter."""
     from trex_paxos.dashboard.fmt import visible
 
     typer.echo(f"trex: {visible(text)}", err=True)
@@ -90,12 +83,12 @@ def end(code: int, text: str) -> NoReturn:
 
 
 class OutputError(OSError):
-    """The output could not be written. What it tells of was done."""
+    """The command was carried out, but its output could not be written."""
 
 
 @contextmanager
 def output() -> Iterator[None]:
-    """Print what the block prints. Raises :class:`OutputError`."""
+    """Flush what the block prints. Raises :class:`OutputError` if writing fails."""
     try:
         yield
         sys.stdout.flush()
@@ -103,66 +96,56 @@ def output() -> Iterator[None]:
         raise OutputError(error.errno, error.strerror) from error
 
 
-@contextmanager
-def environment(**variables: Path | None) -> Iterator[None]:
-    """Set those that are not None as variables of the environment, for the block and the processes
-    it starts."""
-    given = {name: str(path) for name, path in variables.items() if path is not None}
-    before = {name: os.environ.get(name) for name in given}
-    os.environ.update(given)
-    try:
-        yield
-    finally:
-        for name, value in before.items():
-            if value is None:
-                del os.environ[name]
-            else:
-                os.environ[name] = value
-
-
-def help_of(verb: Callable[..., None]) -> str:
-    """The help that the docstring of a verb is, with each paragraph on one line, for the terminal
-    to break."""
-    paragraphs = (inspect.getdoc(verb) or "").split("\n\n")
+def help_of(function: Callable[..., object]) -> str:
+    """The docstring of a command as its help: one line a paragraph, for the terminal to wrap."""
+    paragraphs = (inspect.getdoc(function) or "").split("\n\n")
     return "\n\n".join(" ".join(each.split()) for each in paragraphs)
 
 
-def reports_errors(verb: Callable[P, None]) -> Callable[P, None]:
-    """Turn the errors that end a verb into one line and an exit code. A verb that takes
-    ``--config`` also takes ``--credentials``."""
+def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
+    """Decorate a command so that an error ends it with one line and an exit code."""
 
-    verb.__doc__ = help_of(verb)
-
-    @functools.wraps(verb)
+    @functools.wraps(function)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
-        credentials = kwargs.pop("credentials", None)
         try:
-            with environment(
-                TREX_CREDENTIALS=credentials if isinstance(credentials, Path) else None
-            ):
-                try:
-                    verb(*args, **kwargs)
-                finally:
-                    with output():
-                        pass
-        except ConfigError as error:
-            end(REFUSED, str(error))
-        except OutcomeUnknown as error:
-            advice = "Check the state before you repeat the command"
-            end(UNKNOWN, f"outcome unknown: {error.summary}. {advice}")
-        except (NoQuorum, Unavailable) as error:
-            end(NO_QUORUM, f"{_words(error)}: {error}")
-        except Fenced as error:
-            end(REFUSED, f"lease lost: {error}")
-        except TrexError as error:
-            end(REFUSED, str(error))
-        except OverflowError:
-            end(USAGE, "A number in the command has more than 64 bits")
-        except UnicodeEncodeError:
-            end(USAGE, "An argument is not text in UTF-8")
+            try:
+                function(*args, **kwargs)
+            finally:
+                with output():
+                    pass
         except KeyboardInterrupt:
             raise typer.Exit(INTERRUPTED) from None
-        except OSError as error:
+        except typer.Exit:
+            raise
+        except Exception as error:
+            _exit_if_expected(error)
+            raise
+
+    run.__doc__ = help_of(function)
+    return run
+
+
+def _exit_if_expected(error: Exception) -> None:
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.voters.driver import errors
+
+    match error:
+        case errors.OutcomeUnknown():
+            advice = "Check the state before you repeat the command"
+            end(UNKNOWN, f"outcome unknown: {error.summary}. {advice}")
+        case errors.NoQuorum():
+            end(NO_QUORUM, f"no quorum: {error}")
+        case errors.Unavailable():
+            end(NO_QUORUM, f"unavailable: {error}")
+        case errors.Fenced():
+            end(REFUSED, f"lease lost: {error}")
+        case ConfigError() | errors.TrexError():
+            end(REFUSED, str(error))
+        case OverflowError():
+            end(USAGE, "A number in the command has more than 64 bits")
+        case UnicodeEncodeError():
+            end(USAGE, "An argument is not text in UTF-8")
+        case OSError():
             # Python tries to write the rest of the output when it ends, and would fail.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             if error.errno == errno.EPIPE:
@@ -171,22 +154,168 @@ def reports_errors(verb: Callable[P, None]) -> Callable[P, None]:
             if isinstance(error, OutputError):
                 what = "The command was carried out, but its output could not be written"
             end(BROKEN, f"{what}: {error.strerror or error}")
+        case _:
+            pass
 
-    signature = inspect.signature(verb, eval_str=True)
-    if "config" in signature.parameters:
-        parameters = list(signature.parameters.values())
-        parameters.append(
-            inspect.Parameter(
-                "credentials", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Credentials
-            )
-        )
-        run.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
+
+class GlobalOptions(NamedTuple):
+    """The options before the subcommand. They are the ``obj`` of typer's context."""
+
+    config: Path | None = None
+    credentials: Path | None = None
+
+
+class Call(NamedTuple):
+    """The shared options of one call of a command, and access to the cluster that they name."""
+
+    config: Path | None
+    credentials: Path | None
+    deadline_s: float
+    as_json: bool
+    exported: dict[str, str]
+    """Environment variables that pass these options on to a program that the command starts."""
+
+    def read_cluster(self) -> tuple[ClusterConfig, Path]:
+        """The cluster file and its folder. Raises :class:`ConfigError`."""
+        from trex_paxos.runtime.cluster_file import read_cluster
+
+        return read_cluster(self.config)
+
+    def credentials_folder(self, base: Path) -> Path:
+        """The folder of the user's credentials. ``base`` is the folder of the cluster file."""
+        from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder
+
+        return credentials_folder(base, self.credentials, ADMIN)
+
+    def show(self, rows: Rows, empty: str = "nothing there") -> None:
+        """Print rows as a table, or as JSON with ``--json``."""
+        show(rows, self.as_json, empty)
+
+    def run(
+        self,
+        work: Callable[[Client], Awaitable[Rows | None]],
+        interrupted: Callable[[bool], str] | None = None,
+    ) -> None:
+        """Run ``work`` with a client of the cluster, and print the rows that it returns.
+
+        After Ctrl-C, exit with a message on the outcome. ``interrupted`` replaces the usual
+        message; its argument is whether a command that was sent may still be applied.
+        """
+        import anyio
+
+        from trex_paxos.voters.client import connect
+
+        cluster, base = self.read_cluster()
+        credentials = self.credentials_folder(base)
+        describe = interrupted or _outcome
+        outcome = describe(False)
+
+        async def run() -> None:
+            nonlocal outcome
+            async with connect(cluster, credentials, deadline_s=self.deadline_s) as client:
+                try:
+                    if (rows := await work(client)) is not None:
+                        self.show(rows)
+                    outcome = ""
+                except anyio.get_cancelled_exc_class():
+                    outcome = describe(client.driver.uncertain)
+                    raise
+
+        try:
+            anyio.run(run)
+        except KeyboardInterrupt:
+            end(INTERRUPTED, f"interrupted. {outcome}" if outcome else "interrupted")
+
+
+def _outcome(uncertain: bool) -> str:
+    if uncertain:
+        return "The command may be applied, now or later. Check the state before you repeat it"
+    return "Nothing was written"
+
+
+def on_cluster(
+    *, deadline: float | None = DEADLINE, json: bool = True, config_first: bool = False
+) -> Callable[[Callable[..., Any]], Callable[..., None]]:
+    """Decorate a command that uses a cluster. It gets ``--config``, ``--deadline`` with this
+    default (None: no such option), ``--json`` and ``--credentials``, and :func:`reports_errors`.
+    The help lists them after the command's own options, except ``--config`` if ``config_first``.
+
+    An ``async def`` takes a connected ``client`` first, and may return rows to print. A plain
+    ``def`` is for a command that must check or read something before it connects, or needs no
+    client. Either gets the :class:`Call` if it has a parameter ``call``. The callback of a group
+    runs only when no subcommand follows.
+    """
+    shared = [
+        _option("context", typer.Context, None),
+        *([] if deadline is None else [_option("deadline_s", Deadline, deadline)]),
+        *([_option("as_json", Json, False)] if json else []),
+        _option("credentials", Credentials, None),
+    ]
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., None]:
+        own = inspect.signature(function).parameters
+
+        @reports_errors
+        @functools.wraps(function)
+        def run(context: typer.Context, **arguments: Any) -> None:  # noqa: ANN401
+            if context.invoked_subcommand is not None:
+                _refuse_options_before_subcommand(context)
+                return
+            call = _take_call(context, arguments)
+            if "call" in own:
+                arguments["call"] = call
+            if inspect.iscoroutinefunction(function):
+                call.run(lambda client: function(client, **arguments))
+            else:
+                function(**arguments)
+
+        parameters = [each for each in own.values() if each.name not in ("client", "call")]
+        parameters.insert(0 if config_first else len(parameters), _option("config", Config, None))
+        parameters += shared
+        run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {each.name: each.annotation for each in parameters}
-    return run
+        return run
+
+    return decorate
+
+
+def _option(name: str, kind: object, default: object) -> inspect.Parameter:
+    return inspect.Parameter(
+        name, inspect.Parameter.POSITIONAL_OR_KEYWORD, default=default, annotation=kind
+    )
+
+
+def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
+    """Take the shared options out of ``arguments``. An option after the subcommand overrides one
+    before it, which overrides the environment."""
+    outer: GlobalOptions = context.obj or GlobalOptions()
+    config, credentials = arguments.pop("config"), arguments.pop("credentials")
+    if not _is_on_command_line(context, "config"):
+        config = outer.config or config
+    if not _is_on_command_line(context, "credentials"):
+        credentials = outer.credentials or credentials
+    variables = {"TREX_CONFIG": outer.config, "TREX_CREDENTIALS": credentials}
+    exported = {name: str(path) for name, path in variables.items() if path is not None}
+    deadline_s, as_json = arguments.pop("deadline_s", DEADLINE), arguments.pop("as_json", False)
+    return Call(config, credentials, deadline_s, as_json, exported)
+
+
+def _is_on_command_line(context: typer.Context, name: str) -> bool:
+    source = context.get_parameter_source(name)
+    return source is not None and source.name == "COMMANDLINE"
+
+
+def _refuse_options_before_subcommand(context: typer.Context) -> None:
+    flags = {each.name: each.opts[0] for each in context.command.params}
+    for name in context.params:
+        if _is_on_command_line(context, name):
+            option = flags[name]
+            command = f"{context.info_name} {context.invoked_subcommand}"
+            end(USAGE, f"Put {option} after the subcommand: `trex {command} ... {option}`")
 
 
 def given_text(what: str, text: str | None) -> str | None:
-    """As :func:`given_value`, of an argument that must be text."""
+    """Like :func:`given_value`, for an argument that must be text."""
     value = given_value(what, text)
     if isinstance(value, bytes):
         end(REFUSED, f"{what} is not text in UTF-8")
@@ -194,9 +323,11 @@ def given_text(what: str, text: str | None) -> str | None:
 
 
 def given_value(what: str, text: str | None, file: Path | None = None) -> str | bytes | None:
-    """What an argument means: itself, or standard input if it is ``-``, or the content of
-    ``--file``; bytes if that is not text in UTF-8. Nothing is added or removed. ``what`` is the
-    name of the argument."""
+    """The value of the argument named ``what``: ``text``, standard input if that is ``-``, or the
+    content of ``--file``. Content that is not UTF-8 is returned as bytes. Nothing is stripped."""
+    from trex_paxos.core.metadata.commands import text_or_bytes
+    from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
+
     if text is not None and file is not None:
         end(USAGE, f"Give {what} or --file, not both")
     if file is None and text != STANDARD_INPUT:
@@ -222,60 +353,23 @@ def given_value(what: str, text: str | None, file: Path | None = None) -> str | 
     return text_or_bytes(data)
 
 
-def alone(context: typer.Context) -> bool:
-    """Whether a group of verbs was called without one of them. With one, options come after it."""
-    if context.invoked_subcommand is None:
-        return True
-    for name in context.params:
-        source = context.get_parameter_source(name)
-        if source is not None and source.name == "COMMANDLINE":
-            option = "--json" if name == "as_json" else f"--{name}"
-            verb = f"{context.info_name} {context.invoked_subcommand}"
-            end(USAGE, f"Put {option} after the subcommand: `trex {verb} ... {option}`")
-    return False
+def given_file(file: Path) -> tuple[str, str]:
+    """The name of the argument FILE for messages, and its text. Raises ``FileFaultError``."""
+    from trex_paxos.dashboard.keyfiles.formats import FileFaultError, text_of
 
-
-def _words(error: NoQuorum | Unavailable) -> str:
-    return "no quorum" if isinstance(error, NoQuorum) else "unavailable"
-
-
-def with_client(
-    config: Path | None,
-    deadline_s: float,
-    work: Callable[[Client], Awaitable[None]],
-    became: Callable[[bool], str] | None = None,
-) -> None:
-    """Run ``work`` with a client of the cluster. Interrupted by Ctrl-C, say what became of it: what
-    ``became`` says, given whether something that was asked for may still happen."""
-    cluster, base = read_cluster(config)
-    credentials = credentials_folder(base, None, ADMIN)
-    left = "Nothing was written" if became is None else became(False)
-
-    async def run() -> None:
-        nonlocal left
-        async with connect(cluster, credentials, deadline_s=deadline_s) as client:
-            try:
-                await work(client)
-                left = ""
-            except anyio.get_cancelled_exc_class():
-                if became is not None:
-                    left = became(client.driver.uncertain)
-                elif client.driver.uncertain:
-                    left = (
-                        "The command may be applied, now or later. Check the state before you "
-                        "repeat it"
-                    )
-                else:
-                    left = "Nothing was written"
-                raise
-
+    if str(file) == STANDARD_INPUT:
+        if sys.stdin is None:
+            raise FileFaultError("FILE cannot be read: standard input is closed")
+        if sys.stdin.isatty():
+            typer.echo("Type FILE. End it with Ctrl-D at the beginning of a line.", err=True)
+        return "standard input", text_of(sys.stdin.buffer.read(), "standard input")
     try:
-        anyio.run(run)
-    except KeyboardInterrupt:
-        end(INTERRUPTED, f"interrupted. {left}" if left else "interrupted")
+        return str(file), text_of(file.read_bytes(), str(file))
+    except OSError as error:
+        raise FileFaultError(f"{file} cannot be read: {error.strerror or error}") from error
 
 
-def show(rows: list[dict[str, object]], as_json: bool, empty: str = "nothing there") -> None:
+def show(rows: Rows, as_json: bool, empty: str = "nothing there") -> None:
     """Print rows, as a table or as JSON."""
     from trex_paxos.dashboard.cli import tables
 
@@ -304,12 +398,14 @@ def listener_sockets(base: Path) -> list[Path]:
     return sorted(path for path in base.glob(f"*/{SOCKET}") if path.is_socket())
 
 
-def listener_socket(config: Path | None, listener: str | None, directory: Path | None) -> Path:
+def listener_socket(call: Call, listener: str | None, directory: Path | None) -> Path:
     """The SQL socket of the listener that ``--listener`` or ``--dir`` names, or else of the only
     one beside the cluster file. Raises :class:`ConfigError`."""
+    from trex_paxos.core.cluster import ConfigError
+
     if directory is not None:
         return directory / SOCKET
-    _, base = read_cluster(config)
+    _, base = call.read_cluster()
     if listener is not None:
         return base / listener / SOCKET
     found = listener_sockets(base)

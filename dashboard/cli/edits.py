@@ -1,4 +1,4 @@
-"""What the verbs that change many configuration keys share: show a difference, then write it."""
+"""Changing many configuration keys in one command: show the difference, then write it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Final, NoReturn
 
 import typer
@@ -15,37 +14,29 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
-    STANDARD_INPUT,
     UNKNOWN,
     USAGE,
+    Call,
     OutputError,
     end,
     output,
-    show,
-    with_client,
 )
 from trex_paxos.dashboard.keyfiles import bulk
 from trex_paxos.dashboard.keyfiles.bulk import Edit
-from trex_paxos.dashboard.keyfiles.formats import FileFaultError, listed, text_of
+from trex_paxos.dashboard.keyfiles.formats import FileFaultError, listed
 from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, TrexError, Unavailable
 
 DIFFERENT: Final = 1
 """Exit code of ``--dry-run`` when something would change."""
 COMPLETES: Final = "The same command completes it"
 PROGRESS_KEYS: Final = 1000
-"""Fewer keys are written before anybody could read a progress bar."""
+"""Minimum number of keys for a progress bar. Fewer are written too quickly to read one."""
 
 
 def carry_out(
-    wanted: Mapping[str, str | bytes],
-    prune: str | None,
-    config: Path | None,
-    deadline: float,
-    *,
-    dry_run: bool,
-    as_json: bool,
+    call: Call, wanted: Mapping[str, str | bytes], prune: str | None, *, dry_run: bool
 ) -> None:
-    """Show how ``wanted`` differs from what the cluster has, and write it unless it is a
+    """Show how ``wanted`` differs from the keys in the cluster, and write it unless this is a
     ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay)."""
     slots: dict[str, int] = {}
     planned: tuple[Edit, ...] = ()
@@ -65,21 +56,21 @@ def carry_out(
         if wrong := await bulk.refusal(client, planned):
             raise FileFaultError(f"{wrong}. Nothing was written")
         unseen: OutputError | None = None
-        if not as_json:
+        if not call.as_json:
             try:
                 _print_difference(planned)
-            except OutputError as error:  # as after `| head`: that is no reason to write nothing
+            except OutputError as error:  # as after `| head`: the keys are still written
                 unseen = error
         try:
             passed: tuple[str, ...] = ()
             if planned and not dry_run:
-                with _progress(len(planned)) as told_keys:
-                    passed = await bulk.write(client, planned, slots, told_keys)
+                with _progress(len(planned)) as report_progress:
+                    passed = await bulk.write(client, planned, slots, report_progress)
         except bulk.StoppedError as error:
             stop(error)
         finally:
-            if as_json:
-                show([bulk.row(edit, slots) for edit in planned], as_json)
+            if call.as_json:
+                call.show([bulk.row(edit, slots) for edit in planned])
         if passed:
             end(
                 REFUSED,
@@ -99,10 +90,10 @@ def carry_out(
             where = f"in slot {last}" if min(slots.values()) == last else f"up to slot {last}"
             typer.echo(f"{keys} written {where}", err=True)
 
-    def became(_: bool) -> str:
+    def interrupted(_: bool) -> str:
         return f"At least {so_far()}. {COMPLETES}" if planned else "Nothing was written"
 
-    with_client(config, deadline, work, became)
+    call.run(work, interrupted)
 
 
 def _print_difference(planned: tuple[Edit, ...]) -> None:
@@ -117,7 +108,7 @@ def _print_difference(planned: tuple[Edit, ...]) -> None:
 
 @contextmanager
 def _progress(keys: int) -> Iterator[Callable[[int], None]]:
-    """A progress bar for a person who waits, and what moves it."""
+    """Show a progress bar on a terminal. Yields the function that updates it."""
     if keys < PROGRESS_KEYS or not sys.stderr.isatty():
         yield lambda _: None
         return
@@ -131,24 +122,10 @@ def _progress(keys: int) -> Iterator[Callable[[int], None]]:
 
 @contextmanager
 def refusals(*, dry_run: bool) -> Iterator[None]:
-    """End with one line for what is refused. Exit code 1 of a dry run has another meaning."""
+    """Exit with one line if the block is refused: in a dry run with 2, as 1 means DIFFERENT."""
     try:
         yield
     except (NoQuorum, Unavailable, OutcomeUnknown):
         raise
     except (FileFaultError, ConfigError, TrexError) as error:
         end(USAGE if dry_run else REFUSED, str(error))
-
-
-def content(file: Path) -> tuple[str, str]:
-    """What messages call ``file``, and its text."""
-    if str(file) == STANDARD_INPUT:
-        if sys.stdin is None:
-            raise FileFaultError("FILE cannot be read: standard input is closed")
-        if sys.stdin.isatty():
-            typer.echo("Type FILE. End it with Ctrl-D at the beginning of a line.", err=True)
-        return "standard input", text_of(sys.stdin.buffer.read(), "standard input")
-    try:
-        return str(file), text_of(file.read_bytes(), str(file))
-    except OSError as error:
-        raise FileFaultError(f"{file} cannot be read: {error.strerror or error}") from error

@@ -1,7 +1,7 @@
-"""What the command line prints: tables and JSON.
+"""Output of the command line: tables and JSON.
 
 Data goes to stdout: a table for people, or with ``--json`` one array of objects for programs. Rich
-is imported only where a table is drawn, so a command that prints a line starts fast.
+is slow to import, so it draws only tables that need colours or wrapping.
 """
 
 from __future__ import annotations
@@ -9,51 +9,58 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.fmt import visible
-from trex_paxos.dashboard.health.rules import Health
-from trex_paxos.dashboard.health.status_report import status_rows, status_words
-from trex_paxos.voters.driver.errors import Unavailable
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
     from rich.table import Table
     from rich.text import Text
 
+    from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.voters.driver.errors import Unavailable
+
 Row: TypeAlias = Mapping[str, object]
 PIPE_COLUMNS: Final = 1000
-"""Width of a table where no terminal says its own: no line is wrapped."""
+"""Width of a table when the output is not a terminal, so that lines are not wrapped."""
 UNBROKEN_COLUMNS: Final = 20
 """A value up to this length (a 64-bit number) is never broken to make a table fit."""
 GAP_COLUMNS: Final = 2
-"""Between two columns of a table."""
+"""Spaces between two columns of a table."""
 MANY_ROWS: Final = 200
-"""Rich takes over a millisecond a row. A longer table is printed without it, if nothing needs to be
-wrapped."""
+"""Rich takes over a millisecond a row. On any kind of output, a longer table is printed without it
+if nothing needs to be wrapped."""
+RICH_VARIABLES: Final = ("FORCE_COLOR", "TTY_COMPATIBLE")
+"""Environment variables that change what Rich takes for a terminal."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", {}, [], ())
 STATUS_SPARED: Final = ("address", "journal", "applied", "accepted")
-"""Columns of the status that go first, in this order, where the terminal is too narrow."""
+"""Columns of the status that are dropped, in this order, if the terminal is too narrow."""
 
 
 def show(
     rows: Sequence[Row], as_json: bool, empty: str = "nothing there", *, verbatim: bool = False
 ) -> None:
-    """Print rows: one JSON array of objects, or a table with the keys of the first as columns,
-    spelled as they are if ``verbatim``. What is too wide for a table is a list of names and values.
-    """
+    """Print rows as one JSON array of objects, or as a table whose columns are the keys of the
+    first row (unchanged if ``verbatim``). Rows too wide for a table become names and values."""
     if as_json:
         show_json(list(rows))
         return
     if not rows:
         print(empty, file=sys.stderr)
         return
-    console = _console()
     shown = list(rows[0])
+    if lines := _lines(shown, rows, _plain_width(), verbatim=verbatim):
+        if sys.stdout.isatty() and len(rows) <= MANY_ROWS:
+            lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"  # bold
+        print("\n".join(lines))
+        return
+    console = _console()
     if not verbatim and not _fits(shown, rows, console.width):
         filled = [name for name in shown if any(row[name] not in _EMPTY for row in rows)]
         shown = filled or shown
@@ -68,6 +75,35 @@ def show(
 def show_json(value: object) -> None:
     """Print one JSON value on one line."""
     print(msgspec.json.encode(value, enc_hook=str).decode(), flush=True)
+
+
+def _plain_width() -> int:
+    """The width that Rich would use for stdout, if that is an ordinary file, pipe or terminal in
+    UTF-8. Otherwise 0: then only Rich knows how to draw on it."""
+    is_terminal = sys.stdout.isatty()
+    if (
+        not (sys.stdout.encoding or "").lower().startswith("utf")
+        or any(name in os.environ for name in RICH_VARIABLES)
+        or (is_terminal and os.environ.get("TERM", "").lower() in ("dumb", "unknown"))
+    ):
+        return 0
+    if (columns := os.environ.get("COLUMNS")) is not None:
+        return int(columns) if columns.isdecimal() else 0
+    if not is_terminal:
+        return PIPE_COLUMNS
+    for stream in (0, 1, 2):
+        with suppress(OSError):
+            return os.get_terminal_size(stream).columns
+    return 0
+
+
+def _width(text: str) -> int:
+    """The number of terminal columns that ``text`` takes."""
+    if text.isascii() and text.isprintable():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
 
 
 def _cell(value: object) -> str:
@@ -91,18 +127,16 @@ def _heading(column: str, *, verbatim: bool = False) -> str:
 
 
 def _widths(shown: Sequence[str], rows: Sequence[Row], *, verbatim: bool) -> list[tuple[int, int]]:
-    """For each column the width it needs at least, and the one at which nothing is broken. Words
-    of a heading and short values are never broken, long ones in three at most."""
-    from rich.cells import cell_len
-
+    """For each column, its minimum width and the width at which nothing wraps. Words of a heading
+    and short values never wrap; long values wrap into at most three lines."""
     widths = []
     for column in shown:
         heading = _heading(column, verbatim=verbatim)
-        word = max(map(cell_len, heading.split()), default=0)
+        word = max(map(_width, heading.split()), default=0)
         lines = (line for row in rows for line in visible(_cell(row[column])).split("\n"))
-        longest = max(map(cell_len, lines), default=0)
+        longest = max(map(_width, lines), default=0)
         least = max(word, min(longest, max(UNBROKEN_COLUMNS, -(-longest // 3))))
-        widths.append((least, max(longest, cell_len(heading))))
+        widths.append((least, max(longest, _width(heading))))
     return widths
 
 
@@ -116,12 +150,12 @@ def _fits(
 def _lines(
     shown: Sequence[str], rows: Sequence[Row], columns_max: int, *, verbatim: bool
 ) -> list[str]:
-    """The same table as :func:`_table`, as lines of text; none if a value must be broken."""
-    from rich.cells import cell_len
-
+    """The same table as :func:`_table`, as lines of text. Empty if a value must be wrapped."""
+    if not columns_max:
+        return []
     headings = [_heading(name, verbatim=verbatim) for name in shown]
     cells = [headings, *([visible(_cell(row[name])) for name in shown] for row in rows)]
-    widths = [max(map(cell_len, column)) for column in zip(*cells, strict=True)]
+    widths = [max(map(_width, column)) for column in zip(*cells, strict=True)]
     if sum(widths) + GAP_COLUMNS * (len(shown) - 1) > columns_max:
         return []
     if any("\n" in cell for line in cells for cell in line):
@@ -132,7 +166,7 @@ def _lines(
     def padded(line: Sequence[str]) -> str:
         parts = []
         for cell, width, is_right in zip(line, widths, right, strict=True):
-            blank = " " * (width - cell_len(cell))
+            blank = " " * (width - _width(cell))
             parts.append(blank + cell if is_right else cell + blank)
         return gap.join(parts)
 
@@ -148,7 +182,7 @@ def _table(
     verbatim: bool = False,
     styles: Sequence[str] = (),
 ) -> Table:
-    """The columns ``shown`` of ``rows`` as a table at most so wide; numbers stand to the right."""
+    """The columns ``shown`` of ``rows`` as a table, with numbers aligned to the right."""
     from rich import box
     from rich.table import Table
     from rich.text import Text
@@ -207,6 +241,8 @@ def status_table(
     from rich.console import Group
     from rich.text import Text
 
+    from trex_paxos.dashboard.health.status_report import status_rows, status_words
+
     rows = status_rows(config, found, judged)
     shown = list(rows[0])
     for spared in STATUS_SPARED:
@@ -224,12 +260,21 @@ def show_status(
     config: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
 ) -> None:
     """Print the status once."""
+    from trex_paxos.dashboard.health.status_report import status_rows, status_words
+
+    width = 0 if sys.stdout.isatty() else _plain_width()  # a terminal gets colours
+    rows = status_rows(config, found, judged)
+    lines = _lines(list(rows[0]), rows, width, verbatim=False)
+    summary = [visible(each) for each in status_words(found, judged)]
+    if lines and all(_width(each) <= width for each in summary):
+        print("\n".join([*lines, "", *summary]))
+        return
     console = _console()
     console.print(status_table(config, found, judged, console.width))
 
 
 def show_lines(lines: Callable[[int], Iterable[Text]]) -> None:
-    """Print the lines that ``lines`` makes for so many columns."""
+    """Print the lines that ``lines`` makes for the width of the output."""
     console = _console()
     for line in lines(console.width):
         console.print(line, soft_wrap=True)

@@ -1,1 +1,131 @@
-"""The verbs of ``trex``, by subject."""
+"""The subcommands of ``trex``, one module for each subject, and the table that finds them.
+
+A module is imported, and a command is built, only when it is looked up. ``trex --help`` imports all
+of these modules, so each imports anything slow (asyncio, msgspec, the client) inside its functions.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+
+import typer
+from typer.core import TyperCommand
+from typer.main import get_command, get_command_name, get_group
+from typer.models import CommandInfo
+
+from trex_paxos.dashboard.cli.conversion import convert_without_pydantic
+from trex_paxos.dashboard.cli.suggestions import Verbs
+
+COMMANDS: Final = {
+    "init": "cluster",
+    "status": "cluster",
+    "doctor": "cluster",
+    "txn": "txn",
+    "lock": "locks",
+    "elect": "locks",
+    "locks": "locks",
+    "watch": "watch_sql",
+    "sql": "watch_sql",
+    "import": "demo",
+    "demo": "demo",
+}
+"""Top-level commands in the order of the help, each with the module whose ``app`` has it."""
+GROUPS: Final = {
+    "config": "config",
+    "members": "members",
+    "ring": "ring",
+    "lease": "leases",
+    "leader": "cluster",
+    "voters": "voters",
+    "upgrade": "upgrade",
+    "snapshot": "snapshots",
+    "cert": "certs",
+    "keys": "certs",
+}
+"""Groups of commands in the order of the help, each with the module that has ``NAME_app``."""
+
+
+class LazyCommands(MutableMapping[str, Any]):
+    """The commands of a group, by name. Each is built by its function at the first lookup."""
+
+    def __init__(self, builders: Mapping[str, Callable[[], object]]) -> None:
+        self._builders = dict(builders)
+        self._built: dict[str, object] = {}
+
+    def __getitem__(self, name: str) -> object:
+        if name not in self._built:
+            self._built[name] = self._builders[name]()
+        return self._built[name]
+
+    def __setitem__(self, name: str, command: object) -> None:
+        self._builders[name] = lambda: command
+        self._built[name] = command
+
+    def __delitem__(self, name: str) -> None:
+        del self._builders[name]
+        self._built.pop(name, None)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._builders)
+
+    def __len__(self) -> int:
+        return len(self._builders)
+
+
+class _Command(TyperCommand):
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
+        convert_without_pydantic(self.get_params(ctx))
+        return super().parse_args(ctx, args)
+
+
+class _Group(Verbs):
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
+        convert_without_pydantic(self.get_params(ctx))
+        return super().parse_args(ctx, args)
+
+
+class Trex(_Group):
+    """The top-level group: its own commands, then COMMANDS and GROUPS."""
+
+    def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's group
+        super().__init__(**settings)
+        own = self.commands
+        self.commands = LazyCommands(
+            {name: partial(own.get, name) for name in own}
+            | {name: partial(_load_command, name) for name in COMMANDS}
+            | {name: partial(_load_group, name) for name in GROUPS}
+        )
+
+
+def _load_command(name: str) -> object:
+    return _builders(import_module(f"{__name__}.{COMMANDS[name]}").app)[name]()
+
+
+def _load_group(name: str) -> object:
+    app: typer.Typer = getattr(import_module(f"{__name__}.{GROUPS[name]}"), f"{name}_app")
+    empty = copy.copy(app)
+    empty.registered_commands = []
+    parent = typer.Typer()
+    parent.add_typer(empty, name=name, cls=_Group)
+    group: Any = get_group(parent).commands[name]
+    group.commands = LazyCommands(_builders(app))
+    return group
+
+
+def _builders(app: typer.Typer) -> dict[str, Callable[[], object]]:
+    return {
+        info.name or get_command_name(info.callback.__name__): partial(_build, info)
+        for info in app.registered_commands
+        if info.callback is not None
+    }
+
+
+def _build(info: CommandInfo) -> object:
+    single = typer.Typer(add_completion=False)
+    single.registered_commands = [copy.copy(info)]
+    single.registered_commands[0].cls = _Command
+    return get_command(single)

@@ -1,4 +1,4 @@
-"""Verbs on certificates and keys: ``trex cert`` and ``trex keys``."""
+"""Commands for certificates and keys: ``trex cert`` and ``trex keys``."""
 
 from __future__ import annotations
 
@@ -7,36 +7,27 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
-import anyio
 import typer
 
-from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import CERTIFICATE_WARN_S, FOLDER
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
     REFUSED,
     USAGE,
-    Config,
-    Deadline,
-    Json,
+    Call,
     end,
-    reports_errors,
-    show,
-    with_client,
+    on_cluster,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
-from trex_paxos.voters.client import Client, TrexError, connect
 
 if TYPE_CHECKING:
     from trex_paxos.core.access import Holder
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.credentials import Keys
+    from trex_paxos.voters.client import Client
 
 cert_app = typer.Typer(help="Certificates: issue, renew, list, revoke.", no_args_is_help=True)
 keys_app = typer.Typer(help="Keys that encrypt datagrams: list, rotate.", no_args_is_help=True)
 
 REVOKED_S: Final = 1.0
-"""How long the cluster may take to say which certificates are revoked, for a list."""
+"""Seconds that `trex cert show` waits for the revocation list of the cluster."""
 Days = Annotated[
     int | None,
     typer.Option(
@@ -49,8 +40,9 @@ Days = Annotated[
 
 
 @cert_app.command("issue")
-@reports_errors
+@on_cluster(deadline=None)
 def cert_issue(
+    call: Call,
     name: Annotated[
         str, typer.Argument(metavar="NAME", help="Name of the holder (voters: voter-N).")
     ],
@@ -86,8 +78,6 @@ def cert_issue(
             help="Make a new key to sign with, for a voter whose folder and disk were lost.",
         ),
     ] = False,
-    config: Config = None,
-    as_json: Json = False,
 ) -> None:
     """Issue a certificate, with the keys that its role needs. Run it where `trex init` made the
     cluster. A new voter gets a key to sign with.
@@ -96,6 +86,8 @@ def cert_issue(
     valid until it expires or is revoked. A running process uses the new one within seconds.
     """
     from trex_paxos.core.access import ROLES, Grant
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority
 
     known = next((each for each in ROLES if each == role), None)
@@ -103,7 +95,7 @@ def cert_issue(
         end(USAGE, f"unknown role {role!r}. --role is {', '.join(ROLES)}")
     if "/" in name or name in (".", ".."):
         end(USAGE, "NAME is also the name of a folder, so it must not contain a slash")
-    cluster, base = read_cluster(config)
+    cluster, base = call.read_cluster()
     folder = out or base / FOLDER / name
     grant = Grant(name, known, tuple(prefix or ()))
     authority = read_authority(base, cluster)
@@ -112,12 +104,13 @@ def cert_issue(
     if authority.keys.public != voters:
         with suppress(ConfigError):  # `trex keys rotate` will say which folder is damaged
             authority.spread_keys(base)
-    show([_certificate_row(folder, holder, frozenset())], as_json)
+    call.show([_certificate_row(folder, holder, frozenset())])
 
 
 @cert_app.command("renew")
-@reports_errors
+@on_cluster(deadline=None)
 def cert_renew(
+    call: Call,
     names: Annotated[
         list[str] | None, typer.Argument(metavar="[NAME]...", help="Folders in `credentials`.")
     ] = None,
@@ -125,8 +118,6 @@ def cert_renew(
         bool, typer.Option("--all", help="All that are in `credentials` and not revoked.")
     ] = False,
     days: Days = None,
-    config: Config = None,
-    as_json: Json = False,
 ) -> None:
     """Issue new certificates for the same holders and roles. Run it where `trex init` made the
     cluster. The cluster need not run, and its certificates may have expired.
@@ -134,53 +125,57 @@ def cert_renew(
     Then copy each folder to its machine. Running processes use the new files within seconds;
     nothing is restarted. The authority's own certificate is renewed in time, too.
     """
+    from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority
 
     if bool(names) == everybody:
         end(USAGE, "name the certificates to renew, or give --all")
-    cluster, base = read_cluster(config)
+    cluster, base = call.read_cluster()
     renewed = read_authority(base, cluster).renew(base, names or (), days)
     rows = [_certificate_row(folder, holder, frozenset()) for folder, holder in renewed]
-    show(rows, as_json, f"no certificates in {base / FOLDER}")
+    call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
         typer.echo("Now copy each folder to the machine of its holder.", err=True)
 
 
 @cert_app.command("show")
-@reports_errors
+@on_cluster(deadline=None)
 def cert_show(
+    call: Call,
     name: Annotated[
         str | None, typer.Argument(metavar="[NAME]", help="Only the certificate of this holder.")
     ] = None,
-    config: Config = None,
-    as_json: Json = False,
 ) -> None:
     """List the certificates in the credentials folder: holder, role, and until when each is valid.
     Expired and revoked ones are marked."""
+    from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_holders
 
-    cluster, base = read_cluster(config)
+    cluster, base = call.read_cluster()
     held = read_holders(base, cluster.cluster_id_bytes)
-    revoked = _revoked(cluster, base) if held else frozenset()
+    revoked = _revoked(cluster, base, call.credentials_folder(base)) if held else frozenset()
     rows = [
         _certificate_row(path.parent, holder, revoked)
         for path, holder in held
         if name in (None, path.parent.name, holder.grant.name)
     ]
-    show(rows, as_json, f"no certificates in {base / FOLDER}")
+    call.show(rows, f"no certificates in {base / FOLDER}")
 
 
-def _revoked(cluster: ClusterConfig, base: Path) -> frozenset[str]:
-    """The revoked serials: those of the cluster, or if it does not answer, of the authority."""
+def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]:
+    """The revoked serials, from the cluster or, if it does not answer, from the authority."""
+    import anyio
+
     from trex_paxos.core.access import REVOKED_KEY, revoked_serials
+    from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.admin.authority import read_authority
+    from trex_paxos.voters.client import TrexError, connect
 
     async def ask() -> frozenset[str]:
         async with connect(cluster, folder, deadline_s=REVOKED_S) as client:
             held = await client.get(REVOKED_KEY)
             return revoked_serials(held.value) if held is not None else frozenset()
 
-    folder = credentials_folder(base, None, ADMIN)
     try:
         return anyio.run(ask)
     except (TrexError, ConfigError):
@@ -209,6 +204,8 @@ def _certificate_row(folder: Path, holder: Holder, revoked: frozenset[str]) -> d
 
 
 def _state(holder: Holder, revoked: frozenset[str]) -> str:
+    from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+
     now_s = time.time()
     if holder.serial in revoked:
         return "revoked"
@@ -221,15 +218,13 @@ def _state(holder: Holder, revoked: frozenset[str]) -> str:
 
 
 @cert_app.command("revoke")
-@reports_errors
+@on_cluster()
 def cert_revoke(
+    call: Call,
     who: Annotated[
         str,
         typer.Argument(metavar="NAME|SERIAL", help="Name of the holder, or one serial number."),
     ],
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Revoke a certificate. All voters reject it within seconds. This cannot be undone.
 
@@ -240,6 +235,7 @@ def cert_revoke(
     (`trex keys rotate`).
     """
     from trex_paxos.core.access import REVOKED_KEY, revoked_serials, revoked_text
+    from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import (
         AUTHORITY_FOLDER,
         ISSUED_FOLDER,
@@ -248,7 +244,7 @@ def cert_revoke(
         serials_of,
     )
 
-    cluster, base = read_cluster(config)
+    cluster, base = call.read_cluster()
     serials = serials_of(base, who, cluster.cluster_id_bytes)
     if not serials:
         end(
@@ -271,26 +267,26 @@ def cert_revoke(
         )
 
     async def work(client: Client) -> None:
-        held = await client.get(REVOKED_KEY, deadline_s=deadline)
+        held = await client.get(REVOKED_KEY)
         before = revoked_serials(held.value) if held is not None else frozenset()
         slot = held.slot if held is not None else 0
         revoked = before | serials
-        done = await client.cas(REVOKED_KEY, slot, revoked_text(revoked), deadline_s=deadline)
+        done = await client.cas(REVOKED_KEY, slot, revoked_text(revoked))
         if authority_is_here:
             read_authority(base, cluster).save_revoked(revoked)
-        show([{"revoked": each, "slot": done.slot} for each in sorted(serials)], as_json)
+        call.show([{"revoked": each, "slot": done.slot} for each in sorted(serials)])
 
-    with_client(config, deadline, work)
+    call.run(work)
 
 
 @keys_app.command("show")
-@reports_errors
-def keys_show(config: Config = None, as_json: Json = False) -> None:
+@on_cluster(deadline=None)
+def keys_show(call: Call) -> None:
     """List the keys of voters and of the stream, and which one encrypts. Shows no secrets."""
     from trex_paxos.dashboard.admin.authority import read_authority
 
-    cluster, base = read_cluster(config)
-    show(_key_rows(read_authority(base, cluster).keys), as_json)
+    cluster, base = call.read_cluster()
+    call.show(_key_rows(read_authority(base, cluster).keys))
 
 
 def _key_rows(keys: Keys) -> list[dict[str, object]]:
@@ -303,13 +299,12 @@ def _key_rows(keys: Keys) -> list[dict[str, object]]:
 
 
 @keys_app.command("rotate")
-@reports_errors
+@on_cluster(deadline=None)
 def keys_rotate(
+    call: Call,
     ring: Annotated[
         str, typer.Option("--ring", envvar="TREX_RING", help="voter, stream or both.")
     ] = "both",
-    config: Config = None,
-    as_json: Json = False,
 ) -> None:
     """Take the next of three steps to new keys. Nothing is interrupted.
 
@@ -319,14 +314,15 @@ def keys_rotate(
     Folders that were issued elsewhere with --out are not written: issue into them again after each
     step.
     """
+    from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority
 
     if ring not in ("voter", "stream", "both"):
         end(USAGE, "--ring is voter, stream or both")
-    cluster, base = read_cluster(config)
+    cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
     step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter")
-    show(_key_rows(authority.keys), as_json)
+    call.show(_key_rows(authority.keys))
     typer.echo(step, err=True)
     typer.echo(
         f"The folders in {base / FOLDER} were written. Copy them to their machines before the next "

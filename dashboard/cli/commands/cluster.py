@@ -1,49 +1,39 @@
-"""Verbs on the whole cluster: init, status, doctor, leader."""
+"""Commands for the whole cluster: ``trex init``, ``status``, ``doctor`` and ``leader``."""
 
 from __future__ import annotations
 
 import functools
-import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
-import anyio
-import msgspec
 import typer
 
-from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.cli.common import (
     BROKEN,
-    DEADLINE,
     NO_QUORUM,
     REFUSED,
     USAGE,
-    Config,
-    Deadline,
-    Json,
-    alone,
+    Call,
+    Rows,
     end,
+    on_cluster,
     reports_errors,
-    show,
-    with_client,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
-from trex_paxos.voters.client import Client
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
     from trex_paxos.voters.driver.errors import Unavailable
 
 app = typer.Typer()
 
 STATUS_S: Final = 1.0
-"""How long a voter may take to answer for its status."""
+"""Seconds that a voter may take to answer a status request."""
 
 
 leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
@@ -103,6 +93,7 @@ def init(
 ) -> None:  # fmt: skip
     """Write DIR/cluster.toml for a new cluster, with every setting in it, and its certificates and
     keys. With --seed, the cluster goes on with the data of an old one."""
+    from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
     from trex_paxos.dashboard.admin.cluster_init import format_voters, init_cluster
     from trex_paxos.voters.recovery.restore import LIFE_FILE, read_life
@@ -110,7 +101,7 @@ def init(
 
     if not name.isprintable() or not name or any(each in name for each in '"\\'):
         end(USAGE, "--name must have printable characters only, and no quotes or backslashes")
-    life = _life_of(seed, accept_loss) if seed else None
+    life = _seed_encoder(seed, accept_loss) if seed else None
     path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
     print(path)
     typer.echo(
@@ -134,8 +125,10 @@ def init(
         typer.echo(f"  {step}", err=True)
 
 
-def _life_of(files: list[Path], accept_loss: bool) -> Callable[[ClusterConfig], Iterable[bytes]]:
-    """What makes the seed of the new cluster. Asks the person first, if writes may be lost."""
+def _seed_encoder(
+    files: list[Path], accept_loss: bool
+) -> Callable[[ClusterConfig], Iterable[bytes]]:
+    """A function that encodes the seed of the new cluster. Asks the user if writes may be lost."""
     from trex_paxos.core.machine import TooOld
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.voters.recovery.restore import encode_life, first_life
@@ -160,9 +153,9 @@ def _confirm_loss() -> None:
 
 
 @app.command()
-@reports_errors
+@on_cluster(deadline=None, config_first=True)
 def status(
-    config: Config = None,
+    call: Call,
     watch: Annotated[
         bool, typer.Option("--watch", "-w", envvar="TREX_WATCH", help="Repeat until Ctrl-C.")
     ] = False,
@@ -175,20 +168,21 @@ def status(
             "--count", envvar="TREX_COUNT", min=0, help="Stop after this many updates (0: never)."
         ),
     ] = 0,
-    as_json: Json = False,
 ) -> None:
     """Show who leads, whether writes succeed, what is wrong with each voter, and which one may be
     stopped.
 
     Exit code 0: writes succeed; 4: they fail, or the leader does not answer.
     """
+    import anyio
+
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.dashboard.health.revoked import revoked_voters
     from trex_paxos.voters.driver.driver import Driver
 
-    cluster, base = read_cluster(config)
-    folder = credentials_folder(base, None, ADMIN)
+    cluster, base = call.read_cluster()
+    folder = call.credentials_folder(base)
     driver = Driver(cluster, folder)
 
     async def ask() -> tuple[dict[int, Status | Unavailable], Health]:
@@ -198,14 +192,14 @@ def status(
 
     async def look() -> bool:
         found, judged = await ask()
-        if as_json:
+        if call.as_json:
             tables.show_json(status_report.status_json(found, judged))
         elif not watch:
             tables.show_status(driver.cluster, found, judged)
         return judged.serves
 
     if watch:
-        anyio.run(_watch_status, driver, ask, look, interval, count, as_json)
+        anyio.run(_watch_status, driver, ask, look, interval, count, call.as_json)
     elif not anyio.run(look):
         raise typer.Exit(NO_QUORUM)
 
@@ -218,13 +212,15 @@ async def _watch_status(
     count: int,
     as_json: bool,
 ) -> None:
-    looks = 0
+    import anyio
+
+    updates = 0
     if as_json:
-        while count == 0 or looks < count:
-            looks += 1
+        while count == 0 or updates < count:
+            updates += 1
             await look()
             sys.stdout.flush()
-            if looks != count:
+            if updates != count:
                 await anyio.sleep(interval_s)
         return
     from rich.console import Console
@@ -234,19 +230,19 @@ async def _watch_status(
 
     console = Console(markup=False, highlight=False)
     with Live(console=console, auto_refresh=False) as live:
-        while count == 0 or looks < count:
-            looks += 1
+        while count == 0 or updates < count:
+            updates += 1
             found, judged = await ask()
             drawn = tables.status_table(driver.cluster, found, judged, console.width)
             live.update(drawn, refresh=True)
-            if looks != count:
+            if updates != count:
                 await anyio.sleep(interval_s)
 
 
 @app.command()
-@reports_errors
+@on_cluster(deadline=None, config_first=True)
 def doctor(
-    config: Config = None,
+    call: Call,
     directory: Annotated[
         Path | None,
         typer.Option("--dir", envvar="TREX_DIR", help="Check the disk of this directory too."),
@@ -261,75 +257,56 @@ def doctor(
             help="How long to listen to the stream.",
         ),
     ] = 3.2,
-    as_json: Json = False,
 ) -> None:
     """Check the cluster, its stream and this machine, and say what is wrong and what to do.
 
     Exit code 0: all is well (there may be notes); 1: something is wrong; 4: no voter leads.
     """
-    from trex_paxos.dashboard.health import doctor as knowledge
+    import anyio
+    import msgspec
+
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.dashboard.health import doctor as checks
     from trex_paxos.dashboard.health.probes import gather
 
     try:
-        cluster, base = read_cluster(config)
+        cluster, base = call.read_cluster()
     except ConfigError as error:
-        diagnosis = knowledge.no_cluster(str(error))
+        diagnosis = checks.no_cluster(str(error))
     else:
-        source = config or os.environ.get("TREX_CONFIG") or "cluster.toml"
-        folder = credentials_folder(base, None, ADMIN)
+        source = call.config or "cluster.toml"
+        folder = call.credentials_folder(base)
         try:
             evidence = anyio.run(gather, cluster, folder, str(source), base, directory, seconds)
-            diagnosis = knowledge.examine(evidence)
+            diagnosis = checks.examine(evidence)
         except ConfigError as error:
-            diagnosis = knowledge.no_cluster(str(error), "credentials")
-    if as_json:
-        show([msgspec.structs.asdict(each) for each in diagnosis.checks], as_json)
+            diagnosis = checks.no_cluster(str(error), "credentials")
+    if call.as_json:
+        call.show([msgspec.structs.asdict(each) for each in diagnosis.checks])
     else:
         from trex_paxos.dashboard.cli import tables
 
-        tables.show_lines(functools.partial(knowledge.lines, diagnosis))
+        tables.show_lines(functools.partial(checks.lines, diagnosis))
     if diagnosis.exit_code:
         raise typer.Exit(diagnosis.exit_code)
 
 
 @leader_app.callback(invoke_without_command=True)
-@reports_errors
-def leader(
-    context: typer.Context,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+@on_cluster()
+async def leader(client: Client) -> Rows:
     """Show who leads, and since which ballot."""
-    if not alone(context):
-        return
-
-    async def work(client: Client) -> None:
-        found = await client.driver.find_leader()
-        row: dict[str, object] = {
-            "leader": found.voter,
-            "ballot": str(found.ballot),
-            "fixed": found.fixed,
-        }
-        show([row], as_json)
-
-    with_client(config, deadline, work)
+    found = await client.driver.find_leader()
+    return [{"leader": found.voter, "ballot": str(found.ballot), "fixed": found.fixed}]
 
 
 @leader_app.command()
-@reports_errors
-def handover(
+@on_cluster()
+async def handover(
+    client: Client,
     to: Annotated[
         int,
         typer.Option("--to", envvar="TREX_TO", min=0, help="New leader (0: the most up to date)."),
     ] = 0,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+) -> Rows:
     """Hand leadership over to another voter. No write fails."""
-
-    async def work(client: Client) -> None:
-        show([{"leader": await client.hand_over(to)}], as_json)
-
-    with_client(config, deadline, work)
+    return [{"leader": await client.hand_over(to)}]

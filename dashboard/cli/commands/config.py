@@ -1,51 +1,47 @@
-"""Verbs on configuration keys: ``trex config``."""
+"""Commands for configuration keys: ``trex config``."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from trex_paxos.core.metadata.commands import ConfigEntry, entry_of, text_or_bytes
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
     REFUSED,
     USAGE,
-    Config,
-    Deadline,
+    Call,
     FromFile,
-    Json,
     Key,
     Local,
     end,
+    given_file,
     given_value,
+    on_cluster,
     output,
-    reports_errors,
-    show,
-    with_client,
 )
-from trex_paxos.voters.client import Client
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.commands import ConfigEntry
+    from trex_paxos.voters.client import Client
 
 SHOWN_CHARS_MAX: Final = 1000
-"""A longer value that was just written is not repeated in a table."""
+"""After a write, the table shows only the size of a value with more characters than this."""
 
 config_app = typer.Typer(help="Read and write configuration keys.", no_args_is_help=True)
 
 
 @config_app.command("put")
-@reports_errors
+@on_cluster()
 def config_put(
+    call: Call,
     key: Key,
     value: Annotated[
         str | None, typer.Argument(metavar="VALUE", help="`-`: read it from standard input.")
     ] = None,
     file: FromFile = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Write VALUE at KEY.
 
@@ -61,17 +57,19 @@ def config_put(
 
     async def work(client: Client) -> None:
         done = await client.put(key, given)
-        _show_written(key, given, done.slot, as_json)
+        _show_written(call, key, given, done.slot)
 
-    with_client(config, deadline, work)
+    call.run(work)
 
 
 def _given(value: str | None, file: Path | None) -> str | bytes | None:
-    """VALUE or the content of --file, byte for byte. Says so where somebody may expect a text."""
+    """VALUE or the content of --file, byte for byte. Warns if it is text in UTF-16."""
+    given = given_value("VALUE", value, file)
+    if not isinstance(given, bytes):
+        return given
     from trex_paxos.dashboard.keyfiles.formats import is_utf_16
 
-    given = given_value("VALUE", value, file)
-    if isinstance(given, bytes) and is_utf_16(given):
+    if is_utf_16(given):
         typer.echo(
             "VALUE is text in UTF-16, which is kept byte for byte and is no text to those who read "
             "it. To store a text, save the file in UTF-8",
@@ -80,24 +78,28 @@ def _given(value: str | None, file: Path | None) -> str | bytes | None:
     return given
 
 
-def _show_written(key: str, value: str | bytes | None, slot: int, as_json: bool) -> None:
+def _show_written(call: Call, key: str, value: str | bytes | None, slot: int) -> None:
+    from trex_paxos.core.metadata.commands import entry_of
+
     if value is None:
-        show([{"key": key, "value": None, "slot": slot}], as_json)
+        call.show([{"key": key, "value": None, "slot": slot}])
         return
-    if isinstance(value, str) and len(value) > SHOWN_CHARS_MAX and not as_json:
+    if isinstance(value, str) and len(value) > SHOWN_CHARS_MAX and not call.as_json:
         value = f"({len(value.encode())} bytes)"
-    _show([entry_of(key, value, slot)], as_json)
+    _show(call, [entry_of(key, value, slot)])
 
 
-def _show(entries: Iterable[ConfigEntry], as_json: bool, empty: str = "") -> None:
+def _show(call: Call, entries: Iterable[ConfigEntry], empty: str = "") -> None:
     from trex_paxos.dashboard.fmt import entry_row
 
-    show([entry_row(entry, as_json) for entry in entries], as_json, empty)
+    call.show([entry_row(entry, call.as_json) for entry in entries], empty)
 
 
 @config_app.command("get")
-@reports_errors
-def config_get(
+@on_cluster()
+async def config_get(
+    client: Client,
+    call: Call,
     key: Key,
     raw: Annotated[
         bool,
@@ -108,28 +110,22 @@ def config_get(
         ),
     ] = False,
     local: Local = False,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Show the value of KEY and the slot that wrote it."""
-
-    async def work(client: Client) -> None:
-        entry = await client.get(key, linearizable=not local)
-        if entry is None:
-            end(REFUSED, f"There is no key {key!r}")
-        if raw:
-            with output():
-                sys.stdout.buffer.write(entry.raw)
-        else:
-            _show([entry], as_json)
-
-    with_client(config, deadline, work)
+    entry = await client.get(key, linearizable=not local)
+    if entry is None:
+        end(REFUSED, f"There is no key {key!r}")
+    if raw:
+        with output():
+            sys.stdout.buffer.write(entry.raw)
+    else:
+        _show(call, [entry])
 
 
 @config_app.command("delete")
-@reports_errors
+@on_cluster()
 def config_delete(
+    call: Call,
     key: Annotated[str | None, typer.Argument(metavar="KEY")] = None,
     prefix: Annotated[
         str | None,
@@ -140,9 +136,6 @@ def config_delete(
             metavar="PREFIX",
         ),
     ] = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Remove KEY, or all keys that begin with --prefix PREFIX.
 
@@ -155,19 +148,20 @@ def config_delete(
         from trex_paxos.dashboard.cli.edits import carry_out
 
         _not_empty(prefix)
-        carry_out({}, prefix, config, deadline, dry_run=False, as_json=as_json)
+        carry_out(call, {}, prefix, dry_run=False)
         return
 
     async def work(client: Client) -> None:
         done = await client.delete(key)
-        show([{"key": key, "slot": done.slot}], as_json)
+        call.show([{"key": key, "slot": done.slot}])
 
-    with_client(config, deadline, work)
+    call.run(work)
 
 
 @config_app.command("cas")
-@reports_errors
+@on_cluster()
 def config_cas(
+    call: Call,
     key: Key,
     value: Annotated[
         str | None,
@@ -187,9 +181,6 @@ def config_cas(
         ),
     ] = 0,
     file: FromFile = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Write VALUE at KEY only if nobody has changed KEY since --slot.
 
@@ -199,28 +190,23 @@ def config_cas(
 
     async def work(client: Client) -> None:
         done = await client.cas(key, slot, given)
-        _show_written(key, given, done.slot, as_json)
+        _show_written(call, key, given, done.slot)
 
-    with_client(config, deadline, work)
+    call.run(work)
 
 
 @config_app.command("list")
-@reports_errors
-def config_list(
+@on_cluster()
+async def config_list(
+    client: Client,
+    call: Call,
     prefix: Annotated[str, typer.Argument(metavar="PREFIX")] = "",
     local: Local = False,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """List the keys that begin with PREFIX, with their values."""
-
-    async def work(client: Client) -> None:
-        entries = await client.list(prefix, linearizable=not local)
-        nothing = f"No key begins with {prefix!r}" if prefix else "There are no keys"
-        _show(entries, as_json, nothing)
-
-    with_client(config, deadline, work)
+    entries = await client.list(prefix, linearizable=not local)
+    nothing = f"No key begins with {prefix!r}" if prefix else "There are no keys"
+    _show(call, entries, nothing)
 
 
 # --- many keys at once --------------------------------------------------------------------------
@@ -238,8 +224,9 @@ DryRun = Annotated[
 
 
 @config_app.command("export")
-@reports_errors
+@on_cluster(json=False)
 def config_export(
+    call: Call,
     prefix: Annotated[
         str,
         typer.Option(
@@ -254,14 +241,13 @@ def config_export(
         typer.Option("--format", envvar="TREX_CONFIG_EXPORT_FORMAT", help="toml, json or yaml."),
     ] = "toml",
     local: Local = False,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
 ) -> None:
     """Print all keys and values as a file that `trex config apply` reads.
 
     What the cluster notes for itself (keys that begin with trex/, the progress of imports, and
     plans of the ring) is left out, unless --prefix names it.
     """
+    from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.dashboard.keyfiles import bulk, formats
 
     _check_format(format_, formats.FORMATS)
@@ -274,12 +260,13 @@ def config_export(
             for piece in formats.written(values, format_):
                 sys.stdout.buffer.write(piece.encode())
 
-    with_client(config, deadline, work)
+    call.run(work)
 
 
 @config_app.command("apply")
-@reports_errors
+@on_cluster()
 def config_apply(
+    call: Call,
     file: File,
     prune: Annotated[
         bool,
@@ -308,9 +295,6 @@ def config_apply(
             "with a brace, and TOML if not).",
         ),
     ] = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Show how the keys and values in FILE differ from those in the cluster, then write them.
 
@@ -322,14 +306,14 @@ def config_apply(
     (`trex upgrade`). Others are written one after the other. If that is interrupted, the same
     command completes it.
     """
-    from trex_paxos.dashboard.cli.edits import carry_out, content, refusals
+    from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import formats
 
     if format_ is not None:
         _check_format(format_, formats.FORMATS)
     _not_empty(prefix)
     with refusals(dry_run=dry_run):
-        name, text = content(file)
+        name, text = given_file(file)
         wanted = formats.read(text, format_ or formats.format_of(name, text), name)
         outside = [key for key in wanted if not key.startswith(prefix or "")]
         if outside:
@@ -344,12 +328,13 @@ def config_apply(
             )
 
         goes = (prefix or "") if prune else None
-        carry_out(wanted, goes, config, deadline, dry_run=dry_run, as_json=as_json)
+        carry_out(call, wanted, goes, dry_run=dry_run)
 
 
 @config_app.command("import")
-@reports_errors
+@on_cluster()
 def config_import(
+    call: Call,
     file: File,
     format_: Annotated[
         str,
@@ -369,9 +354,6 @@ def config_import(
         ),
     ] = False,
     dry_run: DryRun = False,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Write the keys and values that Consul or etcd exported.
 
@@ -379,12 +361,12 @@ def config_import(
     that is not text in UTF-8 needs feature level 3 (`trex upgrade`), and a key must be text. Else
     nothing is written, unless --skip-binary leaves it out.
     """
-    from trex_paxos.dashboard.cli.edits import carry_out, content, refusals
+    from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import consul_etcd, formats
 
     _check_format(format_, consul_etcd.FORMATS)
     with refusals(dry_run=dry_run):
-        name, text = content(file)
+        name, text = given_file(file)
         exported = consul_etcd.read(text, format_, name)
         if exported.unnamed and not skip_binary:
             raise formats.FileFaultError(
@@ -401,7 +383,7 @@ def config_import(
             if left_out:
                 named = formats.listed(sorted(left_out), len(left_out))
                 typer.echo(f"Left out, because they are not text: {named}", err=True)
-        carry_out(values, None, config, deadline, dry_run=dry_run, as_json=as_json)
+        carry_out(call, values, None, dry_run=dry_run)
 
 
 def _check_format(given: str, known: tuple[str, ...]) -> None:
@@ -410,6 +392,6 @@ def _check_format(given: str, known: tuple[str, ...]) -> None:
 
 
 def _not_empty(prefix: str | None) -> None:
-    """Refuse an empty prefix. It may be a variable of the shell that was never set."""
+    """Refuse an empty prefix. It may come from an unset shell variable."""
     if prefix == "":
         end(USAGE, "--prefix is empty, and every key begins so. Say how the keys begin")

@@ -1,12 +1,12 @@
-"""Verbs that show TRex at work: import, demo."""
+"""Commands that show TRex at work: ``trex import`` and ``trex demo``."""
 
 from __future__ import annotations
 
+import time
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Protocol
 
-import anyio
 import typer
 
 from trex_paxos.dashboard.cli.common import (
@@ -14,18 +14,16 @@ from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
     USAGE,
-    Config,
-    Deadline,
-    Json,
+    Call,
     ListenerDirectory,
     ListenerName,
     end,
     listener_socket,
     listener_sockets,
+    on_cluster,
     reports_errors,
     show,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.importers.common import Imported, Told
@@ -33,19 +31,20 @@ if TYPE_CHECKING:
 app = typer.Typer()
 
 IMPORT_DEADLINE_S: Final = 30.0
-"""Default of how long a row of an import may go unacknowledged: longer than any election."""
+"""Default deadline for each row of an import, in seconds. It is longer than any election."""
 
 
 class Replay(Protocol):
-    """An import that only lacks its options."""
+    """An import function with its cluster and its source already bound."""
 
     async def __call__(self, *, in_flight_max: int, deadline_s: float, told: Told) -> Imported:
         """Import what is not imported yet."""
 
 
 @app.command("import")
-@reports_errors
+@on_cluster(deadline=IMPORT_DEADLINE_S)
 def import_(
+    call: Call,
     file: Annotated[
         Path,
         typer.Argument(
@@ -72,9 +71,6 @@ def import_(
     ] = 256,
     listener: ListenerName = None,
     directory: ListenerDirectory = None,
-    config: Config = None,
-    deadline: Deadline = IMPORT_DEADLINE_S,
-    as_json: Json = False,
 ) -> None:
     """Replay the changes of a recorded cluster: machine events, or commits of conftool.
 
@@ -85,8 +81,8 @@ def import_(
 
     if format_ not in common.FORMATS:
         end(USAGE, f"--format must be {' or '.join(common.FORMATS)}")
-    cluster, base = read_cluster(config)
-    credentials = credentials_folder(base, None, ADMIN)
+    cluster, base = call.read_cluster()
+    credentials = call.credentials_folder(base)
     unit = "commit" if format_ == "conftool" else "row"
     name = "standard input" if str(file) == "-" else str(file)
     replay: Replay
@@ -98,7 +94,7 @@ def import_(
             else:
                 source = machine_events.examine(path, name)
                 replay = partial(machine_events.import_file, cluster, credentials, source)
-            imported = _import(replay, in_flight, deadline, unit)
+            imported = _import(replay, in_flight, call.deadline_s, unit)
     except common.ImportRefusedError as error:
         end(REFUSED, str(error))
     except common.ImportStoppedError as error:
@@ -113,14 +109,15 @@ def import_(
     rows = f"1 {unit} is" if imported.rows == 1 else f"{imported.rows} {unit}s are"
     typer.echo(f"{rows} imported{again}", err=True)
     if directory is not None or listener is not None:
-        sockets = [listener_socket(config, listener, directory)]
+        sockets = [listener_socket(call, listener, directory)]
     else:
         sockets = listener_sockets(base)
-    _import_summary(sockets, imported.last_slot, as_json)
+    _import_summary(sockets, imported.last_slot, call.as_json)
 
 
 def _import(replay: Replay, in_flight: int, deadline_s: float, unit: str) -> Imported:
     """Run an import and show its progress."""
+    import anyio
     from rich.console import Console
     from rich.progress import (
         BarColumn,
@@ -145,18 +142,20 @@ def _import(replay: Replay, in_flight: int, deadline_s: float, unit: str) -> Imp
         task = progress.add_task("importing", total=None, rate="")
         clock = _Rate(unit)
 
-        def told_rows(done: int, rows: int) -> None:
+        def report_progress(done: int, rows: int) -> None:
             if clock.due(done) or done == rows:
                 progress.update(task, completed=done, total=rows, rate=clock.text(done))
 
         async def run() -> Imported:
-            return await replay(in_flight_max=in_flight, deadline_s=deadline_s, told=told_rows)
+            return await replay(
+                in_flight_max=in_flight, deadline_s=deadline_s, told=report_progress
+            )
 
         return anyio.run(run)
 
 
 class _Rate:
-    """Rows a second since the first look, looked at no more than ten times a second."""
+    """Rows a second since the first report, updated at most ten times a second."""
 
     def __init__(self, unit: str) -> None:
         self._unit = unit
@@ -164,7 +163,7 @@ class _Rate:
         self._next_s = 0.0
 
     def due(self, done: int) -> bool:
-        now_s = anyio.current_time()
+        now_s = time.monotonic()
         if self._began is None:
             self._began = (now_s, done)
         if now_s < self._next_s:
@@ -176,7 +175,7 @@ class _Rate:
         if self._began is None:
             return ""
         began_s, first = self._began
-        took_s = anyio.current_time() - began_s
+        took_s = time.monotonic() - began_s
         return f"{(done - first) / took_s:.0f} {self._unit}s/s" if took_s > 0.2 else ""
 
 
@@ -188,7 +187,7 @@ SUMMARY: Final = (
 
 
 def _import_summary(sockets: list[Path], slot: int, as_json: bool) -> None:
-    """Print what the first listener that answers has in its tables."""
+    """Print a summary of the tables of the first listener that answers."""
     from trex_paxos.listeners.sql.queries import SqlError
     from trex_paxos.listeners.sql.unix_socket import query_socket
 
@@ -237,9 +236,9 @@ def demo(
     ] = False,
 ) -> None:
     """Show TRex at work in under a minute: a cluster on this machine, whose leader is killed."""
-    from trex_paxos.dashboard.demo.scenario import demo as tell
+    from trex_paxos.dashboard.demo.scenario import demo as run_demo
     from trex_paxos.dashboard.demo.scenario import demo_on_screen
 
     if dash:
         raise typer.Exit(demo_on_screen(voters, members, import_file, directory))
-    raise typer.Exit(tell(voters, members, import_file, keep, directory))
+    raise typer.Exit(run_demo(voters, members, import_file, keep, directory))

@@ -1,36 +1,28 @@
-"""Verbs on locks and elections: ``trex lock``, ``trex elect``, ``trex locks``."""
+"""Commands for locks and elections: ``trex lock``, ``trex elect`` and ``trex locks``."""
 
 from __future__ import annotations
 
-import asyncio
-import ctypes
 import os
 import signal
-import socket
 import subprocess
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
-import anyio
-import msgspec
 import typer
 
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
     NO_QUORUM,
     USAGE,
-    Config,
-    Deadline,
-    Json,
+    Call,
     end,
-    reports_errors,
-    show,
-    with_client,
+    on_cluster,
 )
-from trex_paxos.voters.client import Client, Fenced, NotGranted
-from trex_paxos.voters.client.locks import HeldClaim
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client import Client
+    from trex_paxos.voters.client.locks import HeldClaim
 
 app = typer.Typer()
 
@@ -39,7 +31,7 @@ LOST: Final = 118
 NOT_EXECUTABLE: Final = 126
 NOT_FOUND: Final = 127
 SIGNALLED: Final = 128
-"""A command that a signal ended has this exit code, and the number of the signal on top."""
+"""The exit code of a command that a signal ended is this plus the number of the signal."""
 PR_SET_PDEATHSIG: Final = 1
 VARIABLE: Final = "TREX_FENCING_TOKEN"
 
@@ -67,10 +59,8 @@ Ttl = Annotated[
 
 
 @app.command()
-@reports_errors
-def lock(
-    name: Name, command: Command, deadline: Wait = None, ttl: Ttl = 10.0, config: Config = None
-) -> None:
+@on_cluster(deadline=None, json=False)
+def lock(call: Call, name: Name, command: Command, deadline: Wait = None, ttl: Ttl = 10.0) -> None:
     """Run a command while you hold the lock NAME. Who waits is served in the order of the requests.
 
     COMMAND finds its fencing token in TREX_FENCING_TOKEN. SIGINT and SIGTERM are passed on to it,
@@ -80,12 +70,13 @@ def lock(
     not started, because the lock was not free in time or too few voters answer.
     """
     ttl_ms = round(ttl * 1000)
-    _run(config, command, lambda client: client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline))
+    _run(call, command, lambda client: client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline))
 
 
 @app.command()
-@reports_errors
+@on_cluster(deadline=None, json=False)
 def elect(
+    call: Call,
     name: Name,
     command: Command,
     value: Annotated[
@@ -98,59 +89,57 @@ def elect(
     ] = None,
     deadline: Wait = None,
     ttl: Ttl = 10.0,
-    config: Config = None,
 ) -> None:
     """Run a command while you are the one elected for NAME. The next one that waits follows when it
     has ended, or when this machine died.
 
     TREX_FENCING_TOKEN, signals and exit codes are as for `trex lock`.
     """
+    import socket
+
     ttl_ms = round(ttl * 1000)
     shown = socket.gethostname() if value is None else value
     _run(
-        config,
+        call,
         command,
         lambda client: client.election(name, shown, ttl_ms=ttl_ms, deadline_s=deadline),
     )
 
 
 @app.command()
-@reports_errors
-def locks(
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = "",
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
+@on_cluster()
+async def locks(
+    client: Client, call: Call, prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = ""
 ) -> None:
     """List who holds locks and elections, and who waits for them, in the order of their turns."""
+    import msgspec
 
-    async def work(client: Client) -> None:
-        found = [*await client.locks(prefix), *await client.elections(prefix)]
-        rows = [msgspec.structs.asdict(claim) for claim in found]
-        for row in rows:
-            row["claim"], row["waiting"] = row.pop("id"), not row["token"]
-            row["token"] = row["token"] or None  # as in SQL
-        columns = ("kind", "name", "claim", "value", "lease", "shared", "permits", "token")
-        ordered = [{each: row[each] for each in (*columns, "waiting")} for row in rows]
-        show(ordered, as_json, "Nobody holds a lock or an election")
-
-    with_client(config, deadline, work)
+    found = [*await client.locks(prefix), *await client.elections(prefix)]
+    rows = [msgspec.structs.asdict(claim) for claim in found]
+    for row in rows:
+        row["claim"], row["waiting"] = row.pop("id"), not row["token"]
+        row["token"] = row["token"] or None  # as in SQL
+    columns = ("kind", "name", "claim", "value", "lease", "shared", "permits", "token")
+    ordered = [{each: row[each] for each in (*columns, "waiting")} for row in rows]
+    call.show(ordered, "Nobody holds a lock or an election")
 
 
 def _run(
-    config: Path | None,
+    call: Call,
     command: list[str],
     hold: Callable[[Client], AbstractAsyncContextManager[HeldClaim]],
 ) -> None:
-    """Run ``command`` while something is held, and exit with its exit code."""
+    """Run ``command`` while holding a lock or an election, and exit with its exit code."""
+    from trex_paxos.voters.client import Fenced, NotGranted
+
     code = 0
 
     async def work(client: Client) -> None:
         nonlocal code
-        code = await _while_held(hold(client), command)
+        code = await _while_held(hold(client), command, call.exported)
 
     try:
-        with_client(config, DEADLINE, work)
+        call.run(work)
     except NotGranted as error:
         end(NO_QUORUM, f"{error}. The command was not started")
     except Fenced:
@@ -160,9 +149,15 @@ def _run(
     raise typer.Exit(code)
 
 
-async def _while_held(hold: AbstractAsyncContextManager[HeldClaim], command: list[str]) -> int:
+async def _while_held(
+    hold: AbstractAsyncContextManager[HeldClaim], command: list[str], variables: dict[str, str]
+) -> int:
     """Wait for ``hold``, run ``command`` and return its exit code as a shell would. A signal ends
     the wait, or is passed on. Raises Fenced after the command if the hold was lost meanwhile."""
+    import asyncio
+
+    import anyio
+
     process: subprocess.Popen[bytes] | None = None
     alone = not _has_terminal()
     stopped = 0
@@ -181,7 +176,7 @@ async def _while_held(hold: AbstractAsyncContextManager[HeldClaim], command: lis
         loop.add_signal_handler(number, take, number)
     with waiting:
         async with hold as held:
-            process = _started(command, held.token, alone=alone)
+            process = _start(command, {**variables, VARIABLE: str(held.token)}, alone=alone)
             try:
                 await anyio.to_thread.run_sync(process.wait, abandon_on_cancel=True)
             except asyncio.CancelledError:
@@ -197,21 +192,25 @@ async def _while_held(hold: AbstractAsyncContextManager[HeldClaim], command: lis
 
 
 def _send(process: subprocess.Popen[bytes], number: int, *, alone: bool) -> None:
-    """Send a signal to the command; in a process group of its own, to all that it started, too."""
+    """Send a signal to the command, or to its whole process group if it has its own."""
     if not alone:
         process.send_signal(number)
     elif process.poll() is None:
         os.killpg(process.pid, number)
 
 
-def _started(command: list[str], token: int, *, alone: bool) -> subprocess.Popen[bytes]:
-    """Start the command, ``alone`` in a process group. The kernel sends it SIGTERM if this process
-    is killed: then nobody renews the lease any more."""
+def _start(
+    command: list[str], variables: dict[str, str], *, alone: bool
+) -> subprocess.Popen[bytes]:
+    """Start the command, in its own process group if ``alone``. The kernel sends it SIGTERM if this
+    process is killed, because the lease is then no longer renewed."""
+    import ctypes
+
     libc = ctypes.CDLL(None)
     try:
         return subprocess.Popen(
             command,
-            env={**os.environ, VARIABLE: str(token)},
+            env={**os.environ, **variables},
             process_group=0 if alone else None,
             preexec_fn=lambda: libc.prctl(PR_SET_PDEATHSIG, signal.SIGTERM),  # noqa: PLW1509
         )
@@ -221,8 +220,8 @@ def _started(command: list[str], token: int, *, alone: bool) -> subprocess.Popen
 
 
 def _has_terminal() -> bool:
-    """Whether this process is in the foreground of a terminal. Then its command must be there, too,
-    to read from it; Ctrl-C reaches both, and passing it on would make it two."""
+    """Whether this process is in the foreground of a terminal. If so, the command must stay in the
+    same process group to read from it. Ctrl-C then reaches both, and must not be forwarded."""
     try:
         with Path("/dev/tty").open("rb") as terminal:
             return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()

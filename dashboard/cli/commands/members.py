@@ -1,27 +1,21 @@
-"""Verbs on members: ``trex members``."""
+"""Commands for members: ``trex members``."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-import msgspec
 import typer
 
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
-    Config,
-    Deadline,
-    Json,
+    Call,
     Local,
-    alone,
-    reports_errors,
-    show,
-    with_client,
+    Rows,
+    on_cluster,
 )
-from trex_paxos.voters.client import Client
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.commands import Member
+    from trex_paxos.voters.client import Client
 
 members_app = typer.Typer(help="List and change the members.")
 
@@ -38,15 +32,28 @@ FLAGS: Final = {
     "token": "A place on the ring; can be repeated (default: derived from MEMBER and its weight).",
     "lease": "The member leaves when this lease ends.",
 }
-"""What `members join` and `members update` can set, and its help."""
+"""The options of `members join` and `members update`, with their help."""
 
 
 def flag(name: str, command: str = "") -> Any:  # noqa: ANN401 - as typer.Option itself
-    """The option ``--name``; ``command`` is in its variable."""
-    return typer.Option(f"--{name}", envvar=f"TREX_{command}{name.upper()}", help=FLAGS[name])
+    """The option ``--name``. ``command`` is part of the name of its environment variable."""
+    return typer.Option(
+        f"--{name}",
+        envvar=f"TREX_{command}{name.upper()}",
+        help=FLAGS[name],
+        callback=_check_attributes if name == "attribute" else None,
+    )
+
+
+def _check_attributes(pairs: list[str] | None) -> list[str] | None:
+    """Report a usage error before the command connects."""
+    attributes(pairs)
+    return pairs
 
 
 def _member(member: Member) -> dict[str, object]:
+    import msgspec
+
     row = msgspec.structs.asdict(member)
     row["tokens"] = None if member.tokens is None else list(member.tokens)
     row["lease"] = member.lease or None
@@ -54,7 +61,7 @@ def _member(member: Member) -> dict[str, object]:
 
 
 def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str, str] | None:
-    """What was given as NAME=VALUE."""
+    """Parse the NAME=VALUE pairs of ``option``. Returns None if there are none."""
     if not pairs:
         return None
     split = [pair.partition("=") for pair in pairs]
@@ -64,40 +71,19 @@ def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str
     return {key: value for key, _, value in split}
 
 
-async def _list_members(client: Client, local: bool, as_json: bool) -> None:
-    members = await client.members(linearizable=not local)
-    show([_member(member) for member in members], as_json, "There are no members")
-
-
 @members_app.callback(invoke_without_command=True)
-@reports_errors
-def members(
-    context: typer.Context,
-    config: Config = None,
-    local: Local = False,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
-    """List the members."""
-    if alone(context):
-        with_client(config, deadline, lambda client: _list_members(client, local, as_json))
-
-
 @members_app.command("list")
-@reports_errors
-def members_list(
-    config: Config = None,
-    local: Local = False,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+@on_cluster(config_first=True)
+async def members_list(client: Client, call: Call, local: Local = False) -> None:
     """List the members."""
-    with_client(config, deadline, lambda client: _list_members(client, local, as_json))
+    members = await client.members(linearizable=not local)
+    call.show([_member(member) for member in members], "There are no members")
 
 
 @members_app.command("join")
-@reports_errors
-def members_join(
+@on_cluster()
+async def members_join(
+    client: Client,
     member: MemberId,
     address: Annotated[str | None, flag("address")] = None,
     zone: Annotated[str | None, flag("zone")] = None,
@@ -106,32 +92,25 @@ def members_join(
     attribute: Annotated[list[str] | None, flag("attribute")] = None,
     token: Annotated[list[int] | None, flag("token")] = None,
     lease: Annotated[int | None, flag("lease")] = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+) -> Rows:
     """Add MEMBER, by default in state up with weight 1."""
-    given = attributes(attribute)
-
-    async def work(client: Client) -> None:
-        done = await client.join(
-            member,
-            address=address,
-            zone=zone,
-            weight=1 if weight is None else weight,
-            state=state or "up",
-            attributes=given,
-            tokens=tuple(token) if token else None,
-            lease=lease or 0,
-        )
-        show([{"member": member, "slot": done.slot}], as_json)
-
-    with_client(config, deadline, work)
+    done = await client.join(
+        member,
+        address=address,
+        zone=zone,
+        weight=1 if weight is None else weight,
+        state=state or "up",
+        attributes=attributes(attribute),
+        tokens=tuple(token) if token else None,
+        lease=lease or 0,
+    )
+    return [{"member": member, "slot": done.slot}]
 
 
 @members_app.command("update")
-@reports_errors
-def members_update(
+@on_cluster()
+async def members_update(
+    client: Client,
     member: MemberId,
     address: Annotated[str | None, flag("address", "MEMBERS_UPDATE_")] = None,
     zone: Annotated[str | None, flag("zone", "MEMBERS_UPDATE_")] = None,
@@ -140,42 +119,28 @@ def members_update(
     attribute: Annotated[list[str] | None, flag("attribute", "MEMBERS_UPDATE_")] = None,
     token: Annotated[list[int] | None, flag("token", "MEMBERS_UPDATE_")] = None,
     lease: Annotated[int | None, flag("lease", "MEMBERS_UPDATE_")] = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+) -> Rows:
     """Change MEMBER. What you do not give stays as it is.
 
     --attribute replaces all attributes. An empty --address or --zone removes it. With --lease 0 the
     member stays when its lease ends.
     """
-    given = attributes(attribute)
-
-    async def work(client: Client) -> None:
-        done = await client.update(
-            member,
-            address=address,
-            zone=zone,
-            weight=weight,
-            state=state,
-            attributes=given,
-            tokens=tuple(token) if token else None,
-            lease=lease,
-        )
-        show([{"member": member, "slot": done.slot}], as_json)
-
-    with_client(config, deadline, work)
+    done = await client.update(
+        member,
+        address=address,
+        zone=zone,
+        weight=weight,
+        state=state,
+        attributes=attributes(attribute),
+        tokens=tuple(token) if token else None,
+        lease=lease,
+    )
+    return [{"member": member, "slot": done.slot}]
 
 
 @members_app.command("leave")
-@reports_errors
-def members_leave(
-    member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
-) -> None:
+@on_cluster()
+async def members_leave(client: Client, member: MemberId) -> Rows:
     """Remove MEMBER."""
-
-    async def work(client: Client) -> None:
-        done = await client.leave(member)
-        show([{"member": member, "slot": done.slot}], as_json)
-
-    with_client(config, deadline, work)
+    done = await client.leave(member)
+    return [{"member": member, "slot": done.slot}]

@@ -1,39 +1,31 @@
-"""Verbs on the ring and its plans: ``trex ring``."""
+"""Commands for the ring and its plans: ``trex ring``."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from trex_paxos.dashboard.cli.commands.members import MemberId, attributes, flag
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
     NO_QUORUM,
     REFUSED,
-    Config,
-    Deadline,
-    Json,
+    Call,
     Key,
     Local,
-    alone,
+    Rows,
     end,
-    reports_errors,
-    show,
-    with_client,
+    on_cluster,
 )
-from trex_paxos.voters.client import Client
-from trex_paxos.voters.driver.errors import Behind
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.plans import Plan
+    from trex_paxos.voters.client import Client
 
 ring_app = typer.Typer(help="Show who owns how much of the ring, and change it in steps.")
 
 PLANS: Final = "RING_"
-"""In the variables of the options that say what a plan changes."""
+"""Part of the environment variables of the options that describe a plan."""
 Wait = Annotated[
     float,
     typer.Option(
@@ -46,63 +38,42 @@ Wait = Annotated[
 
 
 @ring_app.callback(invoke_without_command=True)
-@reports_errors
-def ring(
-    context: typer.Context,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+@on_cluster()
+async def ring(client: Client, call: Call) -> None:
     """Show how many ranges of the ring each member owns, and what share of all keys.
 
     The other verbs change the ring in steps, so that data can move before its owners change: join,
     leave or move prepares a plan, and run takes it through all steps.
     """
-    if not alone(context):
-        return
+    from trex_paxos.voters.client.plan_steps import read_ring
 
-    async def work(client: Client) -> None:
-        from trex_paxos.voters.client.plan_steps import read_ring
-
-        owned: dict[str, list[int]] = {}
-        for span in (await read_ring(client)).ranges():
-            if span.replicas:
-                sums = owned.setdefault(span.replicas[0], [0, 0])
-                sums[0] += 1
-                sums[1] += span.end - span.start + 1
-        rows: list[dict[str, object]] = [
-            {"member": member, "ranges": count, "share": f"{keys / 2**64:.4%}"}
-            for member, (count, keys) in sorted(owned.items())
-        ]
-        show(rows, as_json, "The ring has no members")
-
-    with_client(config, deadline, work)
+    owned: dict[str, list[int]] = {}
+    for span in (await read_ring(client)).ranges():
+        if span.replicas:
+            sums = owned.setdefault(span.replicas[0], [0, 0])
+            sums[0] += 1
+            sums[1] += span.end - span.start + 1
+    rows: list[dict[str, object]] = [
+        {"member": member, "ranges": count, "share": f"{keys / 2**64:.4%}"}
+        for member, (count, keys) in sorted(owned.items())
+    ]
+    call.show(rows, "The ring has no members")
 
 
 @ring_app.command("owner")
-@reports_errors
-def ring_owner(
-    key: Key,
-    local: Local = False,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+@on_cluster()
+async def ring_owner(client: Client, key: Key, local: Local = False) -> Rows:
     """Show which member owns KEY, and which members hold its replicas."""
-
-    async def work(client: Client) -> None:
-        placed = await client.owner(key, linearizable=not local)
-        if not placed.replicas:
-            end(REFUSED, "The ring has no members")
-        row: dict[str, object] = {
-            "key": key,
-            "token": placed.token,
-            "owner": placed.replicas[0],
-            "replicas": list(placed.replicas),
-        }
-        show([row], as_json)
-
-    with_client(config, deadline, work)
+    placed = await client.owner(key, linearizable=not local)
+    if not placed.replicas:
+        end(REFUSED, "The ring has no members")
+    row: dict[str, object] = {
+        "key": key,
+        "token": placed.token,
+        "owner": placed.replicas[0],
+        "replicas": list(placed.replicas),
+    }
+    return [row]
 
 
 # --- plans -------------------------------------------------------------------------------------
@@ -119,61 +90,45 @@ def _row(plan: Plan, fetching: tuple[str, ...]) -> dict[str, object]:
     }
 
 
-def _step(
-    config: Path | None,
-    deadline: float,
-    as_json: bool,
-    step: Callable[[Client], Awaitable[Plan]],
-    ended: str = "",
-) -> None:
-    """Do one step, and print the plan; ``ended`` says how if it is gone."""
-
-    async def work(client: Client) -> None:
-        plan = await step(client)
-        row = _row(plan, () if ended else plan.gainers)
-        if ended:
-            row["step"] = ended
-        show([row], as_json)
-
-    with_client(config, deadline, work)
+def _after_step(plan: Plan, ended: str = "") -> Rows:
+    """The row of a plan after one step. If the step ended the plan, ``ended`` says how."""
+    if ended:
+        return [{**_row(plan, ()), "step": ended}]
+    return [_row(plan, plan.gainers)]
 
 
 @ring_app.command("plans")
-@reports_errors
-def ring_plans(
+@on_cluster()
+async def ring_plans(
+    client: Client,
+    call: Call,
     member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """List the changes of the ring that are under way, and who still has to fetch ranges. With
     MEMBER, list the ranges that its plan moves."""
+    from trex_paxos.voters.client.plan_steps import look
 
-    async def work(client: Client) -> None:
-        from trex_paxos.voters.client.plan_steps import look
-
-        view = await look(client)
-        if member is None:
-            rows = [_row(plan, view.waits_for(plan)) for plan in view.plans.values()]
-            show(rows, as_json, "There are no plans")
-            return
-        moves: list[dict[str, object]] = [
-            {
-                "start": move.start,
-                "end": move.end,
-                "before": list(move.before),
-                "after": list(move.after),
-            }
-            for move in view.plan(member).moves
-        ]
-        show(moves, as_json, "This plan moves no ranges")
-
-    with_client(config, deadline, work)
+    view = await look(client)
+    if member is None:
+        rows = [_row(plan, view.waits_for(plan)) for plan in view.plans.values()]
+        call.show(rows, "There are no plans")
+        return
+    moves: list[dict[str, object]] = [
+        {
+            "start": move.start,
+            "end": move.end,
+            "before": list(move.before),
+            "after": list(move.after),
+        }
+        for move in view.plan(member).moves
+    ]
+    call.show(moves, "This plan moves no ranges")
 
 
 @ring_app.command("join")
-@reports_errors
-def ring_join(
+@on_cluster()
+async def ring_join(
+    client: Client,
     member: MemberId,
     address: Annotated[str | None, flag("address", PLANS)] = None,
     zone: Annotated[str | None, flag("zone", PLANS)] = None,
@@ -182,122 +137,90 @@ def ring_join(
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     lease: Annotated[int | None, flag("lease", PLANS)] = None,
     wait: Wait = 0.0,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+) -> Rows:
     """Prepare that MEMBER gets ranges of the ring. If there is no such member, it is added, in the
     state joining."""
-    given = attributes(attribute)
-    tokens = tuple(token) if token else None
-    _step(
-        config,
-        deadline,
-        as_json,
-        lambda client: client.plans.join(
+    return _after_step(
+        await client.plans.join(
             member,
             address=address,
             zone=zone,
             weight=weight,
-            attributes=given,
-            tokens=tokens,
+            attributes=attributes(attribute),
+            tokens=tuple(token) if token else None,
             lease=lease or 0,
             wait_s=wait,
-        ),
+        )
     )
 
 
 @ring_app.command("leave")
-@reports_errors
-def ring_leave(
-    member: MemberId,
-    wait: Wait = 0.0,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+@on_cluster()
+async def ring_leave(client: Client, member: MemberId, wait: Wait = 0.0) -> Rows:
     """Prepare that MEMBER leaves. It keeps its ranges until others have fetched them."""
-    _step(config, deadline, as_json, lambda client: client.plans.leave(member, wait_s=wait))
+    return _after_step(await client.plans.leave(member, wait_s=wait))
 
 
 @ring_app.command("move")
-@reports_errors
-def ring_move(
+@on_cluster()
+async def ring_move(
+    client: Client,
     member: MemberId,
     zone: Annotated[str | None, flag("zone", PLANS)] = None,
     weight: Annotated[int | None, flag("weight", PLANS)] = None,
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     wait: Wait = 0.0,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+) -> Rows:
     """Prepare that MEMBER gets another weight, zone or other tokens."""
     tokens = tuple(token) if token else None
-    _step(
-        config,
-        deadline,
-        as_json,
-        lambda client: client.plans.move(
-            member, zone=zone, weight=weight, tokens=tokens, wait_s=wait
-        ),
+    return _after_step(
+        await client.plans.move(member, zone=zone, weight=weight, tokens=tokens, wait_s=wait)
     )
 
 
 @ring_app.command("start")
-@reports_errors
-def ring_start(
-    member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
-) -> None:
+@on_cluster()
+async def ring_start(client: Client, member: MemberId) -> Rows:
     """Have the members that gain ranges by the plan for MEMBER fetch them. First make sure that all
     that write have applied the slot of the plan, or use `trex ring run`."""
-    _step(config, deadline, as_json, lambda client: client.plans.start(member))
+    return _after_step(await client.plans.start(member))
 
 
 @ring_app.command("fetched")
-@reports_errors
-def ring_fetched(
+@on_cluster()
+async def ring_fetched(
+    client: Client,
     member: MemberId,
     by: Annotated[list[str] | None, typer.Argument(metavar="[BY]...")] = None,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
-) -> None:
+) -> Rows:
     """Say that the members BY (default: all) have fetched the ranges that they gain by the plan for
     MEMBER."""
+    from trex_paxos.voters.client.plan_steps import look
 
-    async def work(client: Client) -> None:
-        from trex_paxos.voters.client.plan_steps import look
-
-        await client.plans.fetched(member, *(by or ()))
-        view = await look(client)
-        plan = view.plan(member)
-        show([_row(plan, view.waits_for(plan))], as_json)
-
-    with_client(config, deadline, work)
+    await client.plans.fetched(member, *(by or ()))
+    view = await look(client)
+    plan = view.plan(member)
+    return [_row(plan, view.waits_for(plan))]
 
 
 @ring_app.command("finish")
-@reports_errors
-def ring_finish(
-    member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
-) -> None:
+@on_cluster()
+async def ring_finish(client: Client, member: MemberId) -> Rows:
     """Change the ring as the plan for MEMBER says, once all have fetched their ranges."""
-    _step(config, deadline, as_json, lambda client: client.plans.finish(member), "finished")
+    return _after_step(await client.plans.finish(member), "finished")
 
 
 @ring_app.command("cancel")
-@reports_errors
-def ring_cancel(
-    member: MemberId, config: Config = None, deadline: Deadline = DEADLINE, as_json: Json = False
-) -> None:
+@on_cluster()
+async def ring_cancel(client: Client, member: MemberId) -> Rows:
     """End the plan for MEMBER. The ring stays as it is."""
-    _step(config, deadline, as_json, lambda client: client.plans.cancel(member), "cancelled")
+    return _after_step(await client.plans.cancel(member), "cancelled")
 
 
 @ring_app.command("run")
-@reports_errors
+@on_cluster(deadline=None)
 def ring_run(
+    call: Call,
     member: MemberId,
     where: Annotated[
         list[str] | None,
@@ -316,8 +239,6 @@ def ring_run(
             help="Stop after so many seconds (default: go on as long as it takes).",
         ),
     ] = None,
-    config: Config = None,
-    as_json: Json = False,
 ) -> None:
     """Take the plan for MEMBER through all steps that are left.
 
@@ -325,17 +246,19 @@ def ring_run(
     have fetched them. Each member needs a listener with its name. Stop it when you like, and run it
     again to go on, also on another machine.
     """
+    from trex_paxos.voters.driver.errors import Behind
+
     given = attributes(where, "--where")
     again = f"`trex ring run {member}` goes on with the plan"
 
     def waits(what: str) -> None:
         typer.echo(what, err=True)
 
-    async def work(client: Client) -> None:
+    async def work(client: Client) -> Rows:
         plan = await client.plans.run(member, where=given, waits=waits, deadline_s=deadline)
-        show([{**_row(plan, ()), "step": "finished"}], as_json)
+        return _after_step(plan, "finished")
 
     try:
-        with_client(config, DEADLINE, work, lambda _: again)
+        call.run(work, lambda _: again)
     except Behind as error:
         end(NO_QUORUM, f"{error}. {again}")

@@ -1,28 +1,26 @@
-"""Verbs on snapshots: have a voter write one, save one as a backup, check a file."""
+"""Commands for snapshots: have a voter write one, save one as a backup, verify a file."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
-import msgspec
 import typer
 
 from trex_paxos.dashboard.cli.common import (
     BROKEN,
-    Config,
-    Deadline,
+    Call,
     Json,
     ListenerDirectory,
-    alone,
+    Rows,
     end,
+    on_cluster,
     reports_errors,
     show,
-    with_client,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
-from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.client import Client
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client import Client
 
 snapshot_app = typer.Typer(
     help="Have a voter write a snapshot, save one to a file, or check such a file."
@@ -35,29 +33,18 @@ Voter = Annotated[
 
 
 @snapshot_app.callback(invoke_without_command=True)
-@reports_errors
-def snapshot(
-    context: typer.Context,
-    voter: Voter = 0,
-    config: Config = None,
-    deadline: Deadline = 30.0,
-    as_json: Json = False,
-) -> None:
+@on_cluster(deadline=30.0)
+async def snapshot(client: Client, voter: Voter = 0) -> Rows:
     """Have a voter write a snapshot into its own folder. `save` brings one here, as a backup."""
-    if not alone(context):
-        return
-
-    async def work(client: Client) -> None:
-        chosen = voter or (await client.driver.find_leader()).voter
-        slot = await client.driver.snapshot_now(chosen)
-        show([{"voter": chosen, "slot": slot}], as_json)
-
-    with_client(config, deadline, work)
+    chosen = voter or (await client.driver.find_leader()).voter
+    slot = await client.driver.snapshot_now(chosen)
+    return [{"voter": chosen, "slot": slot}]
 
 
 @snapshot_app.command()
-@reports_errors
+@on_cluster(deadline=30.0)
 def save(
+    call: Call,
     file: File,
     voter: Voter = 0,
     stored: Annotated[
@@ -70,36 +57,36 @@ def save(
         ),
     ] = None,
     directory: ListenerDirectory = None,
-    config: Config = None,
-    deadline: Deadline = 30.0,
-    as_json: Json = False,
 ) -> None:
     """Save a backup of the cluster: every write that was acknowledged before.
 
     FILE is written whole or not at all, and replaced if it exists. Only you can read it.
     `trex init DIR --seed FILE` makes a new cluster from it.
     """
+    import msgspec
+
     from trex_paxos.dashboard.admin import backup
+    from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.storage.snapshots import write_whole
 
-    cluster, base = read_cluster(config)
+    cluster, base = call.read_cluster()
     data = b""
 
     async def work(client: Client) -> None:
         nonlocal data
-        folder = credentials_folder(base, None, ADMIN)
+        folder = call.credentials_folder(base)
         credentials = Credentials(folder, cluster.cluster_id_bytes)
-        data = await backup.take(client.driver, credentials, voter, deadline)
+        data = await backup.take(client.driver, credentials, voter, call.deadline_s)
 
     if stored is None:
-        with_client(config, deadline, work, lambda _: f"{file} was not written")
+        call.run(work, lambda _: f"{file} was not written")
     else:
         data = backup.take_stored(cluster, directory or base / stored, stored)
     try:
         write_whole(file, [data])
     except OSError as error:
         end(BROKEN, f"{file} cannot be written: {error.strerror}")
-    show([msgspec.structs.asdict(backup.contents(file, data))], as_json)
+    call.show([msgspec.structs.asdict(backup.contents(file, data))])
 
 
 @snapshot_app.command()
@@ -109,6 +96,8 @@ def verify(file: File, as_json: Json = False) -> None:
 
     Exit code 3: it is damaged, or no snapshot.
     """
+    import msgspec
+
     from trex_paxos.core.snapshot import SnapshotError
     from trex_paxos.dashboard.admin import backup
 

@@ -1,4 +1,4 @@
-"""``trex txn``: a transaction out of a file, and its results."""
+"""``trex txn``: run a transaction from a file, and print its results."""
 
 from __future__ import annotations
 
@@ -6,37 +6,30 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import msgspec
 import typer
 
-from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, MemberPage, TxnDone
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
     REFUSED,
     USAGE,
-    Config,
-    Deadline,
-    Json,
+    Call,
     end,
-    reports_errors,
-    show,
-    with_client,
+    given_file,
+    on_cluster,
 )
-from trex_paxos.voters.client import Client, Rejected
 
 if TYPE_CHECKING:
+    from trex_paxos.core.metadata.commands import ConfigPage, MemberPage, TxnDone
     from trex_paxos.dashboard.keyfiles.txnfile import TxnFile
+    from trex_paxos.voters.client import Client
 
 app = typer.Typer()
 
 
 @app.command()
-@reports_errors
+@on_cluster()
 def txn(
+    call: Call,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="`-`: read standard input.")],
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:
     """Compare, then change several keys and members at once: all or nothing.
 
@@ -46,12 +39,12 @@ def txn(
     Exit code 0: the comparison held; 1: it did not, and `else` was done; 2: FILE or the transaction
     was refused, and nothing was changed.
     """
-    from trex_paxos.dashboard.cli.edits import content
     from trex_paxos.dashboard.keyfiles.formats import FileFaultError
     from trex_paxos.dashboard.keyfiles.txnfile import FileError, read_txn
+    from trex_paxos.voters.client import Rejected
 
     try:
-        asked = read_txn(content(file)[1])
+        asked = read_txn(given_file(file)[1])
     except (FileError, FileFaultError) as error:
         end(USAGE, f"{error}. Nothing was sent")
     held = False
@@ -67,15 +60,16 @@ def txn(
         except Rejected as error:
             end(USAGE, f"{error}. Nothing was changed")
         held = done.held
-        show(list(_rows(asked, done, as_json=as_json)), as_json)
+        call.show(list(_rows(asked, done, as_json=call.as_json)))
 
-    with_client(config, deadline, work)
+    call.run(work)
     if not held:
         raise typer.Exit(REFUSED)
 
 
 def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str, object]]:
     """A row for the comparison, and one for each operation that was done."""
+    from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, MemberPage
     from trex_paxos.dashboard.fmt import entry_row, plain
 
     branch, operations = ("then", asked.then) if done.held else ("else", asked.otherwise)
@@ -91,7 +85,10 @@ def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str,
 
 
 def _lines(page: ConfigPage | MemberPage) -> str:
-    """A page in a table: a line for each row."""
+    """A page of results as the text of one table cell, with a line for each row."""
+    import msgspec
+
+    from trex_paxos.core.metadata.commands import ConfigPage
     from trex_paxos.dashboard.fmt import entry_row
 
     if isinstance(page, ConfigPage):

@@ -1,4 +1,4 @@
-"""Verbs on who votes: ``trex voters``."""
+"""Commands that show and change the set of voters: ``trex voters``."""
 
 from __future__ import annotations
 
@@ -7,48 +7,40 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from trex_paxos.core.addresses import with_port
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
     UNKNOWN,
     USAGE,
-    Config,
-    Deadline,
-    Json,
-    alone,
+    Call,
     end,
+    on_cluster,
     output,
-    reports_errors,
-    show,
-    with_client,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
-from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, Rejected, Unavailable
-from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, address_of, change_voters
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.wire.messages import Eras, Status
     from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.voters.client import Client, Unavailable
+    from trex_paxos.voters.client.change_voters import Copied
 
 voters_app = typer.Typer(help="Show the voters, or add, replace and remove some.")
 
+CHANGE_S: Final = 30.0
+"""Default deadline of a change: that of ``change_voters``, which is too slow to import here."""
 STATUS_S: Final = 1.0
-"""How long a voter may take to answer for its status."""
+"""Seconds that a voter may take to answer a status request."""
 LEADER_S: Final = 2.0
-"""If no leader is found in so many seconds, it is said. A voter that drops packets takes one."""
+"""Seconds until a missing leader is reported. Trying a voter that drops packets takes one."""
 SHOWN: Final = "`trex voters` shows who votes. You may give the same command again"
 Id = Annotated[int, typer.Argument(metavar="ID", min=1, max=65535, help="Id of the voter.")]
 
 
 @voters_app.callback(invoke_without_command=True)
-@reports_errors
+@on_cluster(deadline=None, config_first=True)
 def voters(
-    context: typer.Context,
-    config: Config = None,
+    call: Call,
     toml: Annotated[
         bool,
         typer.Option(
@@ -57,23 +49,20 @@ def voters(
             help="Print them as tables for a cluster file.",
         ),
     ] = False,
-    as_json: Json = False,
 ) -> None:
     """Show who votes, how far each voter is, and how many may fail. The subcommands change who
     votes, while the cluster runs.
 
     Exit code 4: no voter answers.
     """
-    if not alone(context):
-        return
     import anyio
 
     from trex_paxos.dashboard import fmt
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.voters.driver.driver import Driver
 
-    cluster, base = read_cluster(config)
-    driver = Driver(cluster, credentials_folder(base, None, ADMIN))
+    cluster, base = call.read_cluster()
+    driver = Driver(cluster, call.credentials_folder(base))
     found = anyio.run(driver.statuses, STATUS_S)
     judged = status_report.judge(driver.cluster, found)
     if judged.state == "unknown":
@@ -82,8 +71,8 @@ def voters(
         with output():
             print(tables_of(driver.cluster), end="")
         return
-    show(_rows(driver.cluster, found, judged, as_json=as_json), as_json)
-    if not as_json:
+    call.show(_rows(driver.cluster, found, judged, as_json=call.as_json))
+    if not call.as_json:
         with output():
             print()
             for line in _words(found, judged):
@@ -91,27 +80,26 @@ def voters(
 
 
 @voters_app.command()
-@reports_errors
+@on_cluster(deadline=CHANGE_S)
 def add(
+    call: Call,
     addresses: Annotated[
         list[str],
         typer.Argument(metavar="HOST:PORT...", help="Where it runs, with its client_port."),
     ],
-    config: Config = None,
-    deadline: Deadline = CHANGE_S,
-    as_json: Json = False,
 ) -> None:
     """Let new voters vote. They must run already: see docs/changing-voters.md.
 
     It waits until each has copied the log. Interrupted before that, nothing has changed. The same
     command may be given again at any time.
     """
-    _change(config, deadline, addresses, [], as_json=as_json)
+    _change(call, addresses, [])
 
 
 @voters_app.command()
-@reports_errors
+@on_cluster(deadline=CHANGE_S)
 def replace(
+    call: Call,
     voter: Id,
     by: Annotated[
         str | None,
@@ -122,42 +110,34 @@ def replace(
             help="Where the new voter runs, with its client_port (default: where ID ran).",
         ),
     ] = None,
-    config: Config = None,
-    deadline: Deadline = CHANGE_S,
-    as_json: Json = False,
 ) -> None:
     """Give the vote of a lost voter to a new disk or machine.
 
     Format the new disk (`trex-voter format --id ID`) and start the voter first. With --by, the new
     one may have another id.
     """
-    _change(config, deadline, [by], [voter], as_json=as_json)
+    _change(call, [by], [voter])
 
 
 @voters_app.command()
-@reports_errors
+@on_cluster(deadline=CHANGE_S)
 def remove(
+    call: Call,
     ids: Annotated[
         list[int], typer.Argument(metavar="ID...", min=1, max=65535, help="Ids of voters.")
     ],
-    config: Config = None,
-    deadline: Deadline = CHANGE_S,
-    as_json: Json = False,
 ) -> None:
     """Take the vote from voters. Stop them once this is done, not before."""
-    _change(config, deadline, [], ids, as_json=as_json)
+    _change(call, [], ids)
 
 
-def _change(
-    config: Path | None,
-    deadline_s: float,
-    places: list[str] | list[str | None],
-    gone: list[int],
-    *,
-    as_json: bool,
-) -> None:
-    """Have voters at ``places`` come and ``gone`` go. None is where the one that goes was."""
+def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -> None:
+    """Add the voters at ``places`` and remove those in ``gone``. A place of None is the address of
+    the removed voter."""
+    from trex_paxos.core.addresses import with_port
     from trex_paxos.dashboard.health import status_report
+    from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, Rejected, Unavailable
+    from trex_paxos.voters.client.change_voters import address_of, change_voters
 
     for place in places:
         if place is not None:
@@ -165,6 +145,7 @@ def _change(
                 address_of(place)
             except ValueError as error:
                 end(USAGE, str(error))
+    deadline_s = call.deadline_s
     progress = _Progress()
     done = False
 
@@ -192,27 +173,27 @@ def _change(
         progress.end()
         found = await client.driver.statuses(STATUS_S)
         judged = status_report.judge(client.driver.cluster, found)
-        if as_json:
-            show(_rows(client.driver.cluster, found, judged, as_json=True), as_json)
+        if call.as_json:
+            call.show(_rows(client.driver.cluster, found, judged, as_json=True))
             return
         what = "Done"
         if before is not None and before.now.slot == eras.now.slot:
             what = "Nothing to change"
             if not places:
                 what += f", as there is no voter {' or '.join(map(str, gone))}"
-        # A leader that has just been elected has not heard everybody: only who is silent counts.
+        # A new leader has not heard from every voter yet, so count only the silent ones.
         silent = sum(each.is_silent for each in judged.voters)
         with output():
             print(f"{what}: {_sum(eras, silent)}")
 
-    def became(may_change: bool) -> str:
+    def interrupted(may_change: bool) -> str:
         progress.end()
         if done:
             return f"The change was made. {SHOWN}"
         return f"The voters may still change. {SHOWN}" if may_change else "Nothing has changed"
 
     try:
-        with_client(config, deadline_s, work, became)
+        call.run(work, interrupted)
     except Rejected as error:
         progress.end()
         end(REFUSED, error.detail or str(error))
@@ -224,20 +205,20 @@ def _change(
 
 
 class _Progress:
-    """Shows on stderr how far the new voters are: on a terminal in one line that changes, of the
-    one that lacks most; elsewhere a line for each, when it begins."""
+    """The progress of new voters, on stderr. A terminal gets one changing line, for the voter that
+    is furthest behind. Other outputs get one line for each voter, when it begins to copy."""
 
     def __init__(self) -> None:
         self._live = sys.stderr.isatty()
         self._width = 0
-        """Of the line that stands there and has not ended."""
-        self._said: dict[int, Copied] = {}
+        """Width of the unfinished line on the terminal."""
+        self._latest: dict[int, Copied] = {}
 
     def __call__(self, copied: Copied) -> None:
-        first = copied.voter not in self._said
-        self._said[copied.voter] = copied
+        first = copied.voter not in self._latest
+        self._latest[copied.voter] = copied
         if self._live:
-            copied = min(self._said.values(), key=lambda each: each.slot)
+            copied = min(self._latest.values(), key=lambda each: each.slot)
         what = "has a new disk" if copied.is_known else "is new"
         text = f"Voter {copied.voter} {what}. Copied {copied.slot:,} of {copied.of:,} slots."
         if self._live:
@@ -247,12 +228,12 @@ class _Progress:
             typer.echo(text, err=True)
 
     def waits(self, why: str) -> None:
-        """Somebody who is needed does not answer yet: ``why`` begins with who."""
+        """Report that a required node does not answer yet. ``why`` begins with its name."""
         self.end()
         typer.echo(f"Waiting: {why}", err=True)
 
     def end(self) -> None:
-        """Nothing more comes."""
+        """Finish the current line."""
         if self._width:
             typer.echo("", err=True)
         self._width = 0
@@ -269,6 +250,7 @@ def _rows(
     as_json: bool,
 ) -> list[dict[str, object]]:
     """One row for each voter."""
+    from trex_paxos.core.addresses import with_port
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.fmt import age
 
@@ -278,7 +260,7 @@ def _rows(
     for each in judged.voters:
         voter, status = each.voter, found[each.voter]
         entry = cluster.voter(voter)
-        heard = [peer.heard_ms for told in known for peer in told.peers if peer.voter == voter]
+        heard = [peer.heard_ms for other in known for peer in other.peers if peer.voter == voter]
         heard_ms = min((ms for ms in heard if ms >= 0), default=None)
         answers = isinstance(status, Status)
         learns = any(cause.code == "voter_learns" for cause in each.causes)

@@ -1,33 +1,25 @@
-"""Verbs that use a listener: ``trex watch`` and ``trex sql``."""
+"""Commands that use a listener: ``trex watch`` and ``trex sql``."""
 
 from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
-import anyio
-import msgspec
 import typer
 
-from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.dashboard.cli.common import (
-    DEADLINE,
     NO_QUORUM,
     REFUSED,
     USAGE,
-    Config,
-    Deadline,
-    Json,
+    Call,
     ListenerDirectory,
     ListenerName,
     end,
     given_text,
     listener_socket,
-    reports_errors,
+    on_cluster,
 )
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.commands import Change
@@ -36,8 +28,9 @@ app = typer.Typer()
 
 
 @app.command()
-@reports_errors
+@on_cluster()
 def watch(
+    call: Call,
     since: Annotated[
         int | None,
         typer.Option(
@@ -58,9 +51,6 @@ def watch(
             "--count", envvar="TREX_COUNT", min=0, help="Stop after so many changes (0: never)."
         ),
     ] = 0,
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:  # fmt: skip
     """Print each change when it is committed, until Ctrl-C (--json: one object a line).
 
@@ -68,14 +58,14 @@ def watch(
     """
     if kind not in (None, "config", "member", "lease", "claim"):
         end(USAGE, "--kind must be config, member, lease or claim")
+    import anyio
+
     from trex_paxos.listeners.changes import CompactedError
     from trex_paxos.listeners.listener import DeadlineError
     from trex_paxos.listeners.source.network import SourceError
 
-    cluster, base = read_cluster(config)
-    credentials = credentials_folder(base, None, ADMIN)
     try:
-        anyio.run(_watch, cluster, credentials, since, kind, prefix, count, deadline, as_json)
+        anyio.run(_watch, call, since, kind, prefix, count)
     except CompactedError as error:
         end(
             REFUSED,
@@ -87,30 +77,23 @@ def watch(
     except DeadlineError:
         end(
             NO_QUORUM,
-            f"Nothing was received from the cluster for {deadline:g} s. Check that the voters run "
-            "(`trex status`), and that multicast reaches this machine (`[stream] interface` in the "
-            "cluster file)",
+            f"Nothing was received from the cluster for {call.deadline_s:g} s. Check that the "
+            "voters run (`trex status`), and that multicast reaches this machine (`[stream] "
+            "interface` in the cluster file)",
         )
 
 
-async def _watch(
-    cluster: ClusterConfig,
-    credentials: Path,
-    since: int | None,
-    kind: str | None,
-    prefix: str,
-    count: int,
-    deadline_s: float,
-    as_json: bool,
-) -> None:
+async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
     from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
     from trex_paxos.listeners.listener import open_listener
     from trex_paxos.listeners.replica import ListenerOptions
 
+    cluster, base = call.read_cluster()
+    credentials = call.credentials_folder(base)
     options = ListenerOptions(helps=False)
     name = f"trex-watch-{os.getpid()}"
     async with open_listener(cluster, credentials, name=name, options=options) as listener:
-        await listener.wait_ready(deadline_s)
+        await listener.wait_ready(call.deadline_s)
         typer.echo(f"following {cluster.name} from slot {listener.applied}", err=True)
         shown = 0
         async for delivery in listener.changes(since, kind=kind, prefix=prefix):
@@ -128,7 +111,7 @@ async def _watch(
                 case _:
                     continue
             for change in changes:
-                print(_change_json(slot, change) if as_json else _change_words(slot, change))
+                print(_change_json(slot, change) if call.as_json else _change_words(slot, change))
                 shown += 1
                 if shown == count:
                     return
@@ -136,6 +119,8 @@ async def _watch(
 
 
 def _change_json(slot: int, change: Change) -> str:
+    import msgspec
+
     from trex_paxos.dashboard.fmt import plain
 
     old, new = plain(change.old), plain(change.new)
@@ -172,8 +157,9 @@ def _row(row: object) -> str:
 
 
 @app.command()
-@reports_errors
+@on_cluster()
 def sql(
+    call: Call,
     query: Annotated[
         str, typer.Argument(metavar="SELECT", help="One SELECT; `-`: read it from standard input.")
     ],
@@ -194,9 +180,6 @@ def sql(
             "of the voters.",
         ),
     ] = "local",
-    config: Config = None,
-    deadline: Deadline = DEADLINE,
-    as_json: Json = False,
 ) -> None:  # fmt: skip
     """Send one SELECT to a listener on this machine.
 
@@ -207,12 +190,12 @@ def sql(
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
     from trex_paxos.listeners.sql.unix_socket import query_socket
 
-    path = listener_socket(config, listener, directory)
+    path = listener_socket(call, listener, directory)
     try:
         result = query_socket(
             path,
             given_text("SELECT", query) or "",
-            deadline_ms=max(1, round(deadline * 1000)),
+            deadline_ms=max(1, round(call.deadline_s * 1000)),
             at_least_slot=at_least,
             read=read,
         )
@@ -223,12 +206,12 @@ def sql(
     columns = _unique(result.columns)
     rows: list[dict[str, object]] = [
         {
-            column: _nested(value, kind) if as_json else value
+            column: _nested(value, kind) if call.as_json else value
             for column, value, kind in zip(columns, row, result.types, strict=True)
         }
         for row in result.rows
     ]
-    tables.show(rows, as_json, f"no rows ({', '.join(columns)})", verbatim=True)
+    tables.show(rows, call.as_json, f"no rows ({', '.join(columns)})", verbatim=True)
     typer.echo(f"as of slot {result.slot}, {result.lag} behind", err=True)
 
 
@@ -244,8 +227,10 @@ def _unique(columns: tuple[str, ...]) -> list[str]:
 
 def _nested(value: object, kind: str) -> object:
     if kind == "JSON" and isinstance(value, str):
+        import msgspec
+
         try:
             return msgspec.json.decode(value)
         except (ValueError, RecursionError):
-            return value  # JSON to DuckDB, such as one nested a thousand times
+            return value  # only DuckDB accepts it, for example when it is nested a thousand times
     return value.hex() if isinstance(value, bytes) else value

@@ -12,6 +12,7 @@ from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.admin.cluster_init import init_cluster
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli.commands import certs
+from trex_paxos.runtime.cluster_file import read_cluster
 
 
 @pytest.fixture
@@ -37,7 +38,7 @@ def test_the_list_marks_what_is_no_longer_valid(base, monkeypatch):
     assert set(states().values()) == {"valid"}
     assert run("renew", "listener", "--days", "3").exit_code == 0
     revoked = json.loads(run("show", "admin", "--json").stdout)[0]["serial"]
-    cluster, _ = certs.read_cluster(None)
+    cluster, _ = read_cluster(None)
     read_authority(base, cluster).save_revoked(frozenset({revoked}))
     assert states() == {
         "admin": "revoked", "listener": "expires in 3 days",

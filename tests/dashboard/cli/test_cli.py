@@ -780,7 +780,7 @@ def test_ctrl_c_before_a_voter_was_asked_says_that_nothing_was_written(fake, mon
     def interrupted(*_, **__):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(common, "connect", interrupted)
+    monkeypatch.setattr("trex_paxos.voters.client.connect", interrupted)
     ran = Ran("config", "put", "a", "b")
     assert (ran.code, ran.err) == (130, "trex: interrupted. Nothing was written\n")
 

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -134,3 +135,15 @@ def test_a_command_ends_when_whoever_holds_its_lock_is_killed(client, said):
         assert said.read_text() == "ended\n"
     with client.lock("l") as lock:
         assert lock.held
+
+
+@pytest.mark.usefixtures("client")
+def test_the_command_inherits_the_global_options(tmp_path, monkeypatch):
+    config = os.environ["TREX_CONFIG"]
+    credentials = os.environ.get("TREX_CREDENTIALS") or f"{Path(config).parent}/credentials/admin"
+    monkeypatch.delenv("TREX_CONFIG")
+    monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
+    shell = ("sh", "-c", f'echo "$TREX_CONFIG $TREX_CREDENTIALS" > {tmp_path}/seen')
+    ran = Ran("--config", config, "lock", "l", "--credentials", credentials, "--", *shell)
+    assert ran.code == 0, ran.err
+    assert (tmp_path / "seen").read_text().split() == [config, credentials]

@@ -1,8 +1,14 @@
-"""Tables of many rows look like those of few."""
+"""Tables that are printed without Rich look like those that Rich draws."""
 
 from __future__ import annotations
 
+import io
+import re
+from contextlib import redirect_stdout
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from trex_paxos.dashboard.cli import tables
 
@@ -14,6 +20,7 @@ ROWS = [
 
 def printed(capsys, rows, many_rows, monkeypatch) -> str:
     monkeypatch.setattr(tables, "MANY_ROWS", many_rows)
+    monkeypatch.setattr(tables, "_plain_width", lambda: 0)
     tables.show(rows, as_json=False)
     return capsys.readouterr().out
 
@@ -30,3 +37,35 @@ def test_what_must_be_broken_is_left_to_rich():
     wide = [{"text": "word " * 50}]
     assert tables._lines(["text"], wide, 80, verbatim=False) == []
     assert tables._lines(["text"], wide, 400, verbatim=False)
+
+
+VALUES = st.none() | st.booleans() | st.integers() | st.text("ab 語é\u0301\n\t", max_size=30)
+
+
+def shown(rows, columns: int, encoding: str, *, terminal: bool, with_rich: bool) -> str:
+    stream = io.TextIOWrapper(io.BytesIO(), encoding, errors="replace")
+    stream.isatty = lambda: terminal
+    with pytest.MonkeyPatch.context() as patch, redirect_stdout(stream):
+        patch.setenv("COLUMNS", str(columns))
+        patch.setenv("TERM", "xterm")
+        if with_rich:
+            patch.setattr(tables, "_plain_width", lambda: 0)
+        tables.show(rows, as_json=False)
+    stream.seek(0)
+    return stream.read()
+
+
+@given(
+    st.lists(st.fixed_dictionaries({"key": VALUES, "long_name": VALUES}), min_size=1, max_size=3),
+    st.integers(10, 80),
+    st.sampled_from(["utf-8", "ascii"]),
+)
+def test_a_table_is_the_same_with_and_without_rich(rows, columns, encoding):
+    def both(terminal: bool) -> list[str]:
+        return [shown(rows, columns, encoding, terminal=terminal, with_rich=r) for r in (0, 1)]
+
+    plain, rich = both(terminal=False)
+    assert plain == rich
+    plain, rich = both(terminal=True)
+    assert plain.startswith("\x1b[1m") and rich.startswith("\x1b[1m"), "headings are bold"
+    assert re.sub(r"\x1b\[\d+m", "", plain) == re.sub(r"\x1b\[\d+m", "", rich)

@@ -1,0 +1,131 @@
+"""What makes ``trex`` start quickly: modules loaded on demand, and values without pydantic."""
+
+from __future__ import annotations
+
+# ruff: noqa: ARG001, F811 - fixtures
+import os
+import subprocess
+import sys
+from importlib import import_module
+from pkgutil import iter_modules
+
+import pytest
+import typer.main
+from typer.testing import CliRunner
+
+from tests.dashboard.cli.test_cli import Ran, fake, portal  # noqa: F401 - fixtures
+from trex_paxos.dashboard.cli import __main__ as cli
+from trex_paxos.dashboard.cli import commands, tables
+from trex_paxos.dashboard.cli.commands import voters
+from trex_paxos.dashboard.cli.conversion import convert_without_pydantic
+from trex_paxos.voters.client.change_voters import CHANGE_S
+
+PROGRAM = """
+import atexit, sys
+from trex_paxos.commands import trex
+atexit.register(lambda: print(*sys.modules, file=sys.stderr))
+trex()
+"""
+NEVER = {
+    "pydantic", "duckdb", "textual", "uvloop", "yaml", "starlette", "prometheus_client",
+    "trex_paxos.core.paxos", "trex_paxos.voters.server", "trex_paxos.listeners",
+    "trex_paxos.dashboard.admin", "trex_paxos.runtime.process",
+}  # fmt: skip
+
+
+def loaded(*words: str) -> set[str]:
+    """The modules that ``trex`` has imported when it ends."""
+    ran = subprocess.run(
+        [sys.executable, "-P", "-c", PROGRAM, *words],
+        capture_output=True, text=True, timeout=120, env={**os.environ, "TREX_DEADLINE": "60"},
+    )  # fmt: skip
+    assert ran.returncode == 0, ran.stderr
+    return set(ran.stderr.split())
+
+
+def test_a_get_loads_only_its_own_command_and_the_client(fake):
+    assert Ran("config", "put", "a", "b").code == 0
+    modules = loaded("config", "get", "a")
+    assert not modules & {*NEVER, "rich", "pygments", "trex_paxos.dashboard.health"}
+    prefix = f"{commands.__name__}."
+    assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}
+
+
+@pytest.mark.parametrize("words", [("--help",), ("config", "get", "--help"), ("--version",)])
+def test_help_loads_no_client(words):
+    client = {"asyncio", "anyio", "ssl", "msgspec", "cryptography", "trex_paxos.core"}
+    assert not loaded(*words) & (NEVER | client)
+
+
+def test_the_tables_name_every_command_of_every_module():
+    singles, groups = {}, {}
+    for module in iter_modules(commands.__path__):
+        for name, app in vars(import_module(f"{commands.__name__}.{module.name}")).items():
+            if name == "app":
+                singles |= dict.fromkeys(typer.main.get_group(app).commands, module.name)
+            elif isinstance(app, typer.Typer):
+                groups[name.removesuffix("_app")] = module.name
+    assert (singles, groups) == (commands.COMMANDS, commands.GROUPS)
+
+
+def test_a_command_is_built_once_and_only_when_it_is_looked_up():
+    built = []
+    lazy = commands.LazyCommands({name: lambda name=name: built.append(name) for name in "ab"})
+    assert (list(lazy), len(lazy), built) == (["a", "b"], 2, [])
+    assert (lazy["b"], lazy["b"], lazy.get("c", 7), built) == (None, None, 7, ["b"])
+    lazy["c"] = 3
+    del lazy["b"]
+    assert dict(lazy) == {"a": None, "c": 3}
+
+
+def test_the_deadline_of_a_change_of_voters_is_that_of_the_client():
+    assert voters.CHANGE_S == CHANGE_S
+
+
+def test_the_status_is_the_same_with_and_without_rich(fake, monkeypatch):
+    show_status, calls = tables.show_status, []
+    monkeypatch.setattr(tables, "show_status", lambda *arguments: calls.append(arguments))
+    assert Ran("status").code == 0
+    app = typer.Typer()
+    app.command()(lambda: show_status(*calls[0]))
+    with monkeypatch.context() as patch:
+        patch.setattr(tables, "_console", None)
+        plain = CliRunner().invoke(app).stdout
+    monkeypatch.setattr(tables, "_plain_width", lambda: 0)
+    assert "leader" in plain and plain == CliRunner().invoke(app).stdout
+
+
+def parameters(command):
+    yield from command.params
+    for inner in getattr(command, "commands", {}).values():
+        yield from parameters(inner)
+
+
+def test_every_parameter_takes_and_refuses_what_it_does_in_typer(tmp_path):
+    (tmp_path / "closed").touch(0)
+    texts = [
+        *("", " ", "0", "1", "-1", "-0", "007", "+1", " 1", "1_0", "1.0", "1.5", "1.", ".5", "1e3"),
+        *("0.001", "0.0009", "65535", "65536", "9" * 20, "9" * 30, "inf", "nan", "\u0661", "1\n"),
+        *("true", "false", "yes", "True", "auto", "local", "LOCAL", "é", "\udcff", "a=b", "-"),
+        *(
+            f"{tmp_path}{each}"
+            for each in ("", "/", "/closed", "/closed/", "/none", "/" + "x" * 300)
+        ),
+    ]
+    root = typer.main.get_command(cli.app)
+    context = typer.Context(root)
+
+    def outcome(parameter, value):
+        try:
+            return repr(parameter.process_value(context, value))
+        except typer.BadParameter as error:
+            return type(error), error.message
+
+    for parameter in parameters(root):
+        parameter.callback = None
+        values = [None, parameter.default, *texts]
+        if parameter.multiple or parameter.nargs == -1:
+            values = [None, (), ("1", "2"), *([each] for each in texts)]
+        wanted = [outcome(parameter, value) for value in values]
+        convert_without_pydantic([parameter])
+        assert [outcome(parameter, value) for value in values] == wanted, parameter.name
