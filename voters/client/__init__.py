@@ -1,7 +1,9 @@
 """The client of the metadata service: keys, members, leases, locks and plans."""
 
+from typing import TYPE_CHECKING
+
+from trex_paxos.lazy import lazily
 from trex_paxos.voters.client.api import Client, Rows, connect
-from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.driver.connection_state import ConnectionState
 from trex_paxos.voters.driver.driver import Driver, Ticket, open_driver
@@ -18,6 +20,13 @@ from trex_paxos.voters.driver.errors import (
     Unauthorized,
     Unavailable,
 )
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
+else:  # an asyncio program does not need them
+    __getattr__ = lazily(
+        __name__, ("BlockingClient", "connect_blocking"), ("voters.client.blocking",)
+    )
 
 __all__ = [
     "BlockingClient",

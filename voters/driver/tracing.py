@@ -1,7 +1,9 @@
-"""Spans of OpenTelemetry for the writes of a client, where a program has installed it."""
+"""OpenTelemetry spans for a client's writes, if the program has set up tracing."""
 
 from __future__ import annotations
 
+import os
+import sys
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -11,8 +13,11 @@ WRITE: Final = "trex.write"
 
 
 def tracer_in_use() -> Tracer | None:
-    """Makes the spans; None unless this program has said where they go. A span that goes nowhere
-    costs a write as much as to encode and send it."""
+    """The tracer for the spans, or None if the program has set no tracer provider. Even a span that
+    is discarded costs as much as encoding and sending the write."""
+    # A provider is set through this module or this variable. Without both, skip the slow import.
+    if "opentelemetry.trace" not in sys.modules and "OTEL_PYTHON_TRACER_PROVIDER" not in os.environ:
+        return None
     try:
         from opentelemetry import trace
     except ImportError:

@@ -1,9 +1,12 @@
-"""The way of a write: one name in the log of each process, and a span in the client."""
+"""Tracing a write: it has the same id in the log of each process, and a span in the client."""
 
 from __future__ import annotations
 
 import json
 import logging
+import os
+import subprocess
+import sys
 
 import pytest
 from opentelemetry import trace
@@ -61,3 +64,14 @@ async def test_a_write_has_one_name_everywhere(tmp_path, monkeypatch, caplog, sp
     written = [span for span in spans.get_finished_spans() if span.name == "trex.write"]
     assert dict(written[0].attributes)["trex.slot"] == done.slot
     assert dict(written[0].attributes)["trex.command"] == name
+
+
+@pytest.mark.parametrize("provider", [None, "sdk_tracer_provider"])
+def test_opentelemetry_is_imported_only_if_a_provider_may_be_set(provider):
+    program = (
+        "import sys; from trex_paxos.voters.driver.tracing import tracer_in_use; "
+        "print(tracer_in_use() is not None, 'opentelemetry' in sys.modules)"
+    )
+    env = {**os.environ, **({"OTEL_PYTHON_TRACER_PROVIDER": provider} if provider else {})}
+    printed = subprocess.check_output([sys.executable, "-c", program], env=env, text=True)
+    assert printed.split() == [str(provider is not None)] * 2
