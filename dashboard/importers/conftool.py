@@ -49,8 +49,8 @@ from trex_paxos.dashboard.importers.common import (
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.api import done
-from trex_paxos.voters.driver.driver import Ticket
 from trex_paxos.voters.driver.errors import Rejected, TrexError
+from trex_paxos.voters.driver.pipeline import Ticket
 
 LINE_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 """A longer line is refused: its two values fit no command."""

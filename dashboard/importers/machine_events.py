@@ -56,8 +56,9 @@ from trex_paxos.dashboard.importers.common import (
 )
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.api import done
-from trex_paxos.voters.driver.driver import Driver, Ticket, open_driver
+from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.driver.errors import Compacted, OutcomeUnknown, Rejected, TrexError
+from trex_paxos.voters.driver.pipeline import Ticket
 
 __all__ = [
     "FORMATS",

@@ -6,7 +6,7 @@ from trex_paxos.lazy import lazily
 from trex_paxos.voters.client.api import Client, Rows, connect
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.driver.connection_state import ConnectionState
-from trex_paxos.voters.driver.driver import Driver, Ticket, open_driver
+from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.driver.errors import (
     Compacted,
     Failed,
@@ -20,6 +20,7 @@ from trex_paxos.voters.driver.errors import (
     Unauthorized,
     Unavailable,
 )
+from trex_paxos.voters.driver.pipeline import Ticket
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking

@@ -56,7 +56,7 @@ READ_BYTES: Final = 512 << 10
 """Of a connection's buffer for reading. Without one the event loop allocates 256 KiB for each read,
 which glibc may map and unmap each time. It holds more than TLS takes from the socket at once: the
 rest would be lost when the connection ends."""
-Heard = Callable[[list[ClientReply], float], None]
+OnReplies = Callable[[list[ClientReply], float], None]
 """Takes replies, and the loop's time at which they came."""
 
 
@@ -69,7 +69,7 @@ class _Link(asyncio.BufferedProtocol):
 
     It uses the event loop's own TLS: a stream of coroutines around that costs more than all else
     here. Replies that were not taken yet are at most those of one turn of the loop. Who has many
-    requests under way gets them by :meth:`attend`, without a task of its own in between."""
+    requests under way gets them by :meth:`deliver_to`, without a task of its own in between."""
 
     def __init__(self, cluster_id: bytes) -> None:
         self._loop = asyncio.get_running_loop()
@@ -84,16 +84,16 @@ class _Link(asyncio.BufferedProtocol):
         self._drained = asyncio.Event()
         self._drained.set()
         self._abort: Callable[[], None] = lambda: None
-        self._heard: Heard | None = None
-        self._roomy: Callable[[], None] = lambda: None
+        self._on_replies: OnReplies | None = None
+        self._on_writable: Callable[[], None] = lambda: None
 
-    def attend(self, heard: Heard, roomy: Callable[[], None]) -> None:
-        """From now on ``heard`` is given the replies as they come, and :meth:`receive` none;
-        ``roomy`` is called when there is room again for :meth:`write`."""
-        self._heard, self._roomy = heard, roomy
+    def deliver_to(self, on_replies: OnReplies, on_writable: Callable[[], None]) -> None:
+        """From now on ``on_replies`` is given the replies as they come, and :meth:`receive` none;
+        ``on_writable`` is called when there is room again for :meth:`write`."""
+        self._on_replies, self._on_writable = on_replies, on_writable
         replies, self._replies = self._replies, []
         if replies:
-            heard(replies, self.now())
+            on_replies(replies, self.now())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport: asyncio.Transport = transport  # type: ignore[assignment]  # uvloop's own
@@ -116,8 +116,8 @@ class _Link(asyncio.BufferedProtocol):
             self._transport.abort()
             self.wake()
             return
-        if self._heard is not None:
-            self._heard(replies, self.now())
+        if self._on_replies is not None:
+            self._on_replies(replies, self.now())
         else:
             self._replies += replies
             self.wake()
@@ -133,7 +133,7 @@ class _Link(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         self._drained.set()
-        self._roomy()
+        self._on_writable()
 
     def wake(self, something: bool = True) -> None:
         """End the wait in :meth:`receive`."""
@@ -154,7 +154,7 @@ class _Link(asyncio.BufferedProtocol):
         self.write(requests)
 
     @property
-    def has_room(self) -> bool:
+    def is_writable(self) -> bool:
         """Whether :meth:`write` may be called."""
         return self._drained.is_set() and not self._lost
 
@@ -289,6 +289,12 @@ async def _ask_at(
         ) from error
     if isinstance(reply, Refusal):
         raise _refused(reply)
+    return reply
+
+
+def answer_of(reply: ClientReply) -> Answer:
+    """``reply`` as an :class:`Answer`, the only kind of reply that its request can have."""
+    assert isinstance(reply, Answer), f"an Answer was expected, not {type(reply)}"
     return reply
 
 

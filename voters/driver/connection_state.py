@@ -43,6 +43,8 @@ class StateRecord:
         self.now = ConnectionState.SUSPENDED
         self.losses = 0
         self.closed = False
+        self.watched = False
+        """Whether the program has ever read the state."""
         self._changed = anyio.Event()
         self._sure_s = sure_s
         self._answered_s = -math.inf

@@ -1,13 +1,39 @@
-"""Something that happens once, and who waits for it."""
+"""Time in a driver: its intervals, the deadlines of its calls, and events to wait for."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 from functools import cached_property
+from random import Random
 from typing import Final
 
 import msgspec
+
+
+def loop_time() -> float:
+    """The time of the running event loop, in seconds."""
+    return asyncio.get_running_loop().time()
+
+
+class Pacing(msgspec.Struct, frozen=True):
+    """The intervals of one driver, in seconds. The constants in ``driver`` explain their values."""
+
+    silence_s: float
+    """A voter counts as lost if an answer is due and it sends nothing for this time."""
+    look_s: float
+    """Between status requests while the driver is in use."""
+    look_idle_s: float
+    """Between status requests while it is unused."""
+    pause_s_min: float
+    """The first pause before a retry."""
+    pause_s_max: float
+    """The longest pause before a retry."""
+    random: Random
+
+    def jittered(self, pause_s: float) -> float:
+        """A random time from half of ``pause_s`` to all of it, so that clients retry apart."""
+        return pause_s * self.random.uniform(0.5, 1.0)
 
 
 class Deadlines:

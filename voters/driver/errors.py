@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.driver.driver import Ticket
+    from trex_paxos.voters.driver.pipeline import Ticket
 
 
 class TrexError(Exception):

@@ -16,7 +16,7 @@ import anyio
 
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Answer, ClientReply, ClientRequest, Query, Refusal, Status
-from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused
+from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, answer_of
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.driver.pipeline import FINAL
 
@@ -78,8 +78,7 @@ class LocalReads:
                 "are running, and that `host`, `client_port` and `cluster_id` in the cluster file "
                 "are theirs"
             )
-        assert isinstance(read.reply, Answer), f"an Answer was expected, not {type(read.reply)}"
-        return read.reply
+        return answer_of(read.reply)
 
     def close(self) -> None:
         """Nobody is answered any more."""

@@ -35,6 +35,7 @@ from trex_paxos.core.wire.messages import (
     RefusalReason,
     Submit,
 )
+from trex_paxos.voters.driver.deadlines import OneShot
 
 SURELY_NOT_PROPOSED: Final = frozenset(
     {
@@ -79,6 +80,15 @@ class Call(msgspec.Struct, eq=False):
     def place(self) -> tuple[int, int]:
         """Where it belongs in the order of all commands."""
         return (self.session, self.sequence)
+
+
+class Ticket(msgspec.Struct, eq=False):
+    """A command in progress. :meth:`Driver.begin` returns it; :meth:`Driver.finish` takes it."""
+
+    call: Call
+    done: OneShot
+    since: float
+    closed: bool = False
 
 
 class Pipeline:

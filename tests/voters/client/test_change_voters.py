@@ -170,16 +170,16 @@ async def test_a_voter_that_is_removed_while_all_are_asked_is_left_out(monkeypat
     async with FakeCluster(3) as fake:
         fake.vote(1, 2, 3)
         async with connect(naming(fake, 1, 3), folder(fake.config)) as client:
-            driver, status = client.driver, client.driver.status
+            driver, status = client.driver, client.driver._admin.status
             await driver.find_leader()
             fake.vote(1, 3, number=1)
 
             async def asked(voter, deadline_s):
                 if voter == 2:
-                    driver._update_topology(fake.status(1, 1))
+                    driver._topology.update(fake.status(1, 1))
                 return await status(voter, deadline_s)
 
-            monkeypatch.setattr(driver, "status", asked)
+            monkeypatch.setattr(driver._admin, "status", asked)
             assert set(await driver.statuses(10.0)) == {1, 3}
 
 
@@ -356,7 +356,7 @@ async def test_who_gets_no_answer_is_told_whether_it_was_asked(cluster):
     fake.leader = 0
     fake.cut(1)
     with anyio.fail_after(50):
-        while asked._serving:
+        while asked._contact.has_leader:
             await anyio.lowlevel.checkpoint()
     with pytest.raises(NoQuorum, match="surely was not proposed"):
         await asked.change_seats((), (2,), 0, deadline_s=2)

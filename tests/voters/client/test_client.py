@@ -14,6 +14,7 @@ import pytest
 from tests.credentials import folder
 from tests.voters.fake_gateway import CLUSTER_ID, Do, FakeCluster
 from tests.voters.held_clock import HeldClock
+from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
@@ -44,13 +45,22 @@ from trex_paxos.voters.client import (
 )
 from trex_paxos.voters.client import leases as keeper
 from trex_paxos.voters.driver import connection as link_module
-from trex_paxos.voters.driver.driver import PAUSE_S_MAX, QUERY_BYTES_MAX, Driver, _Link, _LinkLost
+from trex_paxos.voters.driver.connection import _Link, _LinkLost
+from trex_paxos.voters.driver.driver import PAUSE_S_MAX, QUERY_BYTES_MAX, Driver
 
 pytestmark = pytest.mark.anyio
 
 
 def put(key: str) -> bytes:
     return encode_command(ConfigPut(key, key))
+
+
+def silence_s(driver: Driver) -> float:
+    return driver._dispatcher._pacing.silence_s
+
+
+def connection(driver: Driver):
+    return driver._dispatcher._connection
 
 
 async def submit_all(driver: Driver, keys: list[str]) -> list[int]:
@@ -90,7 +100,7 @@ async def test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent(
         while driver._pipeline.unsent:
             await anyio.lowlevel.checkpoint()
         assert len(fake.seen) == 2, "it is on its way"
-        time.sleep(1.5 * driver._silence_s)  # noqa: ASYNC251 - the whole process stands still
+        time.sleep(1.5 * silence_s(driver))  # noqa: ASYNC251 - the whole process stands still
         await driver.finish(ticket)
         assert [submit.sequence for _, submit in fake.seen] == [0, 1, 2], "nothing was sent again"
 
@@ -101,8 +111,8 @@ async def test_a_client_that_is_always_late_leaves_a_mute_leader_for_the_next(bu
         await driver.submit(put("first"))
         fake.silent, fake.leader = {1}, 2
         ticket = await driver.begin(put("second"))
-        time.sleep(2 * driver._silence_s)  # noqa: ASYNC251 - and before it is sent
-        with anyio.fail_after(20 * driver._silence_s):
+        time.sleep(2 * silence_s(driver))  # noqa: ASYNC251 - and before it is sent
+        with anyio.fail_after(20 * silence_s(driver)):
             while not ticket.done.is_set():
                 time.sleep(busy_s)  # noqa: ASYNC251 - no timer is on time
                 for _ in range(20):
@@ -116,10 +126,10 @@ async def test_who_asks_with_short_deadlines_leaves_a_mute_leader(share):
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await driver.submit(put("first"))
         fake.silent, fake.leader = {1}, 2
-        with anyio.fail_after(20 * driver._silence_s):
+        with anyio.fail_after(20 * silence_s(driver)):
             while True:
                 try:
-                    assert await driver.next_sequence(1, deadline_s=share * driver._silence_s) == 2
+                    assert await driver.next_sequence(1, deadline_s=share * silence_s(driver)) == 2
                 except (NoQuorum, Unavailable):
                     continue
                 break
@@ -306,13 +316,13 @@ async def test_what_nobody_waits_for_any_more_is_forgotten():
         fake.alive = lambda _: None
         await given_up()
         assert len(fake.renewals) > 0
-        assert not driver._asked, "sent, and not answered"
+        assert not connection(driver).in_flight(), "sent, and not answered"
         fake.leader = 0
         fake.cut(1)
         ticket = await driver.begin(put("waits for a leader"))
         await given_up()
-        with anyio.fail_after(20 * driver._silence_s):
-            while driver._asks:  # not sent
+        with anyio.fail_after(20 * silence_s(driver)):
+            while driver._dispatcher._queue:  # not sent
                 await anyio.lowlevel.checkpoint()
         fake.leader = 1
         await driver.finish(ticket)
@@ -321,14 +331,14 @@ async def test_what_nobody_waits_for_any_more_is_forgotten():
 async def test_a_read_that_is_answered_ends_the_growth_of_pauses():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await driver.submit(put("first"))
-        calm_s = driver._backoff_s
+        calm_s = connection(driver)._backoff_s
         fake.refuse_reads = RefusalReason.BUSY
         with pytest.raises(NoQuorum):
             await driver.next_sequence(2, deadline_s=0.2)
-        assert driver._backoff_s > calm_s
+        assert connection(driver)._backoff_s > calm_s
         fake.refuse_reads = 0
         await driver.next_sequence(2)
-        assert driver._backoff_s == calm_s
+        assert connection(driver)._backoff_s == calm_s
 
 
 async def test_given_up_after_refusals_it_is_filled_and_later_ones_go_on():
@@ -337,7 +347,7 @@ async def test_given_up_after_refusals_it_is_filled_and_later_ones_go_on():
             await driver.submit(put("a"))
             fake.script = lambda _, s: RefusalReason.BUSY if s.kind == Kind.COMMAND else Do.APPLY
             ticket = await driver.begin(put("b"))
-            while driver._backoff_s < PAUSE_S_MAX or driver._pipeline.in_flight:
+            while connection(driver)._backoff_s < PAUSE_S_MAX or driver._pipeline.in_flight:
                 await anyio.lowlevel.checkpoint()
             with pytest.raises(NoQuorum):
                 await driver.finish(ticket, 0.0)
@@ -583,11 +593,21 @@ async def test_administration():
 async def test_a_refused_handover_says_why():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         fake.keeps_leadership = True
-        await fake.stop(3)
-        with pytest.raises(Rejected, match=r"voter 1 still leads. Voter 3 .* cannot be reached"):
-            await driver.hand_over(3)
-        with pytest.raises(Rejected, match=r"Voter 2 is running, but was not elected"):
-            await driver.hand_over()
+        for to in (3, 0):
+            with pytest.raises(Rejected, match=r"voter 1 still leads. Nobody took over. `trex doc"):
+                await driver.hand_over(to)
+
+
+async def test_a_real_leader_explains_why_a_handover_failed(tmp_path):
+    with some_cluster() as cluster:
+        async with Here(cluster, tmp_path) as here:
+            await here.start()
+            leader = (await here.leader()).config.voter
+            stopped = leader % 3 + 1
+            await here.stop(stopped)
+            why = f"voter {leader} still leads. No other voter took over: voter {stopped} has not"
+            with pytest.raises(Rejected, match=f"{why} been heard from"):
+                await Driver(cluster, folder(cluster), SOON_S).hand_over(stopped)
 
 
 async def test_a_client_used_in_another_event_loop_says_so_at_once():

@@ -139,15 +139,16 @@ async def test_one_sees_ones_own_writes_at_a_voter_that_is_late(fake):
 async def test_a_read_that_overslept_its_deadline_says_which_slot_is_missing(monkeypatch, left_s):
     async def oversleep(_pause_s):
         fake.silent.add(fake.leader)  # in so short a time
-        monkeypatch.setattr(driver, "_now", lambda: began_s + 20 - left_s)
+        monkeypatch.setattr(driver, "loop_time", lambda: began_s + 20 - left_s)
 
     async with FakeCluster(1, patient=True) as fake, client(fake) as ours:
         slot = (await ours.put("a", "1")).slot
-        began_s = driver._now()
-        monkeypatch.setattr(driver, "_now", lambda: began_s)
+        began_s = driver.loop_time()
+        monkeypatch.setattr(driver, "loop_time", lambda: began_s)
         monkeypatch.setattr(anyio, "sleep", oversleep)
         with pytest.raises(Unavailable, match=f"slot {slot + 1} was not there"):
             await ours.get("a", at_least=slot + 1, deadline_s=20)
+        monkeypatch.undo()  # or closing the session would wait 20 s for the real clock
 
 
 async def test_a_slot_that_never_comes_is_waited_for_until_the_deadline(fake):

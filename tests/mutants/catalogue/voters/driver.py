@@ -4,6 +4,8 @@
 from tests.mutants.tree import one
 
 CONNECTION_STATE = "voters/driver/connection_state.py"
+DISPATCHER = "voters/driver/dispatcher.py"
+LEADER_CONNECTION = "voters/driver/leader_connection.py"
 DRIVER = "voters/driver/driver.py"
 PIPELINE = "voters/driver/pipeline.py"
 
@@ -20,8 +22,8 @@ MUTANTS = (
     one(
         "only-the-first-status-says-who-votes",
         "a client that stays with one leader hears of new voters",
-        DRIVER,
-        "            self._update_topology(reply)\n            return None if reply.role",
+        LEADER_CONNECTION,
+        "            self._topology.update(reply)\n            return None if reply.role",
         "            return None if reply.role",
         "voters/client/test_change_voters.py::test_an_idle_client_asks_now_and_then",
         dies_of="TimeoutError",
@@ -30,7 +32,7 @@ MUTANTS = (
         "unreadable-command-is-queued",
         "a command that no voter could read is refused before it is queued",
         DRIVER,
-        '        command = _octets(command, "command", COMMAND_BYTES_MAX)\n',
+        '        command = _checked_bytes(command, "command", COMMAND_BYTES_MAX)\n',
         "",
         "voters/client/test_client.py::test_a_call_that_no_voter_could_read_fails_at_once_and_disturbs_no_other",
         dies_of="ExceptionGroup",
@@ -38,51 +40,51 @@ MUTANTS = (
     one(
         "time-stood-still-counts-as-silence",
         "a client that stood still itself asks before it calls a leader silent",
-        DRIVER,
+        LEADER_CONNECTION,
         "            elif not self._pinged:\n",
-        "            elif not self._pinged and silent_s < self._silence_s:\n",
+        "            elif not self._pinged and silent_s < silence_s:\n",
         "voters/client/test_client.py::test_a_client_that_stood_still_asks_before_it_calls_the_leader_silent",
     ),
     one(
         "refusals-put-off-what-is-to-be-sent-for-ever",
         "what was refused during a pause prolongs no pause",
-        DRIVER,
-        "        if self._pausing is None:\n",
-        "        if self._pausing is None or self._pausing.cancel() is None:\n",
+        LEADER_CONNECTION,
+        "        if self._pause_timer is None:\n",
+        "        if self._pause_timer is None or self._pause_timer.cancel() is None:\n",
         "voters/client/test_client.py::test_refusals_that_trickle_in_stop_nothing_else",
     ),
     one(
         "pauses-grow-though-reads-are-answered",
         "pauses begin small again once something is answered",
-        DRIVER,
-        "            self._backoff_s = PAUSE_S_MIN\n            ask.reply",
-        "            ask.reply",
+        LEADER_CONNECTION,
+        "            self._backoff_s = self._pacing.pause_s_min\n            request.reply",
+        "            request.reply",
         "voters/client/test_client.py::test_a_read_that_is_answered_ends_the_growth_of_pauses",
     ),
     one(
         "asks-of-nobody-pile-up",
         "what nobody waits for any more is forgotten while no voter leads",
-        DRIVER,
-        "        self._asks = deque(ask for ask in self._asks if not ask.given_up)\n        return bool(self._asks) or",
-        "        return any(not ask.given_up for ask in self._asks) or",
+        DISPATCHER,
+        "        self._queue = deque(request for request in self._queue if not request.given_up)\n        return bool(self._queue) or",
+        "        return any(not request.given_up for request in self._queue) or",
         "voters/client/test_client.py::test_what_nobody_waits_for_any_more_is_forgotten",
         dies_of="TimeoutError",
     ),
     one(
         "silence-is-forgotten-with-the-asker",
         "a voter owes an answer to who gave up too: else short deadlines keep a client with a mute one",
-        DRIVER,
-        "                self._unanswered = True\n",
-        "                pass\n",
+        LEADER_CONNECTION,
+        "            request.maybe_done = True\n            self._unanswered = True\n",
+        "            request.maybe_done = True\n",
         "voters/client/test_client.py::test_who_asks_with_short_deadlines_leaves_a_mute_leader",
         dies_of="TimeoutError",
     ),
     one(
         "silence-of-an-idle-leader-is-missed",
         "an idle client that is asked for its state notices that its leader is gone",
-        DRIVER,
-        "            self._look_at = _now() + LOOK_S\n            self._unanswered = True\n",
-        "            self._look_at = _now() + LOOK_S\n",
+        LEADER_CONNECTION,
+        " + self._pacing.look_s\n            self._unanswered = True\n",
+        " + self._pacing.look_s\n",
         "voters/driver/test_connection_state.py::test_an_idle_client_notices_a_leader_that_fell_silent_or_leads_no_more",
         dies_of="TimeoutError",
     ),

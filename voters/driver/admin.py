@@ -1,0 +1,286 @@
+"""Administrative requests: statuses, hand-over, snapshots, voter changes and feature levels.
+
+Most of them go to one particular voter, each over a connection of its own. So they also work in a
+driver that was never opened. The methods of the same name in ``Driver`` document the results and
+errors.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+
+import anyio
+import msgspec
+
+from trex_paxos.core.cluster import ConfigError, VoterEntry
+from trex_paxos.core.wire.messages import (
+    Answer,
+    AppliedWait,
+    ClientReply,
+    ClientRequest,
+    Eras,
+    HandOverRequest,
+    Kind,
+    LevelQuery,
+    LevelRequest,
+    Levels,
+    Seat,
+    SnapshotNow,
+    Status,
+    StatusRequest,
+    VoterRequest,
+)
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.driver.connection import _ask_at, answer_of
+from trex_paxos.voters.driver.contact import Contact, too_late
+from trex_paxos.voters.driver.deadlines import OneShot, Pacing, loop_time
+from trex_paxos.voters.driver.errors import (
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unavailable,
+)
+from trex_paxos.voters.driver.leader_connection import Request
+from trex_paxos.voters.driver.pipeline import Call, Ticket
+from trex_paxos.voters.driver.topology import Topology
+
+
+class Admin:
+    """The administrative requests of one driver. ``ask_leader`` sends a request over the driver's
+    connection to the leader, and retries until the deadline."""
+
+    def __init__(
+        self,
+        topology: Topology,
+        contact: Contact,
+        credentials: Credentials,
+        pacing: Pacing,
+        ask_leader: Callable[[Request, float], Awaitable[ClientReply]],
+    ) -> None:
+        self._topology = topology
+        self._contact = contact
+        self._credentials = credentials
+        self._pacing = pacing
+        self._ask_leader = ask_leader
+
+    # --- statuses ---------------------------------------------------------------------------
+
+    async def status(self, voter: int, deadline_s: float) -> Status:
+        """The status of one voter."""
+        self._contact.check_process()
+        if deadline_s <= 0:
+            raise too_late(deadline_s)
+        ends = loop_time() + deadline_s
+        reply = await self._ask_voter(voter, StatusRequest(1), ends - loop_time())
+        assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
+        self._topology.update(reply)
+        eras = self._topology.eras
+        if reply.seat is None or eras is None or voter not in eras.now.voters:
+            return reply
+        current = self._topology.cluster.voter(voter)
+        if eras.now.has(voter, reply.incarnation) or (
+            (reply.seat.host, reply.seat.client_port) == (current.host, current.client_port)
+        ):
+            return reply
+        # The answer came from a disk that has no vote. The disk that votes is on another machine.
+        return await self.status_at(current, max(0.0, ends - loop_time()))
+
+    async def status_at(self, place: VoterEntry, deadline_s: float) -> Status:
+        """The status of the voter at ``place``."""
+        reply = await self._ask_at(place, StatusRequest(1), deadline_s)
+        assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
+        return reply
+
+    async def statuses(self, deadline_s: float) -> dict[int, Status | Unavailable]:
+        """The status of each current voter, or the reason why it cannot be reached."""
+        self._contact.check_process()
+        topology = self._topology
+        found: dict[int, Status | Unavailable] = {}
+        asked: set[tuple[VoterEntry, ...]] = set()
+
+        def ask_all() -> None:
+            for entry in topology.cluster.voters:
+                places = (entry, *topology.places_of(entry.id))
+                if places not in asked:
+                    asked.add(places)
+                    group.start_soon(ask, entry)
+
+        async def ask(entry: VoterEntry) -> None:
+            voter = entry.id
+            try:
+                found[voter] = await self.status(voter, deadline_s)
+            except (TrexError, ConfigError) as error:  # ConfigError: it no longer votes
+                if not isinstance(error, Unavailable):
+                    error = Unavailable(f"voter {voter} refused to answer: {error}")
+                # It may have been found meanwhile, or be known to be elsewhere.
+                if voter not in found or (
+                    isinstance(found[voter], Unavailable) and entry in topology.cluster.voters
+                ):
+                    found[voter] = error
+            ask_all()  # it may have named other voters, or other addresses
+
+        async with anyio.create_task_group() as group:
+            ask_all()
+        return {voter: found[voter] for voter in topology.cluster.voter_ids}
+
+    async def find_leader(self, deadline_s: float) -> Status:
+        """Poll all voters until one leads, and return its status."""
+        contact = self._contact
+        contact.check_process()
+        since = loop_time()
+        pause_s = self._pacing.pause_s_min
+        with anyio.move_on_after(deadline_s):
+            while True:
+                answers = (await self.statuses(min(1.0, deadline_s))).values()
+                known = [answer for answer in answers if isinstance(answer, Status)]
+                if known:
+                    contact.answered_at = loop_time()
+                    contact.trouble = "no voter leads"
+                leaders = [status for status in known if status.role == "leader"]
+                if leaders:
+                    leader = max(leaders, key=lambda status: status.ballot)
+                    if leader.eras is not None or not leader.level_known:  # 0.1.0 reports neither
+                        return leader
+                    contact.trouble = f"voter {leader.voter} leads, but has committed nothing yet"
+                await anyio.sleep(pause_s)
+                pause_s = min(self._pacing.pause_s_max, pause_s * 2)
+        raise contact.not_done(since)
+
+    # --- requests to one voter --------------------------------------------------------------
+
+    async def hand_over(self, to: int, deadline_s: float) -> int:
+        """Move leadership to voter ``to``, and return the new leader."""
+        ends = loop_time() + deadline_s
+        before = await self.find_leader(deadline_s)
+        voters = self._topology.cluster.voter_ids
+        if to and to not in voters:
+            raise _unknown(to, voters)
+        if before.voter == to:
+            return to
+        try:
+            await self._ask_voter(before.voter, HandOverRequest(1, to), ends - loop_time())
+        except Rejected as error:  # the leader explains why
+            why = error.detail[:1].upper() + error.detail[1:]
+            raise Rejected(
+                error.reason,
+                f"voter {before.voter} still leads. {why}. `trex doctor` checks the voters' disks "
+                "and connections",
+            ) from error
+        while True:
+            after = await self.find_leader(max(0.0, ends - loop_time()))
+            if after.ballot > before.ballot:
+                return after.voter
+
+    async def snapshot_now(self, voter: int, deadline_s: float) -> int:
+        """Make ``voter`` write a snapshot, and return its slot."""
+        reply = await self._ask_voter(voter, SnapshotNow(1), deadline_s)
+        return int(msgspec.msgpack.decode(answer_of(reply).body, type=str))
+
+    async def levels(self, voter: int, deadline_s: float) -> Levels:
+        """The feature levels as ``voter`` sees them."""
+        reply = await self._ask_voter(voter, LevelQuery(1), deadline_s)
+        return msgspec.msgpack.decode(answer_of(reply).body, type=Levels)
+
+    async def behind(
+        self, voter: int, slot: int, names: tuple[str, ...], wait_s: float, deadline_s: float
+    ) -> tuple[str, ...]:
+        """The listeners among ``names`` that have not applied ``slot``, according to ``voter``."""
+        request = AppliedWait(1, slot, names, round(wait_s * 1000))
+        reply = await self._ask_voter(voter, request, deadline_s)
+        return msgspec.msgpack.decode(answer_of(reply).body, type=tuple[str, ...])
+
+    async def _ask_voter(
+        self, voter: int, request: ClientRequest, deadline_s: float
+    ) -> ClientReply:
+        """Ask one voter, leader or not, at each of its addresses in turn. Raises Unavailable, or
+        the error for its refusal."""
+        ends = loop_time() + deadline_s
+        if not self._topology.places_of(voter):
+            await self.statuses(deadline_s / 2)  # it may have joined since the last status
+        places = self._topology.places_of(voter)
+        if not places:
+            raise _unknown(voter, {place.id for place in self._topology.places})
+        first: Unavailable | None = None
+        while True:
+            place = places.pop(0)
+            try:
+                return await self._ask_at(place, request, (ends - loop_time()) / (len(places) + 1))
+            except Unavailable as error:
+                first = first or error  # the first address is the current one, if that is known
+                if not places:
+                    raise first from None
+            except asyncio.CancelledError:
+                self._contact.cancelled(request)
+                raise
+
+    async def _ask_at(
+        self, place: VoterEntry, request: ClientRequest, deadline_s: float
+    ) -> ClientReply:
+        cluster_id = self._topology.cluster.cluster_id_bytes
+        return await _ask_at(place, cluster_id, self._credentials, request, deadline_s)
+
+    # --- changes that the leader proposes ---------------------------------------------------
+
+    async def change_seats(
+        self, add: Iterable[tuple[Seat, int]], remove: Iterable[int], after: int, deadline_s: float
+    ) -> Eras:
+        """Add and remove voters, and return the new eras."""
+        seats, learned = tuple(zip(*add, strict=True)) or ((), ())
+        ids = tuple(remove)
+        answer = await self._request_change(
+            lambda number: VoterRequest(number, after, seats, ids, learned),
+            Kind.ERA,
+            "The voters may still change",
+            "ask again, or read who votes in the status of a voter",
+            deadline_s,
+        )
+        return msgspec.msgpack.decode(answer.body, type=Eras)
+
+    async def raise_level(self, level: int, deadline_s: float) -> int:
+        """Raise the feature level of the cluster, and return the new level."""
+        ends = loop_time() + deadline_s
+        leader = await self.find_leader(deadline_s)
+        if not leader.level_known:
+            raise Rejected(
+                "refused",
+                f"Voter {leader.voter}, which leads, runs an older version, which knows feature "
+                "level 1 only. Upgrade all voters first",
+            )
+        wanted = level or max(leader.level, leader.level_known)
+        answer = await self._request_change(
+            lambda number: LevelRequest(number, wanted),
+            Kind.ENGINE,
+            "The level may still be raised",
+            "ask again, or read the level in the status of a voter",
+            ends - loop_time(),
+        )
+        return msgspec.msgpack.decode(answer.body, type=int)
+
+    async def _request_change(
+        self,
+        make: Callable[[int], ClientRequest],
+        kind: int,
+        doubt: str,
+        advice: str,
+        deadline_s: float,
+    ) -> Answer:
+        """Ask the leader to propose a change of ``kind`` itself. If the outcome is unknown, the
+        error contains ``doubt`` (what may still happen) and ``advice`` (how to find out)."""
+        since = loop_time()
+        request = Request(make)
+        try:
+            return answer_of(await self._ask_leader(request, deadline_s))
+        except (NoQuorum, Unavailable) as error:
+            if not request.maybe_done:
+                raise
+            raise OutcomeUnknown(
+                f"no answer in {loop_time() - since:.1f} s ({self._contact.trouble}). {doubt}",
+                Ticket(Call(kind, b""), OneShot(), since),
+                advice,
+            ) from error
+
+
+def _unknown(voter: int, known: Iterable[int]) -> ConfigError:
+    return ConfigError(f"there is no voter {voter}. Known are {', '.join(map(str, sorted(known)))}")

@@ -1,0 +1,79 @@
+"""A driver's contact with its cluster, and the error of a call that got no answer."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from typing import Final
+
+from trex_paxos.core.wire.messages import (
+    AppliedWait,
+    ClientRequest,
+    LevelQuery,
+    Query,
+    SessionQuery,
+    StatusRequest,
+)
+from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.voters.driver.connection_state import StateRecord
+from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unavailable
+
+_READS: Final = (AppliedWait, LevelQuery, Query, SessionQuery, StatusRequest)
+"""Requests that change nothing."""
+
+
+@dataclass(slots=True, eq=False)
+class Contact:
+    """What the parts of one driver have last seen of the cluster. Times are those of the loop."""
+
+    states: StateRecord
+    has_leader: bool = False
+    """Whether the driver is working with a leader now."""
+    answered_at: float = -1.0
+    """When a voter last answered."""
+    trouble: str = "not connected yet"
+    """The last obstacle, for error messages."""
+    look_at: float = 0.0
+    """When to ask for a status again; 0 before the first one."""
+    uncertain: bool = False
+    """Whether a request may take effect although its caller was cancelled."""
+    closed: bool = False
+    """Whether the driver is closed."""
+    process: int = field(default_factory=os.getpid)
+    """The process that created the driver."""
+
+    def check_process(self, *, begun: bool = False) -> None:
+        """Raises Unavailable in a process that was forked after the driver was created. Raises
+        TrexError instead if the request was ``begun`` before the fork, and so may take effect."""
+        if why := why_not_here("client", self.process):
+            raise (TrexError if begun else Unavailable)(why)
+
+    def cancelled(self, request: ClientRequest) -> None:
+        """Record that ``request`` may have been sent, and that its caller was cancelled."""
+        self.uncertain |= not isinstance(request, _READS)
+
+    def not_done(self, since: float) -> TrexError:
+        """The error for a request that has waited from ``since`` and surely was not proposed:
+        NoQuorum if a voter was reachable in that time, otherwise Unavailable."""
+        waited_s = loop_time() - since
+        if self.closed:
+            return Unavailable("the client was closed before this request was sent")
+        if self.has_leader or self.answered_at >= since:
+            return NoQuorum(
+                f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
+                "proposed. Repeat it when a majority of the voters is running (see `trex status`)"
+            )
+        return Unavailable(
+            f"no voter could be reached in {waited_s:.1f} s: {self.trouble}. Check that the "
+            "voters are running, and that `host`, `client_port` and `cluster_id` in the cluster "
+            "file are theirs"
+        )
+
+
+def too_late(left_s: float) -> Unavailable:
+    """The error for a request whose deadline has passed before it could be sent."""
+    return Unavailable(
+        f"the deadline ({left_s:g} s) was over before the request was sent. Nothing was "
+        "proposed. Give it more time"
+    )

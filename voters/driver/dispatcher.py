@@ -1,0 +1,199 @@
+"""Finding the leader, and keeping a connection to it for a driver's commands and requests.
+
+After connecting, the driver asks the voter for its status. A voter that does not lead names the
+leader, and the driver goes there. It tries the next voter when a connection is refused or lost. For
+``silence_s`` it ignores hints that point to a voter it has just lost.
+
+Once the program has read the state of the connection, the driver stays with the leader even while
+it has nothing to send, and checks every ``look_s`` that it still leads. Otherwise an idle client
+costs the voters nothing.
+
+The driver also asks for a status periodically, and after its connection has ended. So it keeps
+track of the voters even if all of them are replaced one after the other.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.wire.messages import Refusal, Status, StatusRequest
+from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.driver.connection import NEVER_S, _Link, _linked, _LinkLost
+from trex_paxos.voters.driver.contact import Contact
+from trex_paxos.voters.driver.deadlines import Pacing, loop_time
+from trex_paxos.voters.driver.leader_connection import LeaderConnection, Request
+from trex_paxos.voters.driver.pipeline import Pipeline
+from trex_paxos.voters.driver.topology import Topology
+
+REST_S_MIN: Final = 0.5
+"""First pause after finding no leader, while the leader is needed only for the connection's state.
+The pause grows until the driver visits each voter once in ``look_s``."""
+
+
+class Dispatcher:
+    """Delivers the commands of ``pipeline``, and other requests, to whichever voter leads.
+
+    :meth:`run` is its task. Call ``schedule_send`` after changing the pipeline.
+    """
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        topology: Topology,
+        contact: Contact,
+        credentials: Credentials,
+        pacing: Pacing,
+    ) -> None:
+        self._pipeline = pipeline
+        self._topology = topology
+        self._contact = contact
+        self._credentials = credentials
+        self._pacing = pacing
+        self._queue: deque[Request] = deque()
+        self._connection: LeaderConnection | None = None
+        self._wake = anyio.Event()
+        self._cut_off = False
+        """Whether the last connection has ended, and no voter has been asked since."""
+        self.leader = 0
+        """The voter that last answered as the leader; 0 if none has."""
+        self.schedule_send: Callable[[], None] = self._wake_up
+        """Sends what is queued, or starts the search for a leader. While there is a connection,
+        this is the connection's own method, which saves a call for each command."""
+
+    def add(self, request: Request) -> None:
+        """Send ``request`` until it is answered. Always call :meth:`withdraw` afterwards."""
+        self._queue.append(request)
+        self.schedule_send()
+
+    def withdraw(self, request: Request) -> None:
+        """Never send ``request`` again. Afterwards its ``maybe_done`` is final."""
+        request.given_up = True
+        if self._connection is not None:
+            self._connection.withdraw(request)
+
+    def confirm_leader(self) -> None:
+        """Ask the leader now whether it still leads. Earlier answers no longer count."""
+        if self._connection is not None:
+            self._connection.confirm_leader()
+        else:
+            self._wake_up()
+
+    def close(self) -> None:
+        """Wake the callers of all unanswered requests."""
+        in_flight = self._connection.in_flight() if self._connection is not None else ()
+        for request in (*self._queue, *in_flight):
+            request.done.set()
+
+    @asynccontextmanager
+    async def connect(self, place: VoterEntry) -> AsyncIterator[tuple[_Link, Status]]:
+        """A connection to the voter at ``place``, and its status. Raises ``_LinkLost``."""
+        cluster_id = self._topology.cluster.cluster_id_bytes
+        async with _linked(place, cluster_id, self._credentials, self._pacing.silence_s) as link:
+            yield link, await self._first_status(link)
+
+    async def run(self) -> None:
+        """Visit one voter after another until cancelled. Returns only in a forked process."""
+        pacing, topology, contact = self._pacing, self._topology, self._contact
+        place = pacing.random.choice(topology.places)
+        pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
+        while True:
+            wanted = await self._wait_for_work()
+            if why_not_here("client", contact.process):
+                return
+            voter, hint = place.id, 0
+            try:
+                async with self.connect(place) as (link, status):
+                    if status.role == "leader":
+                        pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
+                        self.leader = voter
+                        if wanted:
+                            hint = await self._serve(link, place)
+                    else:
+                        hint = status.leader
+                        contact.trouble = f"voter {voter} ({status.role}) knows no leader"
+            except _LinkLost as lost:
+                self._lost(place, str(lost))
+            if hint and hint != voter and (named := topology.usable_place(hint, loop_time())):
+                place = named
+                continue
+            place, rest_s_max = topology.after(place), pacing.look_s / len(topology.places)
+            await anyio.sleep(pacing.jittered(pause_s))
+            pause_s = min(pacing.pause_s_max, pause_s * 1.5)
+            if contact.states.watched and not self._has_work():
+                with anyio.move_on_after(pacing.jittered(rest_s)):
+                    while not self._has_work():
+                        await self._woken()
+                rest_s = min(rest_s_max, rest_s * 1.5)
+
+    async def _serve(self, link: _Link, place: VoterEntry) -> int:
+        """Work with the leader until it stops leading or is lost. Returns the next leader, if it
+        names one. If this is cancelled, :meth:`close` ends what is in flight."""
+        contact = self._contact
+        connection = self._connection = LeaderConnection(
+            link, place.id, self._pipeline, self._queue, self._topology, contact, self._pacing
+        )
+        self.schedule_send = connection.schedule_send
+        contact.has_leader = True
+        contact.states.connected()
+        try:
+            hint = await connection.run()
+        except _LinkLost as lost:
+            self._lost(place, str(lost))
+            hint = 0
+        self._connection, self.schedule_send = None, self._wake_up
+        contact.has_leader = False
+        contact.states.suspended()
+        self._cut_off = True
+        connection.end()
+        return hint
+
+    async def _wait_for_work(self) -> bool:
+        """Wait for a reason to visit a voter. Returns True if a caller needs the leader or the
+        state of the connection, False if it is only time to refresh the list of voters."""
+        pacing = self._pacing
+        while not (self._has_work() or self._contact.states.watched):
+            idle_s = (
+                pacing.random.uniform(0, pacing.look_s) if self._cut_off else pacing.look_idle_s
+            )
+            with anyio.move_on_after(idle_s if self._contact.look_at else NEVER_S) as waited:
+                await self._woken()
+            if waited.cancelled_caught:
+                return False
+        return True
+
+    def _has_work(self) -> bool:
+        """Whether a caller waits for the leader. Drops withdrawn requests. Replaces the queue, so
+        it must not be called while a connection uses it."""
+        self._queue = deque(request for request in self._queue if not request.given_up)
+        return bool(self._queue) or self._pipeline.busy
+
+    async def _first_status(self, link: _Link) -> Status:
+        with anyio.move_on_after(self._pacing.silence_s):
+            reply = await link.ask(StatusRequest(self._pipeline.new_id()))
+            if not isinstance(reply, Status):
+                why = reply.detail if isinstance(reply, Refusal) else type(reply).__name__
+                raise _LinkLost(f"it refuses to send its status: {why}")
+            now = self._contact.answered_at = loop_time()
+            self._contact.look_at = now + self._pacing.look_s
+            self._cut_off = False
+            self._topology.update(reply)
+            return reply
+        raise _LinkLost("it does not answer")
+
+    def _lost(self, place: VoterEntry, why: str) -> None:
+        self._topology.avoid(place, loop_time() + self._pacing.silence_s)
+        self._contact.trouble = f"voter {place.id}: {why}"
+
+    def _wake_up(self) -> None:
+        self._wake.set()
+
+    async def _woken(self) -> None:
+        await self._wake.wait()
+        self._wake = anyio.Event()

@@ -1,0 +1,305 @@
+"""A driver's work with one leader, over one connection.
+
+The connection ends when the voter stops leading, when it is cut, or when an answer is due and the
+voter has been silent for ``silence_s``. Half-way through the silence the driver asks for a status,
+to distinguish a slow leader from a dead one. Each connection gets a new :class:`LeaderConnection`,
+so no state carries over to the next leader except the unanswered commands and requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from trex_paxos.core.wire.messages import (
+    AwaitEnd,
+    ClientReply,
+    ClientRequest,
+    Outcome,
+    Refusal,
+    RefusalReason,
+    Status,
+    StatusRequest,
+)
+from trex_paxos.runtime.logs import command_id, log_event
+from trex_paxos.voters.driver.connection import _Link, _LinkLost
+from trex_paxos.voters.driver.contact import Contact
+from trex_paxos.voters.driver.deadlines import OneShot, Pacing
+from trex_paxos.voters.driver.pipeline import FINAL, Pipeline
+from trex_paxos.voters.driver.topology import Topology
+
+LOG: Final = logging.getLogger("trex.client")
+BATCH_BYTES: Final = 256 << 10
+"""Approximate maximum size of the commands in one write, in bytes."""
+DRAIN_S: Final = 0.25
+"""How long the driver waits for answers from a voter that has stopped leading."""
+LEADS_NO_MORE: Final = frozenset(
+    {RefusalReason.NOT_LEADER, RefusalReason.LEADERSHIP_LOST, RefusalReason.NO_QUORUM}
+)
+"""Reasons of a refusal after which the driver tries another voter."""
+
+
+@dataclass(slots=True, eq=False)
+class Request:
+    """A request to the leader that may be sent any number of times, such as a read or a renewal."""
+
+    make: Callable[[int], ClientRequest]
+    """Builds the message, given a request id."""
+    done: OneShot = field(default_factory=OneShot)
+    id: int = 0
+    given_up: bool = False
+    reply: ClientReply | None = None
+    is_watch: bool = False
+    """Whether the answer may take any time. The voter does not count as silent meanwhile."""
+    maybe_done: bool = False
+    """Whether a copy was sent and not definitely refused, so that it may have taken effect."""
+
+
+class LeaderConnection:
+    """Sends the commands of ``pipeline`` and the requests of ``queue`` to ``voter``, which leads.
+
+    Call :meth:`run` once, and :meth:`end` after it has returned or lost the link. Meanwhile, call
+    :meth:`schedule_send` whenever there is something new to send.
+    """
+
+    def __init__(
+        self,
+        link: _Link,
+        voter: int,
+        pipeline: Pipeline,
+        queue: deque[Request],
+        topology: Topology,
+        contact: Contact,
+        pacing: Pacing,
+    ) -> None:
+        self._link = link
+        self._voter = voter
+        self._pipeline = pipeline
+        self._queue = queue
+        self._topology = topology
+        self._contact = contact
+        self._pacing = pacing
+        self._loop = asyncio.get_running_loop()
+        self._requests: dict[int, Request] = {}
+        """Sent and not answered yet, by id."""
+        self._watches: dict[int, Request] = {}
+        """The same for watches."""
+        self._ended_watches: list[int] = []
+        """Ids of withdrawn watches that the voter still has to be notified of."""
+        self._send_scheduled = False
+        self._pause_timer: asyncio.TimerHandle | None = None
+        """Ends the pause after a refusal."""
+        self._backoff_s = pacing.pause_s_min
+        self._leaving = False
+        """Whether the voter has stopped leading, or is lost. Nothing more is sent."""
+        self._leave_at = 0.0
+        """When to leave a voter that has stopped leading, even if answers are missing."""
+        self._hint = 0
+        """The new leader according to this voter; 0 if unknown."""
+        self._ping = 0
+        """The id of a status request that waits to be sent; 0 if there is none."""
+        self._pinged = False
+        self._unanswered = False
+        """Whether an answer is due for which no caller waits: its caller gave up, or the driver
+        itself asked. Without this, short deadlines would keep a client at a silent voter."""
+        self._silent_since = link.now()
+        self._confirming = 0
+        """Only the status for this request id or a later one proves that the voter leads. After the
+        earlier requests, the client lost its session or a lease, or was paused."""
+
+    async def run(self) -> int:
+        """Work until the voter stops leading. Returns the leader that it names (0: none). Raises
+        ``_LinkLost`` if the connection is lost, or the voter is silent while an answer is due."""
+        self._link.deliver_to(self._on_replies, self.schedule_send)
+        self.schedule_send()
+        silence_s = self._pacing.silence_s
+        half_s = silence_s / 2
+        while True:
+            now = self._link.now()
+            silent_s = now - self._silent_since
+            wait_s = half_s
+            if self._leaving:
+                wait_s = self._leave_at - now
+                if not self._answer_due or wait_s <= 0:
+                    return self._hint
+            elif not self._answer_due:
+                if self._is_look_due(busy=False):
+                    self.schedule_send()
+            elif silent_s < half_s:
+                wait_s = half_s - silent_s
+            elif not self._pinged:
+                # Ask first, however long the silence was: if this process was paused, the
+                # answers that came meanwhile have not been read yet.
+                self._pinged = True
+                self._ping = self._pipeline.new_id()
+                self.schedule_send()
+            elif silent_s < silence_s:
+                wait_s = silence_s - silent_s
+            else:
+                raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
+            await self._link.receive(wait_s)
+
+    def end(self) -> None:
+        """Stop sending, and queue everything that is unanswered for the next connection."""
+        self._leaving = True
+        if self._pause_timer is not None:
+            self._pause_timer.cancel()
+        self._pipeline.cut()
+        for request in self._requests.values():
+            request.maybe_done = True
+        self._queue.extendleft((*self._watches.values(), *reversed(self._requests.values())))
+        self._requests.clear()  # so that a late reply settles none of them
+        self._watches.clear()
+
+    def in_flight(self) -> list[Request]:
+        """The requests that were sent and are not answered yet."""
+        return [*self._requests.values(), *self._watches.values()]
+
+    def withdraw(self, request: Request) -> None:
+        """Forget ``request`` if it is in flight: its caller has stopped waiting."""
+        if self._requests.pop(request.id, None) is not None:
+            request.maybe_done = True
+            self._unanswered = True
+        elif request.is_watch and self._watches.pop(request.id, None) is not None:
+            self._ended_watches.append(request.id)
+            self.schedule_send()
+
+    def confirm_leader(self) -> None:
+        """Ask for a status now. Answers to earlier requests no longer make the state CONNECTED."""
+        self._confirming = self._ping = self._pipeline.new_id()
+        self.schedule_send()
+
+    # --- sending ----------------------------------------------------------------------------
+
+    def schedule_send(self) -> None:
+        """Send soon, in one write, everything that this turn of the event loop queues."""
+        if not self._send_scheduled:
+            self._send_scheduled = True
+            self._loop.call_soon(self._send)
+
+    @property
+    def _answer_due(self) -> bool:
+        return bool(self._pipeline.in_flight or self._requests or self._unanswered)
+
+    def _send(self) -> None:
+        """Write what is queued. It waits during the pause after a refusal and while the send buffer
+        is full, and is never sent to a voter that has stopped leading."""
+        self._send_scheduled = False
+        link = self._link
+        if self._leaving or self._pause_timer or not link.is_writable:
+            return
+        now = link.now()
+        if not self._answer_due:
+            self._silent_since = now
+        batch = self._next_batch(now)
+        if batch:
+            link.write(batch)
+            if self._pipeline.unsent:
+                self.schedule_send()
+
+    def _next_batch(self, now: float) -> list[ClientRequest]:
+        batch: list[ClientRequest] = []
+        if self._ping:
+            batch.append(StatusRequest(self._ping))
+            self._ping = 0
+            self._unanswered = True
+        while self._queue:
+            request = self._queue.popleft()
+            if not request.given_up:
+                request.id = self._pipeline.new_id()
+                (self._watches if request.is_watch else self._requests)[request.id] = request
+                batch.append(request.make(request.id))
+        while self._ended_watches:
+            batch.append(AwaitEnd(self._ended_watches.pop()))
+        submits = self._pipeline.outgoing(BATCH_BYTES)
+        if LOG.isEnabledFor(logging.DEBUG):
+            for each in submits:
+                name = command_id(each.session, each.sequence)
+                fields = {"command": name, "voter": self._voter}
+                log_event(LOG, logging.DEBUG, "client.command.sent", fields)
+        batch.extend(submits)
+        if now >= self._contact.look_at and self._is_look_due(bool(batch)):
+            self._contact.look_at = self._link.now() + self._pacing.look_s
+            self._unanswered = True
+            batch.append(StatusRequest(self._pipeline.new_id()))
+        return batch
+
+    def _is_look_due(self, busy: bool) -> bool:
+        """Whether it is time to ask the leader for the voters, and whether it still leads."""
+        often = busy or self._contact.states.watched or bool(self._watches)
+        later_s = 0 if often else self._pacing.look_idle_s - self._pacing.look_s
+        return self._link.now() >= self._contact.look_at + later_s
+
+    # --- receiving --------------------------------------------------------------------------
+
+    def _on_replies(self, replies: list[ClientReply], now: float) -> None:
+        self._silent_since = self._contact.answered_at = now
+        self._pinged = self._unanswered = False
+        for reply in replies:
+            away = self._take(reply)
+            if away is not None:
+                self._hint = away or self._hint
+                if not self._leaving:
+                    self._contact.states.suspended()
+                    self._leaving = True
+                    self._leave_at = now + DRAIN_S
+        if self._leaving:
+            self._link.wake()
+        elif self._pipeline.unsent or self._queue:
+            self.schedule_send()
+
+    def _take(self, reply: ClientReply) -> int | None:
+        """Handle one reply. Returns None to stay with this voter, otherwise the leader that it
+        names (0: unknown)."""
+        if type(reply) is Status:
+            if reply.role == "leader" and reply.id >= self._confirming and not self._leaving:
+                self._contact.states.connected()
+            self._topology.update(reply)
+            return None if reply.role == "leader" else reply.leader
+        request = self._requests.pop(reply.id, None) or self._watches.pop(reply.id, None)
+        if request is not None:
+            if isinstance(reply, Refusal) and reply.reason not in FINAL:
+                request.maybe_done |= reply.reason == RefusalReason.LEADERSHIP_LOST
+                self._queue.append(request)
+                return self._bounced(reply)
+            self._backoff_s = self._pacing.pause_s_min
+            request.reply = reply
+            request.done.set()
+            return None
+        if type(reply) is not Outcome and not isinstance(reply, Refusal):
+            return None  # its caller gave up
+        expired = self._pipeline.expired
+        bounced = not self._pipeline.heard(reply)
+        if self._pipeline.expired != expired:
+            self._contact.states.lost()
+            self.confirm_leader()
+        if not bounced:
+            self._backoff_s = self._pacing.pause_s_min
+            return None
+        if isinstance(reply, Refusal):
+            return self._bounced(reply)
+        self._pause()
+        return None
+
+    def _bounced(self, refusal: Refusal) -> int | None:
+        self._contact.trouble = refusal.detail or f"refused (reason {refusal.reason})"
+        if refusal.reason in LEADS_NO_MORE:
+            return refusal.leader
+        self._pause()
+        return None
+
+    def _pause(self) -> None:
+        """Send nothing for a while. Further refusals do not extend the pause: they answer requests
+        that were sent before it."""
+        if self._pause_timer is None:
+            pause_s = self._pacing.jittered(self._backoff_s)
+            self._pause_timer = self._loop.call_later(pause_s, self._resume)
+            self._backoff_s = min(self._pacing.pause_s_max, self._backoff_s * 2)
+
+    def _resume(self) -> None:
+        self._pause_timer = None
+        self.schedule_send()

@@ -1,0 +1,84 @@
+"""A client's knowledge of the current voters and their addresses. No I/O and no clock.
+
+The voters can change while a client runs, and each status lists them. The cluster file is only a
+starting point: one running voter from it is enough.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+
+from trex_paxos.core.cluster import ClusterConfig, VoterEntry
+from trex_paxos.core.wire.messages import Eras, Seat, Status
+
+
+class Topology:
+    """The voters of a cluster and their addresses. Pass each received status to :meth:`update`."""
+
+    def __init__(self, file: ClusterConfig) -> None:
+        self._file = file
+        self.cluster = file
+        """The cluster file, with the current voters as far as they are known."""
+        self.eras: Eras | None = None
+        """The newest eras that a voter has reported; None before the first report."""
+        self.level = 0
+        """The highest feature level of the cluster that a voter has reported."""
+        self.places = file.voters
+        """All addresses at which a voter may be, in this order: those in the log for the current
+        and the coming era, those that the voters report themselves, those in the cluster file."""
+        self._reported: dict[tuple[int, int], Seat] = {}
+        """The seats that voters report for themselves, by id and incarnation."""
+        self._avoided_until: dict[VoterEntry, float] = {}
+
+    def update(self, status: Status) -> None:
+        """Take the current voters and their addresses from ``status``, unless it is outdated."""
+        self.level = max(self.level, status.level)
+        eras, known = status.eras, self.eras
+        if known is not None and (eras is None or _version(eras) <= _version(known)):
+            eras = known
+        if eras is None:
+            return
+        seated = [era for era in (eras.now, eras.coming) if era]
+        new = {(seat.id, seat.incarnation): seat for seat in (status.seat, *status.others) if seat}
+        reported = {
+            disk: seat
+            for disk, seat in (self._reported | new).items()
+            if any(era.has(*disk) for era in seated)
+        }
+        if eras is known and reported == self._reported:
+            return
+        try:
+            now, *coming = [self._file.with_seats(era.seats) for era in seated]
+            found = [self._file.with_seats([seat]) for seat in reported.values()]
+        except ValueError:
+            return  # none of them is in the file, and they report no address
+        self.eras, self.cluster, self._reported = eras, now, reported
+        places: dict[tuple[int, str, int], VoterEntry] = {}
+        for entry in chain.from_iterable(
+            cluster.voters for cluster in (now, *coming, *found, self._file)
+        ):
+            places.setdefault((entry.id, entry.host, entry.client_port), entry)
+        self.places = tuple(places.values())
+
+    def places_of(self, voter: int) -> list[VoterEntry]:
+        """The addresses of ``voter``, the most likely first."""
+        return [place for place in self.places if place.id == voter]
+
+    def after(self, place: VoterEntry) -> VoterEntry:
+        """The address to try after ``place``, going round all of them."""
+        at = self.places.index(place) if place in self.places else -1
+        return self.places[(at + 1) % len(self.places)]
+
+    def avoid(self, place: VoterEntry, until: float) -> None:
+        """Make :meth:`usable_place` skip ``place`` until that time."""
+        self._avoided_until[place] = until
+
+    def usable_place(self, voter: int, now: float) -> VoterEntry | None:
+        """The best address of ``voter`` that is not being avoided; None if there is none."""
+        places = self.places_of(voter)
+        return next((each for each in places if self._avoided_until.get(each, now) <= now), None)
+
+
+def _version(eras: Eras) -> tuple[int, int, int]:
+    """A sort key that is larger for newer eras."""
+    return (eras.now.number, eras.now.slot, eras.coming.slot if eras.coming else 0)
