@@ -11,15 +11,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from operator import attrgetter
 from pathlib import Path
-from typing import (
-    TYPE_CHECKING,
-    Generic,
-    Literal,
-    TypeAlias,
-    TypeVar,
-    get_type_hints,
-)
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar, get_type_hints
 
 import msgspec
 
@@ -91,6 +85,15 @@ T = TypeVar("T")
 
 ReadLevel: TypeAlias = Literal["local", "linearizable"]
 """As of what some voter has applied, or with every write that was acknowledged before the call."""
+
+_Page: TypeAlias = ConfigPage | MemberPage | LeasePage | ClaimPage
+_PAGING: Final[dict[type, tuple[type[_Page], attrgetter[Any], attrgetter[Any]]]] = {
+    ConfigList: (ConfigPage, attrgetter("entries"), attrgetter("key")),
+    MemberList: (MemberPage, attrgetter("members"), attrgetter("id")),
+    LeaseList: (LeasePage, attrgetter("leases"), attrgetter("id")),
+    ClaimList: (ClaimPage, attrgetter("claims"), attrgetter("name", "id")),
+}
+"""For each list: the type of its pages, a page's rows, and the ``after`` that follows a row."""
 
 
 class Rows(msgspec.Struct, Generic[T], frozen=True):
@@ -207,17 +210,7 @@ class Client:
         deadline_s: float | None = None,
     ) -> Rows[ConfigEntry]:
         """All entries whose key begins with ``prefix``, by key."""
-        found: list[ConfigEntry] = []
-        after, slot = "", at_least
-        while True:
-            page, slot = await self._ask(
-                ConfigList(prefix, after), deadline_s, read, slot, linearizable
-            )
-            assert isinstance(page, ConfigPage), _odd(page)
-            found.extend(page.entries)
-            if not page.more:
-                return Rows(slot, tuple(found))
-            after = page.entries[-1].key
+        return await self._ask_pages(ConfigList(prefix), deadline_s, read, at_least, linearizable)
 
     async def wait_changed(
         self,
@@ -300,15 +293,7 @@ class Client:
         deadline_s: float | None = None,
     ) -> Rows[Member]:
         """All members, by id."""
-        found: list[Member] = []
-        after, slot = "", at_least
-        while True:
-            page, slot = await self._ask(MemberList(after), deadline_s, read, slot, linearizable)
-            assert isinstance(page, MemberPage), _odd(page)
-            found.extend(page.members)
-            if not page.more:
-                return Rows(slot, tuple(found))
-            after = page.members[-1].id
+        return await self._ask_pages(MemberList(), deadline_s, read, at_least, linearizable)
 
     async def owner(
         self,
@@ -369,15 +354,7 @@ class Client:
 
     async def leases(self, *, deadline_s: float | None = None) -> Rows[Lease]:
         """All leases, by name."""
-        found: list[Lease] = []
-        after = 0
-        while True:
-            page, slot = await self._ask(LeaseList(after), deadline_s)
-            assert isinstance(page, LeasePage), _odd(page)
-            found.extend(page.leases)
-            if not page.more:
-                return Rows(slot, tuple(found))
-            after = page.leases[-1].id
+        return await self._ask_pages(LeaseList(), deadline_s)
 
     @asynccontextmanager
     async def lease(
@@ -466,22 +443,11 @@ class Client:
     async def locks(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
         """Who holds, or waits for, the locks and semaphores whose name begins with ``prefix``: by
         name, in the order in which they are served. ``token`` is 0 for who waits."""
-        return await self._claims("lock", prefix, deadline_s)
+        return await self._ask_pages(ClaimList("lock", prefix), deadline_s)
 
     async def elections(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
         """As :meth:`locks`, for elections: who leads comes first."""
-        return await self._claims("election", prefix, deadline_s)
-
-    async def _claims(self, kind: str, prefix: str, deadline_s: float | None) -> Rows[Claim]:
-        found: list[Claim] = []
-        after = ("", 0)
-        while True:
-            page, slot = await self._ask(ClaimList(kind, prefix, after), deadline_s)
-            assert isinstance(page, ClaimPage), _odd(page)
-            found.extend(page.claims)
-            if not page.more:
-                return Rows(slot, tuple(found))
-            after = (page.claims[-1].name, page.claims[-1].id)
+        return await self._ask_pages(ClaimList("election", prefix), deadline_s)
 
     # --- transactions -----------------------------------------------------------------------
 
@@ -572,6 +538,25 @@ class Client:
         if isinstance(reply, Unreadable):
             raise Rejected("malformed", reply.detail)
         return reply, answer.slot
+
+    async def _ask_pages(
+        self,
+        question: ConfigList | MemberList | LeaseList | ClaimList,
+        deadline_s: float | None,
+        read: ReadLevel = "linearizable",
+        at_least: int = 0,
+        linearizable: bool = True,
+    ) -> Rows[Any]:
+        """The rows of all pages. Each page is at least as new as the one before it."""
+        kind, rows_of, cursor_of = _PAGING[type(question)]
+        found: list[Any] = []
+        while True:
+            page, at_least = await self._ask(question, deadline_s, read, at_least, linearizable)
+            assert isinstance(page, kind), _odd(page)
+            found.extend(rows_of(page))
+            if not page.more:
+                return Rows(at_least, tuple(found))
+            question = msgspec.structs.replace(question, after=cursor_of(rows_of(page)[-1]))
 
 
 def _encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:

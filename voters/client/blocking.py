@@ -10,19 +10,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from types import TracebackType
-from typing import (
-    TYPE_CHECKING,
-    Concatenate,
-    Final,
-    ParamSpec,
-    Self,
-)
+from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar
 
 import anyio
 
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import LoopEndedError, LoopThread
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.voters.client.api import Client, T, connect
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import TTL_MS
 from trex_paxos.voters.client.recipes import BlockingBarrier, BlockingCounter
@@ -35,12 +30,12 @@ from trex_paxos.voters.driver.errors import (
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.plans import BlockingPlans
-from trex_paxos.voters.client.api import Client, T, connect
 
 MAIN_ENDED_S: Final = 0.2
 """Within so many seconds after the end of the main thread, iterations over states end."""
 
 P = ParamSpec("P")
+A_co = TypeVar("A_co", covariant=True)
 
 
 def _blocking_block(
@@ -56,12 +51,22 @@ def _blocking_block(
     return call
 
 
-def _blocking(
-    method: Callable[Concatenate[Client, P], Awaitable[T]],
-) -> Callable[Concatenate[BlockingClient, P], T]:
+class Facade(Protocol[A_co]):
+    """A class whose methods are made by :func:`blocking`."""
+
+    def _target(self) -> tuple[BlockingClient, A_co]:
+        """The client whose event loop runs the methods, and the object to call them on."""
+
+
+def blocking(
+    method: Callable[Concatenate[A_co, P], Awaitable[T]],
+) -> Callable[Concatenate[Facade[A_co], P], T]:
+    """The blocking version of an asynchronous method."""
+
     @functools.wraps(method)
-    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self.run(functools.partial(method, self.client, *args, **kwargs))
+    def call(self: Facade[A_co], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        client, target = self._target()
+        return client.run(functools.partial(method, target, *args, **kwargs))
 
     return call
 
@@ -95,6 +100,9 @@ class BlockingClient:
             if thread is not opened:  # another thread was faster
                 opened.close()
         return thread
+
+    def _target(self) -> tuple[Self, Client]:
+        return self, self.client
 
     def __enter__(self) -> Self:
         return self
@@ -150,33 +158,33 @@ class BlockingClient:
         has ended, so that it keeps no program alive."""
         return iter(()) if self._closed else _states(self._thread())
 
-    put = _blocking(Client.put)
-    get = _blocking(Client.get)
-    delete = _blocking(Client.delete)
-    cas = _blocking(Client.cas)
-    list = _blocking(Client.list)
-    wait_changed = _blocking(Client.wait_changed)
-    join = _blocking(Client.join)
-    update = _blocking(Client.update)
-    leave = _blocking(Client.leave)
-    member = _blocking(Client.member)
-    members = _blocking(Client.members)
-    owner = _blocking(Client.owner)
-    wait_applied = _blocking(Client.wait_applied)
-    grant = _blocking(Client.grant)
-    revoke = _blocking(Client.revoke)
-    renew = _blocking(Client.renew)
-    lease_info = _blocking(Client.lease_info)
-    leases = _blocking(Client.leases)
-    txn = _blocking(Client.txn)
-    execute = _blocking(Client.execute)
-    resolve = _blocking(Client.resolve)
-    status = _blocking(Client.status)
-    hand_over = _blocking(Client.hand_over)
-    raise_level = _blocking(Client.raise_level)
-    change_voters = _blocking(Client.change_voters)
-    locks = _blocking(Client.locks)
-    elections = _blocking(Client.elections)
+    put = blocking(Client.put)
+    get = blocking(Client.get)
+    delete = blocking(Client.delete)
+    cas = blocking(Client.cas)
+    list = blocking(Client.list)
+    wait_changed = blocking(Client.wait_changed)
+    join = blocking(Client.join)
+    update = blocking(Client.update)
+    leave = blocking(Client.leave)
+    member = blocking(Client.member)
+    members = blocking(Client.members)
+    owner = blocking(Client.owner)
+    wait_applied = blocking(Client.wait_applied)
+    grant = blocking(Client.grant)
+    revoke = blocking(Client.revoke)
+    renew = blocking(Client.renew)
+    lease_info = blocking(Client.lease_info)
+    leases = blocking(Client.leases)
+    txn = blocking(Client.txn)
+    execute = blocking(Client.execute)
+    resolve = blocking(Client.resolve)
+    status = blocking(Client.status)
+    hand_over = blocking(Client.hand_over)
+    raise_level = blocking(Client.raise_level)
+    change_voters = blocking(Client.change_voters)
+    locks = blocking(Client.locks)
+    elections = blocking(Client.elections)
 
     # The thread that holds one of these is not interrupted when it is lost: it asks ``ensure()``,
     # and the end of its block raises Fenced.

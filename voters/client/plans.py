@@ -8,9 +8,9 @@ and several at once.
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import msgspec
@@ -18,6 +18,7 @@ import msgspec
 from trex_paxos.core.metadata.commands import MemberUpdate
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client.blocking import BlockingClient, blocking
 from trex_paxos.voters.client.plan_steps import (
     Edit,
     InTheWayError,
@@ -35,15 +36,11 @@ from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Re
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
-    from trex_paxos.voters.client.blocking import BlockingClient
 
 LOOK_S: Final = 2.0
 """While a plan waits for members, it is looked at so often whether anything else has changed."""
 WRITE_S_MIN: Final = 0.5
 """An attempt that began in time may read and write a little later."""
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Plans:
@@ -273,30 +270,22 @@ class Plans:
 # --- programs with threads ---------------------------------------------------------------------
 
 
-def _blocking(
-    method: Callable[Concatenate[Plans, P], Awaitable[T]],
-) -> Callable[Concatenate[BlockingPlans, P], T]:
-    @functools.wraps(method)
-    def call(self: BlockingPlans, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        client = self.client
-        return client.run(lambda: method(Plans(client.client), *args, **kwargs))
-
-    return call
-
-
 class BlockingPlans:
     """As :class:`Plans`, for programs with threads. Made by :attr:`BlockingClient.plans`."""
 
     def __init__(self, client: BlockingClient) -> None:
         self.client: Final = client
 
-    list = _blocking(Plans.list)
-    waits_for = _blocking(Plans.waits_for)
-    join = _blocking(Plans.join)
-    leave = _blocking(Plans.leave)
-    move = _blocking(Plans.move)
-    start = _blocking(Plans.start)
-    fetched = _blocking(Plans.fetched)
-    finish = _blocking(Plans.finish)
-    cancel = _blocking(Plans.cancel)
-    run = _blocking(Plans.run)
+    def _target(self) -> tuple[BlockingClient, Plans]:
+        return self.client, Plans(self.client.client)
+
+    list = blocking(Plans.list)
+    waits_for = blocking(Plans.waits_for)
+    join = blocking(Plans.join)
+    leave = blocking(Plans.leave)
+    move = blocking(Plans.move)
+    start = blocking(Plans.start)
+    fetched = blocking(Plans.fetched)
+    finish = blocking(Plans.finish)
+    cancel = blocking(Plans.cancel)
+    run = blocking(Plans.run)
