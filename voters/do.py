@@ -1,7 +1,7 @@
-"""The operations of a transaction (``client.txn``): each has the name and arguments of the client's
-method that does the same alone.
+"""The operations of a transaction (``client.txn``). Each has the name and the arguments of the
+client's method that does the same outside a transaction.
 
-Where a lease is wanted, ``GRANTED`` stands for the one that the transaction granted before.
+As a lease argument, ``GRANTED`` stands for the lease that the transaction granted earlier.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ __all__ = [
 
 
 def put(key: str, value: str | bytes, *, lease: int = 0) -> ConfigPut | KeyPut | BytesPut:
-    """Write ``value`` at ``key``; with ``lease`` the key goes when that ends."""
+    """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends."""
     held = text_or_bytes(value)
     if isinstance(held, bytes):
         return BytesPut(key, held, lease)
@@ -61,8 +61,8 @@ def delete(key: str) -> ConfigDelete:
 
 
 def delete_all(prefix: str, *, start: str = "", end: str = "") -> ConfigDeleteRange:
-    """Remove all keys that begin with ``prefix``, from ``start`` to before ``end`` if given. There
-    may be none: the result says how many ``keys`` it were."""
+    """Remove all keys that begin with ``prefix``, optionally only from ``start`` up to but
+    excluding ``end``. There may be none. The result's ``keys`` is their number."""
     return ConfigDeleteRange(*range_of(prefix, start, end))
 
 
@@ -74,8 +74,9 @@ def get(key: str) -> ConfigGet:
 def list(  # noqa: A001 - as the method of the client
     prefix: str = "", *, start: str = "", end: str = "", limit: int = 0
 ) -> ConfigRange:
-    """Read the entries whose key begins with ``prefix``, from ``start`` to before ``end`` if given,
-    the first ``limit`` of them (0: all). The result has ``entries``, and ``more``: there were."""
+    """Read the entries whose key begins with ``prefix``, optionally only from ``start`` up to but
+    excluding ``end``, and at most ``limit`` (0: all). The result has ``entries``, and ``more`` if
+    there are further ones."""
     return ConfigRange(*range_of(prefix, start, end), limit)
 
 
@@ -90,7 +91,7 @@ def join(
     tokens: tuple[int, ...] | None = None,
     lease: int = 0,
 ) -> MemberJoin:
-    """A member joins."""
+    """Add a member."""
     return MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens, lease)
 
 
@@ -105,13 +106,13 @@ def update(
     tokens: tuple[int, ...] | None = None,
     lease: int | None = None,
 ) -> MemberUpdate:
-    """Change what is not None of a member."""
+    """Change the fields of a member that are not given as None."""
     given = None if attributes is None else dict(attributes)
     return MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
 
 
 def leave(member: str) -> MemberLeave:
-    """A member leaves."""
+    """Remove a member."""
     return MemberLeave(member)
 
 
@@ -121,12 +122,12 @@ def member(member: str) -> MemberGet:
 
 
 def members(prefix: str = "", *, start: str = "", end: str = "", limit: int = 0) -> MemberRange:
-    """Read the members by their ids, as :func:`list` does entries. The result has ``members``."""
+    """Read members by id, as :func:`list` reads entries by key. The result has ``members``."""
     return MemberRange(*range_of(prefix, start, end), limit)
 
 
 def grant(ttl_ms: int) -> LeaseGrant:
-    """Grant a lease, one at most. The slot of the transaction is its id."""
+    """Grant a lease, at most one per transaction. The slot of the transaction is its id."""
     return LeaseGrant(ttl_ms)
 
 

@@ -1,4 +1,5 @@
-"""The comparisons of a transaction (``client.txn``). Each holds if all that it is given is so."""
+"""The comparisons of a transaction (``client.txn``). Each holds if all its given
+arguments match."""
 
 from __future__ import annotations
 
@@ -25,7 +26,8 @@ def config(
     slot: int | None = None,
     value: str | bytes | None = None,
 ) -> ConfigCompare:
-    """Whether ``key`` exists, the ``slot`` that wrote it last (0: it is absent), its ``value``."""
+    """Compare whether ``key`` exists, the ``slot`` of its last write (0: it is absent), or its
+    ``value``."""
     held = None if value is None else text_or_bytes(value)
     if isinstance(held, bytes):
         return BytesCompare(key, exists, slot, held)
@@ -40,9 +42,9 @@ def configs(
     exists: bool | None = None,
     slot_max: int | None = None,
 ) -> ConfigRangeCompare:
-    """Of the keys that begin with ``prefix``, from ``start`` to before ``end`` if given: whether
-    any ``exists``, and that none of them was written after ``slot_max``. (A key that was deleted
-    is not noticed.)"""
+    """Compare the keys that begin with ``prefix``, optionally only from ``start`` up to but
+    excluding ``end``: whether any ``exists``, and that none was written after ``slot_max``. (A
+    deleted key is not noticed.)"""
     return ConfigRangeCompare(*range_of(prefix, start, end), exists, slot_max)
 
 
@@ -59,9 +61,9 @@ def member(
     tokens: tuple[int, ...] | None = None,
     lease: int | None = None,
 ) -> MemberCompare:
-    """Whether a member exists, which ``slot`` wrote it last (0: it does not exist), and its fields.
-    An empty ``address`` or ``zone`` is none, so are empty ``tokens`` and ``lease=0``. Of the
-    ``attributes`` only those named are compared; None: it has no such attribute."""
+    """Compare whether a member exists, the ``slot`` of its last write (0: it does not exist), or
+    its fields. An empty ``address``, ``zone`` or ``tokens``, and ``lease=0``, match a member that
+    has none. Only the named ``attributes`` are compared, and None matches a missing one."""
     given = None if attributes is None else dict(attributes)
     return MemberCompare(member, exists, slot, address, zone, weight, state, given, tokens, lease)
 
@@ -74,10 +76,10 @@ def members(
     exists: bool | None = None,
     slot_max: int | None = None,
 ) -> MemberRangeCompare:
-    """As :func:`configs`, of the members by their ids."""
+    """As :func:`configs`, for the ids of members."""
     return MemberRangeCompare(*range_of(prefix, start, end), exists, slot_max)
 
 
 def lease(lease: int, *, alive: bool = True) -> LeaseCompare:
-    """Whether a lease was granted and has neither been revoked nor expired."""
+    """Compare whether a lease is alive: granted, and neither revoked nor expired."""
     return LeaseCompare(lease, alive)

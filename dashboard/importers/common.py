@@ -1,4 +1,4 @@
-"""What all imports of recorded clusters have in common: the file, the progress and the errors."""
+"""Shared parts of the importers: reading the file, progress, and errors."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from typing import Final, TypeAlias
 import msgspec
 
 FORMATS: Final = ("google-machine-events", "conftool")
-"""What can be imported: see ``importer`` and ``conftool``."""
+"""The formats that can be imported: see ``machine_events`` and ``conftool``."""
 KEYS: Final = "import/"
-"""How the configuration keys of all imports begin."""
+"""The prefix of the configuration keys that record the progress of imports."""
 
 _NOT_TEXT: Final = (
     (b"\xff\xfe", "is text in UTF-16; save it in UTF-8"),
@@ -29,23 +29,24 @@ _NOT_TEXT: Final = (
     (b"BZh", "is compressed with bzip2; only gzip and xz are read, so unpack it first"),
     (b"\x28\xb5\x2f\xfd", "is compressed with zstd; only gzip and xz are read, so unpack it first"),
 )
-"""How files begin that are no text, and what they are."""
+"""The first bytes of files that cannot be read as text, and the message for each."""
 
 Told: TypeAlias = Callable[[int, int], None]
-"""Called with the progress: (rows or commits acknowledged, those of the file)."""
+"""A progress callback. It gets the number of acknowledged rows or commits, and the file's total."""
 
 
 class ImportRefusedError(Exception):
-    """The import stopped and will stop there again; the message names the line and the reason."""
+    """The import stopped, and a retry would stop there too. The message names the line and the
+    reason."""
 
 
 class ImportStoppedError(Exception):
-    """The import stopped for want of a quorum; started again, it goes on where it was."""
+    """The import stopped because there was no quorum. A retry continues where it stopped."""
 
 
 class Imported(msgspec.Struct, frozen=True):
-    """What came of an import: rows (or commits) of the file, the first one sent by this run, a slot
-    by which all of them are applied, and the key of the import."""
+    """The result of an import: the number of rows (or commits) in the file, the first one that this
+    run sent, a slot by which all are applied, and the import's key."""
 
     rows: int
     first_row: int
@@ -55,8 +56,8 @@ class Imported(msgspec.Struct, frozen=True):
 
 @contextmanager
 def readable(file: Path) -> Iterator[Path]:
-    """A path under which ``file`` can be read more than once. That takes a temporary copy of a
-    pipe, and of standard input, which ``-`` names. Raises ImportRefusedError."""
+    """A path from which ``file`` can be read more than once. A pipe, or standard input (``-``), is
+    copied to a temporary file. Raises ImportRefusedError."""
     standard = str(file) == "-"
     if standard and sys.stdin is None:
         raise ImportRefusedError("The file cannot be read: standard input is closed")
@@ -74,7 +75,7 @@ def readable(file: Path) -> Iterator[Path]:
 
 
 def _opened(path: Path) -> BufferedReader | gzip.GzipFile | lzma.LZMAFile:
-    """The uncompressed bytes of ``path``, whatever its name ends with."""
+    """Open ``path``, decompressing it according to its content, not its name."""
     file = path.open("rb")
     magic = file.read(6)
     file.seek(0)
@@ -85,7 +86,8 @@ def _opened(path: Path) -> BufferedReader | gzip.GzipFile | lzma.LZMAFile:
 
 
 def lines_of(path: Path, name: str, bytes_max: int) -> Iterator[bytes]:
-    """The lines of a file, ``bytes_max`` + 1 bytes of each at most. Raises ImportRefusedError."""
+    """The lines of a file, in pieces of at most ``bytes_max`` + 1 bytes. Raises
+    ImportRefusedError."""
     number = 0
     try:
         with closing(_opened(path)) as file:

@@ -1,16 +1,16 @@
-"""The import of a recorded conftool history: each commit becomes one transaction.
+"""Importing a recorded conftool history: each commit becomes one transaction.
 
 A node of a cluster becomes the member ``DC/CLUSTER/HOST``, with its data centre as zone, its host
-as address, and its services as an attribute. A config object becomes a configuration key with its
-own name. Lists and objects are JSON in its shortest form, with sorted names.
+as address, and its services as an attribute. A config object becomes a configuration key of the
+same name. Lists and objects are stored as compact JSON with sorted names.
 
 A transaction does three things in one slot: it compares every row with the ``prev`` of its event,
-writes the rows, and moves the import's key on from the commit before to this one. So a commit is
-done once, whoever sends it and however often, and none is done after one that was refused. This
-also lets many commits be under way at once.
+writes the rows, and advances the import's key from the previous commit to this one. So a commit is
+applied once, however many clients send it, and none is applied after one that was refused. This
+also allows many commits to be in flight at once.
 
-The key is ``import/`` and 16 hex digits of the sha256 of the first commit's name, and its value is
-``conftool`` and the name of the last commit that was imported. A file that has grown has the same.
+The key is ``import/`` and 16 hex digits of the sha256 of the first commit's name, so it stays the
+same when the file grows. Its value is ``conftool`` and the name of the last imported commit.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ from trex_paxos.voters.driver.errors import Rejected, TrexError
 from trex_paxos.voters.driver.pipeline import Ticket
 
 LINE_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
-"""A longer line is refused: its two values fit no command."""
+"""Maximum length of a line. The two values of a longer one could not fit into a command."""
 _MARK: Final = "conftool "
-"""How the value of an import's key begins."""
+"""The prefix of the value at an import's key."""
 _FAILED_OPERATION: Final = re.compile(r"then\[(\d+)\]: ")
 
 _Name: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^/]+\Z")]
@@ -105,12 +105,12 @@ _decoder: Final = msgspec.json.Decoder(
 
 
 class RowChange(msgspec.Struct, frozen=True):
-    """One line: a row changes from ``before`` to ``after`` (None: it does not exist). ``write`` is
-    done only if ``guard`` holds."""
+    """One line of the file: a row changes from ``before`` to ``after`` (None: it does not exist).
+    ``write`` is applied only if ``guard`` holds."""
 
     line: int
     row: str
-    """What messages call it."""
+    """The row's name in messages."""
     before: str | None
     after: str | None
     guard: ConfigCompare | MemberCompare
@@ -118,7 +118,7 @@ class RowChange(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """All events of one commit, and the transaction that does them, encoded."""
+    """All events of one commit, and the encoded transaction that applies them."""
 
     name: str
     events: tuple[RowChange, ...]
@@ -126,14 +126,15 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class EventFile(msgspec.Struct, frozen=True):
-    """A file whose lines are all good. ``name`` is what messages call it."""
+    """A history file whose lines are all valid. ``name`` is its name in messages."""
 
     name: str
     key: str
     commits: tuple[Commit, ...]
 
     def imported(self, entry: ConfigEntry | None) -> int:
-        """How many commits are imported, if ``entry`` is at the key. Raises ImportRefusedError."""
+        """The number of imported commits, given the ``entry`` at the import's key. Raises
+        ImportRefusedError."""
         if entry is None:
             return 0
         for number, commit in enumerate(self.commits, 1):
@@ -185,7 +186,7 @@ def _event(number: int, line: bytes) -> tuple[str, RowChange]:
 
 
 def examine(path: Path, name: str = "") -> EventFile:
-    """Read and check a whole file. Messages call it ``name``. Raises ImportRefusedError."""
+    """Read and check a whole file. ``name`` is its name in messages. Raises ImportRefusedError."""
     name = name or str(path)
     commits: dict[str, list[RowChange]] = {}
     latest: dict[str, RowChange] = {}
@@ -218,7 +219,7 @@ def examine(path: Path, name: str = "") -> EventFile:
 
 
 def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[Commit]:
-    """The transactions, each of which is done only right after the one before it. Raises
+    """The transactions of the commits. Each applies only directly after the previous one. Raises
     ImportRefusedError."""
     chained: list[Commit] = []
     for commit, events in commits.items():
@@ -240,12 +241,12 @@ def _chained(name: str, key: str, commits: dict[str, list[RowChange]]) -> list[C
 async def _send(client: Client, history: EventFile, first: int, told: Told) -> int | None:
     """Send the commits from number ``first`` on. Returns the number of the first one whose
     comparisons did not hold, None if all are done. Raises ImportRefusedError."""
-    flying: deque[tuple[int, Ticket]] = deque()
+    in_flight: deque[tuple[int, Ticket]] = deque()
     stopped: int | None = None
 
     async def settle() -> None:
         nonlocal stopped
-        number, ticket = flying.popleft()
+        number, ticket = in_flight.popleft()
         try:
             result = done(await client.driver.finish(ticket))
         except Rejected as error:
@@ -257,18 +258,18 @@ async def _send(client: Client, history: EventFile, first: int, told: Told) -> i
             stopped = number
 
     for number in range(first, len(history.commits)):
-        flying.append((number, await client.driver.begin(history.commits[number].command)))
-        while flying and flying[0][1].done.is_set():
+        in_flight.append((number, await client.driver.begin(history.commits[number].command)))
+        while in_flight and in_flight[0][1].done.is_set():
             await settle()
         if stopped is not None:
             break
-    while flying:
+    while in_flight:
         await settle()
     return stopped
 
 
 def _refused(history: EventFile, number: int, error: Rejected) -> ImportRefusedError:
-    """What it means that the cluster rejected a whole commit."""
+    """The error for a commit that the cluster rejected."""
     commit = history.commits[number]
     event, of, why = commit.events[0], "", str(error)
     if (failed := _FAILED_OPERATION.match(error.detail)) and int(failed[1]) < len(commit.events):
@@ -289,8 +290,8 @@ def _stopped_at(number: int) -> str:
 
 
 async def _explain(client: Client, history: EventFile, number: int) -> None:
-    """Raise ImportRefusedError for the row that is not what a commit expects. Returns if there is
-    none any more, or if another import of the same history did this commit."""
+    """Raise ImportRefusedError for the row that differs from what a commit expects. Returns if no
+    row differs any more, or if another import of the same history has applied this commit."""
     if history.imported(await client.get(history.key)) != number:
         return
     commit = history.commits[number]

@@ -1,25 +1,26 @@
-"""The import of recorded machine events: each row becomes one command, exactly once.
+"""Importing recorded machine events: each row becomes one command, applied exactly once.
 
 All lines are read and checked first, then sent. The rows are the commands of one session, and **the
-row number is the sequence** (blank lines and a header are no rows), so progress *is* the session's
-next sequence, replicated. Which session it is stands in the configuration key ``import/<first 16
-hex digits of the sha256 of the uncompressed file>``, written by compare-and-set, so that two starts
-at once agree:
+row number is the sequence number** (blank lines and a header do not count). So the progress *is*
+the session's next sequence number, which is replicated. The session's id is stored at the
+configuration key ``import/<first 16 hex digits of the sha256 of the uncompressed file>``. That is
+written by compare-and-set, so that two simultaneous starts agree:
 
 ===============  =============================================================================
 value            meaning
 ===============  =============================================================================
-``SESSION``      under way; the session expects the next row
-``SESSION ROWS`` the same, but ROWS rows were imported before this session: its first is the next
+``SESSION``      in progress; the session expects the next row
+``SESSION ROWS`` the same, but ROWS rows were imported before this session, which has the rest
 ``done ROWS``    all rows are imported, and the session is closed
 ===============  =============================================================================
 
-A file without a key may be an earlier one that was corrected or has grown. It goes on where that
-one stopped if the members are what its first rows, as many as were imported, make of them
-(:func:`_earlier`). No more is needed, so this also holds for imports that an older release began.
+A file without a key may be a corrected or extended version of an earlier one. Its import continues
+where the earlier one stopped, if the current members are exactly the result of applying that many
+rows of the new file (:func:`_earlier`). This needs no other record, so it also works for imports
+that an older release began.
 
-A session can expire, but only when SESSIONS_MAX others were used after it. Then nobody knows the
-progress, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.
+A session can expire, but only when SESSIONS_MAX others were used after it. Then the progress is
+unknown, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.
 """
 
 from __future__ import annotations
@@ -82,23 +83,24 @@ COLUMNS: Final = ("time", "machine id", "event type", "platform id", "cpus", "me
 ADD, REMOVE, UPDATE = "0", "1", "2"
 DONE: Final = "done"
 BREATH_ROWS: Final = 1024
-"""After so many rows of a check, other tasks have their turn."""
+"""A check yields to other tasks after this many rows."""
 READS_MAX: Final = 10
-"""So often what is imported is read, if it goes on changing: another import may be running."""
+"""Maximum number of attempts to read the progress while it keeps changing, as it does when another
+import is running."""
 
 _NUMBER: Final = re.compile(r"(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?", re.ASCII)
 _MACHINE: Final = re.compile(r"[0-9]{1,20}")
 _TIME: Final = re.compile(r"[0-9]+")
 _ROUNDED: Final = re.compile(r"[0-9][.,][0-9]+[eE]\+?[0-9]+")
 _HEADINGS: Final = ("time", "machine", "event", "platform", "cpu", "mem")
-"""What the headings of the columns contain, in any case of letters."""
+"""Text that each column's heading must contain, ignoring case."""
 
 Event: TypeAlias = MemberJoin | MemberLeave | MemberUpdate
 
 
 class TraceFile(msgspec.Struct, frozen=True):
-    """A trace file whose lines are all good: its path, the sha256 of its uncompressed bytes, how
-    many rows it has, and what messages call it."""
+    """A trace file whose lines are all valid: its path, the sha256 of its uncompressed bytes, its
+    number of rows, and its name in messages."""
 
     path: Path
     sha256: str
@@ -114,7 +116,7 @@ class TraceFile(msgspec.Struct, frozen=True):
 def _rows(
     path: Path, name: str, take: Callable[[bytes], None] = lambda _: None
 ) -> Iterator[tuple[int, Event]]:
-    """The line number and the command of each row; ``take`` gets every line as it is. Raises
+    """The line number and the command of each row. ``take`` is called with every raw line. Raises
     ImportRefusedError, which names the line, the value and what to do."""
     begun = False
     for number, line in enumerate(lines_of(path, name, LINE_BYTES_MAX), 1):
@@ -203,7 +205,7 @@ def _event(fields: list[str]) -> Event:
 
 
 def row_command(line: bytes) -> Event:
-    """The command that one row stands for. Raises ``ValueError`` saying what is wrong with it."""
+    """The command for one row. Raises ``ValueError`` with the reason if the row is invalid."""
     fields = _fields(line)
     if not fields:
         raise ValueError("the line is blank")
@@ -211,8 +213,8 @@ def row_command(line: bytes) -> Event:
 
 
 def examine(path: Path, name: str = "") -> TraceFile:
-    """Read a file once: all its lines are checked and its rows counted. Messages call it ``name``.
-    Raises ImportRefusedError."""
+    """Read a file once, to check all its lines and count its rows. ``name`` is its name in
+    messages. Raises ImportRefusedError."""
     digest, rows = hashlib.sha256(), 0
     for _ in _rows(path, name or str(path), digest.update):
         rows += 1
@@ -227,7 +229,8 @@ def commands(source: TraceFile, first_row: int) -> Iterator[tuple[int, bytes]]:
 
 
 async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -> int:
-    """Wait until a row is acknowledged; its slot, 0 if another import of the file knows it."""
+    """Wait until a row is acknowledged. Returns its slot, or 0 if another import of the file has
+    taken the result."""
     try:
         return done(await driver.finish(ticket)).slot
     except Compacted:
@@ -244,7 +247,7 @@ async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -
 
 
 async def _swap(client: Client, key: str, slot: int, value: str | None) -> int:
-    """Compare and set; the slot of the write, 0 if somebody else was first."""
+    """Compare and set. Returns the slot of the write, or 0 if another client was first."""
     try:
         try:
             return (await client.cas(key, slot, value)).slot
@@ -256,8 +259,8 @@ async def _swap(client: Client, key: str, slot: int, value: str | None) -> int:
         return 0
 
 
-class _Place(NamedTuple):
-    """Where an import stands."""
+class _Progress(NamedTuple):
+    """The progress of an import, as its key records it."""
 
     entry: ConfigEntry
     session: int
@@ -266,32 +269,32 @@ class _Place(NamedTuple):
     """Rows imported before this session."""
 
     async def imported(self, client: Client) -> int | None:
-        """How many rows are imported; None when nobody knows, as the session has expired."""
+        """The number of imported rows; None if it is unknown because the session has expired."""
         if self.session == 0:
             return self.before
         sequence = await client.driver.next_sequence(self.session)
         return self.before + sequence - 1 if sequence else None
 
 
-def _place(entry: ConfigEntry) -> _Place | None:
-    """What the key of an import says; None when it does not belong to one."""
+def _progress(entry: ConfigEntry) -> _Progress | None:
+    """Parse the value at an import's key; None if no import wrote it."""
     first, _, second = (entry.value or "").partition(" ")
     if first == DONE and second.isdecimal():
-        return _Place(entry, 0, int(second))
+        return _Progress(entry, 0, int(second))
     if first.isdecimal() and (not second or second.isdecimal()):
-        return _Place(entry, int(first), int(second or 0))
+        return _Progress(entry, int(first), int(second or 0))
     return None
 
 
-async def _begun(client: Client) -> list[tuple[int, _Place]]:
-    """All imports that have rows, and how many."""
-    places = [place for entry in await client.list(KEYS) if (place := _place(entry)) is not None]
+async def _begun(client: Client) -> list[tuple[int, _Progress]]:
+    """All imports that have imported rows, each with their number."""
+    places = [place for entry in await client.list(KEYS) if (place := _progress(entry)) is not None]
     return [(rows, place) for place in places if (rows := await place.imported(client))]
 
 
-async def _at_once(client: Client) -> tuple[list[tuple[int, _Place]], dict[str, Member]]:
-    """:func:`_begun`, and all members at the same moment. Rows that were on their way when an
-    import stopped may come meanwhile: then both are read again."""
+async def _consistent_read(client: Client) -> tuple[list[tuple[int, _Progress]], dict[str, Member]]:
+    """:func:`_begun` and all members, as of the same moment. Rows that were in flight when an
+    import stopped may arrive meanwhile: then both are read again."""
     begun = await _begun(client)
     for _ in range(READS_MAX):
         members = {member.id: member for member in await client.members()}
@@ -302,14 +305,15 @@ async def _at_once(client: Client) -> tuple[list[tuple[int, _Place]], dict[str, 
 
 
 async def _earlier(
-    source: TraceFile, all_begun: list[tuple[int, _Place]], members: dict[str, Member]
-) -> tuple[_Place, int] | None:
-    """The import of an earlier version of this file, and how many of its rows are imported.
+    source: TraceFile, all_begun: list[tuple[int, _Progress]], members: dict[str, Member]
+) -> tuple[_Progress, int] | None:
+    """The import of an earlier version of this file, and its number of imported rows.
 
-    That is one where the members are exactly what as many rows of this file make of them. At least
-    one of them must live, and none be older than the session: otherwise any file would do.
+    An import matches if applying that many rows of this file gives exactly the current members. At
+    least one of those members must exist, and none may be older than the session: otherwise any
+    file would match.
     """
-    begun: dict[int, list[_Place]] = {}
+    begun: dict[int, list[_Progress]] = {}
     for rows, place in all_begun:
         if rows <= source.rows:
             begun.setdefault(rows, []).append(place)
@@ -364,7 +368,7 @@ async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -
 
 async def _begin(client: Client, source: TraceFile) -> None:
     """Write the key of an import that has none. Raises ImportRefusedError."""
-    begun, members = await _at_once(client)
+    begun, members = await _consistent_read(client)
     earlier = await _earlier(source, begun, members)
     imported = 0 if earlier is None else earlier[1]
     await _check(source, imported, members)
@@ -380,8 +384,8 @@ async def _begin(client: Client, source: TraceFile) -> None:
         await _swap(client, earlier[0].entry.key, earlier[0].entry.slot, None)
 
 
-async def _session(client: Client, source: TraceFile) -> tuple[_Place, int]:
-    """Where the import of ``source`` stands, and how many rows are imported."""
+async def _session(client: Client, source: TraceFile) -> tuple[_Progress, int]:
+    """The progress of the import of ``source``, and its number of imported rows."""
     while True:
         entry = await client.get(source.key)
         if entry is None:
@@ -391,7 +395,7 @@ async def _session(client: Client, source: TraceFile) -> tuple[_Place, int]:
                 if await client.get(source.key) is None:
                     raise  # or else another import of the file began meanwhile
             continue
-        place = _place(entry)
+        place = _progress(entry)
         if place is None:
             raise ImportRefusedError(
                 f"The key {source.key} holds {(entry.value or entry.raw)[:40]!r}, which no import "
@@ -418,10 +422,10 @@ async def import_file(
     deadline_s: float,
     told: Told,
 ) -> Imported:
-    """Import what is not imported yet of ``source``, ``in_flight_max`` rows at a time.
+    """Import the remaining rows of ``source``, ``in_flight_max`` at a time.
 
-    ``deadline_s`` is how long a row may go unacknowledged. Raises ImportRefusedError for a row
-    that the cluster refuses, and ImportStoppedError.
+    ``deadline_s`` is how long a row may go unacknowledged. Raises ImportRefusedError for a row that
+    the cluster refuses, and ImportStoppedError.
     """
     row = None
     try:
@@ -447,18 +451,18 @@ async def import_file(
                 session=place.session,
                 next_sequence=first_row - place.before,
             ) as driver:
-                flying: deque[tuple[int, Ticket]] = deque()
+                in_flight: deque[tuple[int, Ticket]] = deque()
                 failure: ImportRefusedError | None = None
                 try:
                     for number, command in commands(source, first_row):
-                        flying.append((number, await driver.begin(command)))
-                        while flying and flying[0][1].done.is_set():
-                            acknowledged(await _settle(driver, source, *flying.popleft()))
+                        in_flight.append((number, await driver.begin(command)))
+                        while in_flight and in_flight[0][1].done.is_set():
+                            acknowledged(await _settle(driver, source, *in_flight.popleft()))
                 except ImportRefusedError as error:
                     failure = error
-                while flying:
+                while in_flight:
                     try:
-                        acknowledged(await _settle(driver, source, *flying.popleft()))
+                        acknowledged(await _settle(driver, source, *in_flight.popleft()))
                     except ImportRefusedError as error:
                         failure = failure or error
                 if failure is not None:

@@ -1,9 +1,9 @@
-"""Changes of many configuration keys at once: what differs, how it is shown, and writing it.
+"""Bulk changes of configuration keys: computing the difference, showing it, and writing it.
 
-A change that fits into one command is one transaction. A larger one, or one of a cluster whose
-feature level has no transactions, is written key by key. Either way each key must still have the
-version that the difference was made from. So nobody's change in between is lost, and what an
-interrupted run left is done by the next one.
+A change that fits into one command is one transaction. It is written key by key if it is larger, or
+if the cluster's feature level has no transactions. Either way, each key must still have the version
+from which the difference was computed. So no concurrent change is lost, and the next run completes
+an interrupted one.
 """
 
 from __future__ import annotations
@@ -50,17 +50,17 @@ from trex_paxos.voters.client import (
 from trex_paxos.voters.client.api import done
 
 LINE_CHARS_MAX: Final = 1000
-"""Of a longer line, a difference shows the part where it begins to differ."""
+"""Maximum length of a line in a diff. A longer one is cut to the part where it begins to differ."""
 BEFORE_CHARS: Final = 40
-"""So much of it is shown before that place."""
+"""Characters of context that are shown before that point."""
 COMPARED_LINES_MAX: Final = 2000
-"""Two values with more lines are shown whole, one after the other."""
+"""Two values with more lines than this are shown whole, one after the other."""
 EDIT_BYTES: Final = 32
-"""At least so many bytes does a key take in a transaction, beside its name (twice) and value."""
+"""Overhead of one key in a transaction, in bytes, on top of its name (twice) and its value."""
 TXN_LEVEL: Final = 2
-"""The feature level that has transactions."""
+"""The feature level from which there are transactions."""
 BYTES_LEVEL: Final = 3
-"""The feature level that has values that are not text."""
+"""The feature level from which values may be binary."""
 _PLACE: Final = re.compile(r"then\[(\d+)\]")
 """How the reason of a rejected transaction names the operation."""
 _LOST: Final = (Unavailable, NoQuorum, OutcomeUnknown)
@@ -71,7 +71,8 @@ _NOTE: Final = re.compile(
 
 
 class Edit(msgspec.Struct, frozen=True, gc=False):
-    """A key to be changed: what was ``found`` there, and its new ``value`` (None: it goes)."""
+    """A change of one key: the entry that was ``found``, and the new ``value`` (None:
+    delete it)."""
 
     key: str
     found: ConfigEntry | None
@@ -86,7 +87,7 @@ class Edit(msgspec.Struct, frozen=True, gc=False):
 
 
 class StoppedError(Exception):
-    """Writing stopped at ``key`` (empty: at none of them). What was written before stays."""
+    """Writing stopped at ``key`` (empty: at no particular key). Earlier writes stay."""
 
     def __init__(self, key: str, cause: TrexError) -> None:
         why = cause.summary if isinstance(cause, OutcomeUnknown) else str(cause)
@@ -98,18 +99,18 @@ class StoppedError(Exception):
 
 
 def is_note(key: str) -> bool:
-    """Whether the cluster wrote the key for itself: revoked certificates, progress of imports. It
-    means nothing in another cluster, and an old copy does harm."""
+    """Whether ``key`` is the cluster's own bookkeeping, such as revoked certificates or the
+    progress of imports. Such a key means nothing in another cluster, and an old copy does harm."""
     return _NOTE.match(key) is not None
 
 
 def is_exported(key: str, prefix: str) -> bool:
-    """Whether an export of ``prefix`` holds ``key``."""
+    """Whether an export of ``prefix`` includes ``key``."""
     return not is_note(key) or _means_notes(prefix)
 
 
 def fault(edit: Edit) -> str:
-    """Why no cluster would carry out ``edit``; empty if one may."""
+    """Why every cluster would reject ``edit``; empty if it is valid."""
     if edit.value is None:
         return ""
     key, size = edit.key, len(_command(edit))
@@ -136,27 +137,27 @@ def _command(edit: Edit) -> bytes:
     return encode_command(cas_of(edit.key, _version(edit), edit.value))
 
 
-def _held(entry: ConfigEntry | None) -> str | bytes | None:
-    """The value of ``entry`` as an edit has it."""
+def _value_of(entry: ConfigEntry | None) -> str | bytes | None:
+    """The value of ``entry``, in the form that an edit uses."""
     return None if entry is None else text_or_bytes(entry.raw)
 
 
 def edits(
     wanted: Mapping[str, str | bytes], found: Iterable[ConfigEntry], prune: str | None
 ) -> tuple[Edit, ...]:
-    """What must change so that ``found`` becomes ``wanted``, by key, removals last. Other keys stay
-    unless they begin with ``prune`` (None: all stay)."""
+    """The edits that turn ``found`` into ``wanted``, sorted by key, removals last. Other keys are
+    removed only if they begin with ``prune`` (None: none are)."""
     before = {entry.key: entry for entry in found}
     changed = [
         Edit(key, before.get(key), value)
         for key, value in sorted(wanted.items())
-        if _held(before.get(key)) != value
+        if _value_of(before.get(key)) != value
     ]
     if prune is not None:
         changed += [
             Edit(key, entry, None)
             for key, entry in sorted(before.items())
-            if key not in wanted and key.startswith(prune) and _may_go(key, prune)
+            if key not in wanted and key.startswith(prune) and _may_prune(key, prune)
         ]
     return tuple(changed)
 
@@ -171,7 +172,7 @@ async def plan(
 
 
 async def refusal(client: Client, planned: Iterable[Edit]) -> str:
-    """Why the cluster would not carry out all that is ``planned``; empty if it may."""
+    """Why the cluster would reject some of the ``planned`` edits; empty if no reason is known."""
     if wrong := next(filter(None, map(fault, planned)), ""):
         return wrong
     binary = [edit.key for edit in planned if isinstance(edit.value, bytes)]
@@ -185,12 +186,13 @@ async def refusal(client: Client, planned: Iterable[Edit]) -> str:
 
 
 async def _level(client: Client) -> int:
-    """The feature level, as the leader says, which answered when the difference was made."""
+    """The feature level, according to the leader that answered when the difference was computed."""
     return (await client.status(client.driver.leader)).level
 
 
-def _may_go(key: str, prefix: str) -> bool:
-    """Settings of the ring and what the cluster noted go only if ``prefix`` means nothing else."""
+def _may_prune(key: str, prefix: str) -> bool:
+    """Whether ``key`` may be pruned. Ring settings and bookkeeping keys may only if ``prefix``
+    selects nothing else."""
     if key.startswith(SETTING_PREFIX):
         return prefix.startswith(SETTING_PREFIX)
     return not is_note(key) or _means_notes(prefix)
@@ -201,17 +203,17 @@ def _means_notes(prefix: str) -> bool:
 
 
 def shared_prefix(keys: Iterable[str]) -> str:
-    """How all ``keys`` begin."""
-    return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are no paths
+    """The longest common prefix of ``keys``."""
+    return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
 
 
 # --- how it is shown ----------------------------------------------------------------------------
 
 
 def diff_lines(edit: Edit) -> Iterator[str]:
-    """A change as `diff` shows it: lines that go begin with ``-``, those that come with ``+``. Of a
-    value that is not text it only says how long that is."""
-    old, new = _lines(edit.key, _held(edit.found)), _lines(edit.key, edit.value)
+    """A change in the style of `diff`: removed lines begin with ``-``, added ones with ``+``. For a
+    binary value, only its length is shown."""
+    old, new = _lines(edit.key, _value_of(edit.found)), _lines(edit.key, edit.value)
     if len(old) > 1 and len(new) > 1 and len(old) + len(new) <= COMPARED_LINES_MAX:
         yield f" {old[0]}"
         hunks = difflib.unified_diff(old[1:], new[1:], n=2, lineterm="")
@@ -238,10 +240,11 @@ def _cut(line: str, place: int = 0) -> str:
 
 
 def row(edit: Edit, slots: Mapping[str, int]) -> dict[str, object]:
-    """A change as an object for programs. Its ``slot`` is the one that wrote it, if one did."""
+    """A change as an object for machine-readable output. Its ``slot`` is that of the write, if
+    there was one."""
     shown: dict[str, object] = {"change": edit.kind, "key": edit.key}
     encoded: dict[str, object] = {}
-    for name, value in (("old", _held(edit.found)), ("new", edit.value)):
+    for name, value in (("old", _value_of(edit.found)), ("new", edit.value)):
         shown[name] = None if isinstance(value, bytes) else value
         if isinstance(value, bytes):
             encoded[f"{name}_base64"] = base64.b64encode(value).decode()
@@ -257,20 +260,20 @@ async def write(
     slots: dict[str, int],
     told: Callable[[int], None] = lambda _: None,
 ) -> tuple[str, ...]:
-    """Write all that is planned, in one transaction if that can be. ``slots`` receives the slot of
-    each key that is written, ``told`` how many are. Returns the keys that somebody else has changed
-    since: they stay as they are, and in a transaction so do all others. Raises
+    """Write the ``planned`` edits, in one transaction if possible. ``slots`` receives the slot of
+    each written key, and ``told`` is called with their number. Returns the keys that another client
+    has changed meanwhile. They are left as they are, and in a transaction so are all others. Raises
     :class:`StoppedError`."""
     if _fits(planned) and await _level(client) >= TXN_LEVEL:
         return await _write_at_once(client, planned, slots)
-    flying: deque[tuple[Edit, Ticket]] = deque()
+    in_flight: deque[tuple[Edit, Ticket]] = deque()
     passed: list[Edit] = []
     failures: list[StoppedError] = []
     left_s: float | None = None
 
     async def settle() -> None:
         nonlocal left_s
-        edit, ticket = flying.popleft()
+        edit, ticket = in_flight.popleft()
         try:
             slots[edit.key] = done(await client.driver.finish(ticket, left_s)).slot
             told(len(slots))
@@ -282,24 +285,24 @@ async def write(
             if isinstance(error, _LOST):
                 left_s = 0  # the others have waited as long
 
-    no_room: list[StoppedError] = []
+    not_begun: list[StoppedError] = []
     for edit in planned:
         try:
-            flying.append((edit, await client.driver.begin(_command(edit))))
+            in_flight.append((edit, await client.driver.begin(_command(edit))))
         except TrexError as error:
-            no_room.append(StoppedError(edit.key, error))
+            not_begun.append(StoppedError(edit.key, error))
             left_s = 0
-        while flying and flying[0][1].done.is_set():
+        while in_flight and in_flight[0][1].done.is_set():
             await settle()
-        if failures or no_room:
+        if failures or not_begun:
             break
-    while flying:
+    while in_flight:
         await settle()
-    failures += no_room  # because of those before it
+    failures += not_begun  # last, since the earlier ones are their cause
     if failures:
         unknown = (each for each in failures if isinstance(each.cause, OutcomeUnknown))
         raise next(unknown, failures[0])
-    return (await _look_again(client, passed, slots))[1]
+    return (await _recheck(client, passed, slots))[1]
 
 
 def _fits(planned: Sequence[Edit]) -> bool:
@@ -328,22 +331,23 @@ async def _write_at_once(
         if result.held:
             slots.update((edit.key, result.slot) for edit in planned)
             break
-        planned, theirs = await _look_again(client, planned, slots)
+        planned, theirs = await _recheck(client, planned, slots)
         if theirs:
             return theirs
     return ()
 
 
-async def _look_again(
+async def _recheck(
     client: Client, refused: Iterable[Edit], slots: dict[str, int]
 ) -> tuple[list[Edit], tuple[str, ...]]:
-    """Of edits that were not carried out, those that still can be, and the keys that somebody else
-    has changed. What another run of the same command has done is done."""
+    """Read the keys of refused edits again. Returns the edits that can still be made, and the keys
+    that another client has changed. A key that already has the new value, as after another run of
+    the same command, counts as written."""
     left, theirs = [], []
     for edit in refused:
         entry = await client.get(edit.key)
         version = entry.slot if entry is not None else 0
-        if _held(entry) == edit.value:
+        if _value_of(entry) == edit.value:
             slots[edit.key] = version
         elif version == _version(edit):
             left.append(edit)

@@ -1,6 +1,6 @@
-"""What other systems exported: ``consul kv export`` and ``etcdctl get --prefix -w json``.
+"""Reading the output of ``consul kv export`` and ``etcdctl get --prefix -w json``.
 
-Both write the keys and values of their store as one JSON text, the values in base64.
+Both write the keys and values of their store as one JSON document, with the values in base64.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from trex_paxos.dashboard.keyfiles.formats import FileFaultError, Values, listed
 
 
 class Exported(msgspec.Struct, frozen=True):
-    """What a file held: keys and values, the keys that are not text, with those bytes spelled out,
-    and what else the other system knew of its keys and TRex does not keep."""
+    """The contents of an export. ``unnamed`` has the keys that are not UTF-8 text, with those bytes
+    escaped. ``remarks`` describes the other system's metadata that TRex does not keep."""
 
     values: Values
     unnamed: tuple[str, ...]
@@ -42,7 +42,7 @@ class _EtcdAnswer(msgspec.Struct):
 
 
 def read(text: str, format_: str, name: str) -> Exported:
-    """What a file of the system ``format_`` holds. Messages call it ``name``. Raises
+    """Parse an export of the system ``format_``. ``name`` is the file's name in messages. Raises
     :class:`FileFaultError`."""
     command, reader = _READERS[format_]
     try:

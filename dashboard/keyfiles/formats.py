@@ -1,11 +1,11 @@
-"""Files of configuration keys in TOML, JSON and YAML, as people write them.
+"""Reading and writing files of configuration keys in TOML, JSON and YAML.
 
-A file maps keys to values, and a table in it stands for the keys that begin with its name and a
-slash. Values are text: a number, ``true`` and ``false`` are kept as the file spells them. (TOML
-does not tell how a whole number was spelled: it becomes its decimal digits.) A value that is not
-text is a table of two: ``value``, which is null (TOML: an empty list), and ``value_base64``.
+A file maps keys to values. A table in it stands for the keys that begin with its name and a slash.
+Values are text: numbers, ``true`` and ``false`` keep their spelling. (The TOML parser loses the
+spelling of an integer, so that becomes decimal.) A binary value is a table with two entries:
+``value``, which is null (TOML: an empty list), and ``value_base64``.
 
-:func:`written` writes each key in full, so that every key and value reads as it was.
+:func:`written` writes each key in full, so that every key and value is read back unchanged.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-"""Byte-order marks, and what follows them."""
+"""Byte-order marks, and their encodings."""
 _BYTES: Final = frozenset({"value", "value_base64"})
-"""Names in the table that stands for a value in bytes."""
+"""The names in a table that stands for a binary value."""
 _ETCD: Final = frozenset({"header", "kvs"})
-"""Names in what ``etcdctl`` writes."""
+"""Top-level names in the output of ``etcdctl``."""
 _YAML_NOTHING: Final = frozenset({"", "~", "null", "Null", "NULL"})
 _YAML_TEXT: Final = frozenset(
     {None, "!", *(f"tag:yaml.org,2002:{kind}" for kind in ("str", "int", "float", "bool"))}
@@ -41,25 +41,25 @@ _YAML_TEXT: Final = frozenset(
 _YAML_KEY_CHARS_MAX: Final = 1000
 """YAML reads a longer key only after a question mark."""
 _FRAGILE: Final = re.compile(r"\A\s|[ \t](\n|\Z)|\n\n\Z")
-"""Blanks that an editor may remove from a text of several lines, or that YAML takes for its own."""
+"""White space in a multi-line text that an editor may remove, or that YAML treats as syntax."""
 
 
 class FileFaultError(ValueError):
-    """A file cannot be read as configuration keys. The text says why, and what to do."""
+    """A file cannot be read as configuration keys. The message gives the reason and a remedy."""
 
 
 class Table(tuple[tuple[str, Any], ...]):
-    """The names and values of a table, in order. A name may stand in it twice."""
+    """The names and values of a table, in order. A name may occur twice."""
 
     __slots__ = ()
 
 
 Values: TypeAlias = dict[str, str | bytes]
-"""Keys and their values, as ``text_or_bytes`` has them."""
+"""Keys and their values, as ``text_or_bytes`` returns them."""
 
 
 def text_of(data: bytes, name: str) -> str:
-    """The text of a file, whatever editor saved it. Messages call it ``name``."""
+    """Decode a file as UTF-8, or by its byte-order mark. ``name`` is its name in messages."""
     encoding = "utf-8"
     for mark, marked in _MARKS:
         if data.startswith(mark):
@@ -76,7 +76,7 @@ def text_of(data: bytes, name: str) -> str:
 
 
 def is_utf_16(data: bytes) -> bool:
-    """Whether it is a text that an editor saved in UTF-16."""
+    """Whether ``data`` is UTF-16 text with a byte-order mark."""
     try:
         return data[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) and text_of(data, "") != ""
     except FileFaultError:
@@ -84,36 +84,35 @@ def is_utf_16(data: bytes) -> bool:
 
 
 def from_base64(text: object, name: str) -> str | bytes:
-    """The value that ``text`` stands for; lines and blanks in it mean nothing. Messages call it
-    ``name``."""
+    """Decode a value from base64, ignoring white space. ``name`` is its name in messages."""
     try:
         if not isinstance(text, str):
-            raise ValueError("it must be text")  # noqa: TRY004 - it is told as the others are
+            raise ValueError("it must be text")  # noqa: TRY004 - reported like the other faults
         return text_or_bytes(base64.b64decode("".join(text.split()), validate=True))
     except ValueError as error:
         raise FileFaultError(f"{name} is no base64: {error}") from error
 
 
 def format_of(name: str, text: str) -> str:
-    """The format of a file, by its name. Without a known ending it is JSON if it begins with a
-    brace, as no TOML does, and else TOML."""
+    """The format of a file, by its extension. Without a known one, it is JSON if it begins with a
+    brace (TOML never does), and otherwise TOML."""
     known = _SUFFIXES.get(PurePath(name).suffix.lower())
     return known or ("json" if text.lstrip().startswith("{") else "toml")
 
 
 def read(text: str, format_: str, name: str) -> Values:
-    """The keys that a file names, and their values. Raises :class:`FileFaultError`."""
+    """Parse a file into keys and values. Raises :class:`FileFaultError`."""
     try:
         return unique(_flat(_READERS[format_](text), ""))
     except RecursionError as error:
         raise FileFaultError(f"{name}: its tables are nested too deeply") from error
-    except ValueError as error:  # what the parsers raise is one, too
+    except ValueError as error:  # includes the parsers' errors
         raise FileFaultError(f"{name}: {error}") from error
 
 
 def unique(pairs: Iterable[tuple[str, str | bytes]]) -> Values:
-    """The pairs as a dictionary. Raises :class:`FileFaultError` for a key that comes twice, and for
-    what is no key or no text."""
+    """The pairs as a dictionary. Raises :class:`FileFaultError` for a duplicate or empty key, and
+    for invalid Unicode."""
     found: Values = {}
     for key, value in pairs:
         if not key:
@@ -131,7 +130,7 @@ def unique(pairs: Iterable[tuple[str, str | bytes]]) -> Values:
 
 
 def listed(keys: Iterable[str], keys_max: int = 5) -> str:
-    """The first of ``keys``, and how many there are beside."""
+    """The first few ``keys`` and the number of the others, for a message."""
     keys = list(keys)
     more = len(keys) - keys_max
     return ", ".join(map(repr, keys[:keys_max])) + (f" and {more} more" if more > 0 else "")
@@ -200,11 +199,11 @@ def _top(found: object) -> Table:
 
 
 def _yaml(text: str) -> Iterable[tuple[str, object]]:
-    """All documents of the file together. Only events are asked of the parser: no tag can make it
-    build anything, scalars stay as they are spelled, and no depth exhausts the stack."""
+    """The entries of all documents in the file. This uses only the parser's events, so no tag can
+    construct an object, scalars keep their spelling, and deep nesting cannot overflow the stack."""
     import yaml
 
-    # A last line without its end would lose the line end that its value has.
+    # Without a final newline, the last value would lose its trailing line break.
     events = yaml.parse(
         text if text.endswith("\n") else f"{text}\n",
         Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader),
@@ -272,7 +271,7 @@ _READERS: Final[Mapping[str, Callable[[str], Iterable[tuple[str, object]]]]] = {
 
 
 def written(values: Mapping[str, str | bytes], format_: str) -> Iterator[str]:
-    """The text of a file that :func:`read` reads as ``values``, piece by piece."""
+    """The text of a file, in pieces, from which :func:`read` returns ``values``."""
     if format_ == "toml":
         for key, value in values.items():
             yield f"{toml_entry(key, value)}\n"
@@ -291,8 +290,8 @@ def written(values: Mapping[str, str | bytes], format_: str) -> Iterator[str]:
 
 
 def quoted(text: str) -> str:
-    """``text`` in quotation marks as TOML, JSON and YAML all read it. What steers a terminal, or
-    cannot be seen, is spelled out."""
+    """``text`` as a quoted string that is valid in TOML, JSON and YAML. Control characters and
+    invisible characters are escaped."""
     inside = json.dumps(text, ensure_ascii=False)
     if inside.isprintable():
         return inside
@@ -302,7 +301,7 @@ def quoted(text: str) -> str:
 
 
 def _brief(text: str) -> str:
-    """``text`` as TOML and YAML read it: in single quotes, where that saves backslashes."""
+    """``text`` quoted for TOML and YAML: in single quotes, if that saves backslashes."""
     if re.search(r'["\\]', text) and "'" not in text and text.isprintable():
         return f"'{text}'"
     return quoted(text)
@@ -319,7 +318,7 @@ def toml_entry(key: str, value: str | bytes) -> str:
 
 
 def _in_json(value: bytes) -> str:
-    """As JSON and YAML both read it."""
+    """The table for a binary value, valid in both JSON and YAML."""
     return f'{{"value": null, "value_base64": "{base64.b64encode(value).decode()}"}}'
 
 
@@ -337,7 +336,8 @@ def _yaml_entry(key: str, value: str | bytes) -> str:
 
 
 def _is_rows(text: str) -> bool:
-    """Whether ``text`` is best read as several lines, and stays the same in every editor."""
+    """Whether to write ``text`` as a multi-line string: it has several lines, and no editor would
+    alter it."""
     return (
         "\n" in text[:-1]
         and _FRAGILE.search(text) is None

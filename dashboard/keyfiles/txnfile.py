@@ -1,8 +1,7 @@
-"""The file of ``trex txn``: a transaction in JSON or TOML.
+"""The input file of ``trex txn``: a transaction in JSON or TOML.
 
-What can stand in it are the functions of ``voters.when`` and ``voters.do`` with their arguments. A
-``value`` that is not text is given as ``value_base64``. All else is refused with its place in the
-file.
+It may contain the functions of ``voters.when`` and ``voters.do``, with their arguments. A binary
+``value`` is given as ``value_base64``. Anything else is refused, with its position in the file.
 """
 
 from __future__ import annotations
@@ -22,18 +21,18 @@ from trex_paxos.voters import do, when
 
 T = TypeVar("T", bound=msgspec.Struct)
 _GRANTED: Final = "granted"
-"""In the file, the lease that the transaction granted before."""
+"""The file's name for the lease that the transaction granted earlier."""
 _BASE64: Final = "value_base64"
 _PLACE: Final = re.compile(r"(.*?)(?: - at `\$\.?(.*)`)?", re.DOTALL)
 _FIELD: Final = re.compile(r"Object (contains unknown|missing required) field `(.*)`", re.DOTALL)
 
 
 class FileError(ValueError):
-    """The file is no transaction. The text begins with the place."""
+    """The file is not a valid transaction. The message begins with the position of the fault."""
 
 
 class _RawTransaction(msgspec.Struct, rename={"otherwise": "else"}, forbid_unknown_fields=True):
-    """The file before its parts are understood."""
+    """The file's three lists, before their items are checked."""
 
     compare: list[dict[str, Any]] = []
     then: list[dict[str, Any]] = []
@@ -41,7 +40,7 @@ class _RawTransaction(msgspec.Struct, rename={"otherwise": "else"}, forbid_unkno
 
 
 class TxnFile(msgspec.Struct, frozen=True):
-    """What the file asks for; operations with their names."""
+    """A parsed transaction. Each operation comes with its name."""
 
     compare: list[Compare]
     then: list[tuple[str, Operation]]
@@ -49,11 +48,11 @@ class TxnFile(msgspec.Struct, frozen=True):
 
 
 def read_txn(text: str) -> TxnFile:
-    """Understand the text of a file. Raises :class:`FileError`."""
-    is_json = text.lstrip().startswith("{")  # as no TOML does
+    """Parse the text of a file. Raises :class:`FileError`."""
+    is_json = text.lstrip().startswith("{")  # TOML never begins like this
     try:
         found = msgspec.json.decode(text) if is_json else msgspec.toml.decode(text)
-        if is_json:  # of two equal names JSON takes the last, and the guards before it are lost
+        if is_json:  # JSON keeps the last of two equal names, which would drop comparisons
             json.loads(text, object_pairs_hook=_each_once)
     except FileError:
         raise
@@ -119,12 +118,12 @@ def _called(module: ModuleType, name: str, arguments: msgspec.Struct, at: str) -
 
 
 def _converted(value: object, kind: type[T], at: str) -> T:
-    """``value``, which stands ``at`` this place, as ``kind``. Raises :class:`FileError`."""
+    """Convert ``value``, found at position ``at``, to ``kind``. Raises :class:`FileError`."""
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
         found = _PLACE.fullmatch(str(error))
-        assert found is not None, "all of it is optional"
+        assert found is not None, "the pattern matches any text"
         why, below = found.groups("")
         places = [at, below]
         if field := _FIELD.fullmatch(why):
@@ -137,8 +136,8 @@ def _converted(value: object, kind: type[T], at: str) -> T:
 
 
 def _arguments(function: Callable[..., object], first: str = "") -> type[msgspec.Struct]:
-    """The arguments of ``function``; the first is called ``first``, if that is given. One that may
-    be bytes has a second name for these."""
+    """A struct for the arguments of ``function``. The first is renamed to ``first``, if that is
+    given. A ``value`` that may be bytes gets a second field for base64."""
     fields: list[Any] = []
     for name, parameter in inspect.signature(function, eval_str=True).parameters.items():
         kind = parameter.annotation

@@ -1,10 +1,9 @@
-"""A store of data nodes on the ring, in one process, whose members come, go and move by plans.
+"""A simulated data store on the ring, in one process, whose members join, leave and move by plans.
 
-The client and its plans are the product's own, and so is the state machine beneath them. There is
-no cluster in between: each request waits for its turn, which the seed decides, and whoever sent it
-may die before or after it is done. The nodes read the log late, each in its own time. They hold
-real ranges: a node has one only if it fetched it from a holder, and what is written meanwhile only
-if it was sent to it.
+The client, its plans and the state machine are the product's own, with no cluster in between. The
+seed decides the order of the requests, and a sender may die before or after its request is applied.
+Each node reads the log with its own delay. The nodes hold real ranges: a node has a range only if
+it fetched it from a holder, and has later writes only if they were sent to it.
 
     python -m tests.voters.chaos --seeds 1000
 """

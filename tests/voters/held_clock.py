@@ -1,4 +1,4 @@
-"""The clock by which clients count their leases, in the hand of a test."""
+"""A clock for clients' leases that the test controls."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from trex_paxos.voters.driver import connection_state
 
 
 class HeldClock:
-    """It stands still until the test changes ``now_s``. So no lease is lost because a busy machine
-    paused the test, and none is renewed unasked."""
+    """A clock that stands still until the test changes ``now_s``. So no lease is lost because a
+    busy machine paused the test, and none is renewed unexpectedly."""
 
     def __init__(self, monkeypatch):
         self.now_s = connection_state.clock_s()

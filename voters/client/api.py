@@ -1,10 +1,10 @@
 """The client of the metadata service.
 
 Use ``async with connect(cluster) as client`` in an asyncio program, and ``with
-connect_blocking(cluster) as client`` in one with threads. Every result has the slot in which it was
-done. Every call takes a deadline in seconds. A call that fails raises a
-:class:`~trex_paxos.voters.TrexError`, which says whether it is safe to repeat it. Reads are
-linearizable unless you ask for a faster one.
+connect_blocking(cluster) as client`` in a threaded one. Every result carries its slot. Every call
+takes a deadline in seconds. A call that fails raises a :class:`~trex_paxos.voters.TrexError`, whose
+``retry_safe`` shows whether it is safe to repeat. Reads are linearizable unless you ask for a
+faster kind.
 """
 
 from __future__ import annotations
@@ -84,7 +84,8 @@ T = TypeVar("T")
 
 
 ReadLevel: TypeAlias = Literal["local", "linearizable"]
-"""As of what some voter has applied, or with every write that was acknowledged before the call."""
+"""The consistency of a read. "local": as of the slot that some voter has applied. "linearizable":
+includes every write that was acknowledged before the call."""
 
 _Page: TypeAlias = ConfigPage | MemberPage | LeasePage | ClaimPage
 _PAGING: Final[dict[type, tuple[type[_Page], attrgetter[Any], attrgetter[Any]]]] = {
@@ -97,8 +98,8 @@ _PAGING: Final[dict[type, tuple[type[_Page], attrgetter[Any], attrgetter[Any]]]]
 
 
 class Rows(msgspec.Struct, Generic[T], frozen=True):
-    """The rows of a list as of ``slot``; a list longer than a page is read page by page, and
-    ``slot`` is the one of the last."""
+    """The rows of a list, as of ``slot``. A long list is read page by page; then ``slot`` is that
+    of the last page."""
 
     slot: int
     rows: tuple[T, ...]
@@ -111,7 +112,7 @@ class Rows(msgspec.Struct, Generic[T], frozen=True):
 
 
 def done(outcome: Outcome) -> Done:
-    """What the metadata service made of a command. Raises :class:`Rejected`."""
+    """Decode the result of a metadata command. Raises :class:`Rejected`."""
     match _read(decode_result, outcome.body, "The command was carried out, but its result"):
         case Done() as result:
             return result
@@ -120,15 +121,15 @@ def done(outcome: Outcome) -> Done:
 
 
 class Client:
-    """The metadata service. Made by :func:`connect`.
+    """A client of the metadata service. Created by :func:`connect`.
 
     Every method raises Unavailable or NoQuorum (both: surely not done) and Rejected (with a
     reason). Writes also raise OutcomeUnknown (see :meth:`resolve`) and TooLarge.
 
-    With ``read="local"`` any voter answers, as of what it has applied, and the leader is spared
-    (``linearizable=False`` says the same). With ``at_least`` the answer is as of that slot or a
-    later one: :attr:`slot` of this client, so that it sees its own writes and never goes back, or
-    of another that has told it.
+    With ``read="local"`` (or ``linearizable=False``), any voter answers, as of the slot that it has
+    applied, which takes load off the leader. With ``at_least``, the answer is as of that slot or a
+    later one. Pass this client's :attr:`slot` to read your own writes and never go back in time, or
+    a slot that you got from another client.
     """
 
     def __init__(self, driver: Driver, keeper: LeaseKeeper) -> None:
@@ -137,21 +138,21 @@ class Client:
 
     @property
     def slot(self) -> int:
-        """The newest slot that a write of this client had, or that a read was as of."""
+        """The highest slot that a write or a read of this client has returned."""
         return self.driver.slot
 
     # --- the connection ---------------------------------------------------------------------
 
     @property
     def state(self) -> ConnectionState:
-        """Whether the leader answers, and what this client held is still there. From the first time
-        on that it is asked for, the client also watches the leader while it is idle."""
+        """Whether the leader answers, and whether this client still has its session and leases.
+        Once this has been read, the client also watches the leader while it is idle."""
         self._keeper.drop_overdue()
         return self.driver.state
 
     def states(self) -> States:
-        """The present state, and then each newer one, until the client is closed. Who is slow gets
-        the newest, and misses no LOST."""
+        """The current state, and then each new one, until the client is closed. A slow reader gets
+        the newest, but never misses a LOST."""
         self._keeper.drop_overdue()
         return self.driver.states()
 
@@ -160,8 +161,8 @@ class Client:
     async def put(
         self, key: str, value: str | bytes, *, lease: int = 0, deadline_s: float | None = None
     ) -> Done:
-        """Write ``value`` at ``key``; with ``lease`` the key goes when that ends. Rejected:
-        lease_not_found."""
+        """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends.
+        Rejected: lease_not_found."""
         if type(key) is str and type(value) is str and not lease:  # nothing is left to check
             return done(
                 await self.driver.submit(encode_command(rows.ConfigPut(key, value)), deadline_s)
@@ -177,8 +178,8 @@ class Client:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> ConfigEntry | None:
-        """The entry of ``key`` (its ``slot`` is its version), or None. A value that is not text in
-        UTF-8 has ``value`` None; ``raw`` has the bytes of any."""
+        """The entry of ``key`` (its ``slot`` is its version), or None. If the value is not UTF-8
+        text, ``value`` is None. ``raw`` always has the bytes."""
         reply, _ = await self._ask(ConfigGet(key), deadline_s, read, at_least, linearizable)
         assert reply is None or isinstance(reply, ConfigEntry), _odd(reply)
         return reply
@@ -195,9 +196,9 @@ class Client:
         *,
         deadline_s: float | None = None,
     ) -> Done:
-        """Write ``value`` (None: remove the key) if the version of ``key`` is ``expected_slot`` (0:
-        if it is absent). Rejected: cas_failed, whose ``slot`` is the version found; not_found if it
-        is to be removed and is absent as expected."""
+        """Compare and set: write ``value`` (None: remove the key) if the version of ``key`` is
+        ``expected_slot`` (0: if it is absent). Rejected: cas_failed, whose ``slot`` is the version
+        found; not_found if the key is to be removed and is absent as expected."""
         return await self.execute(cas_of(key, expected_slot, value), deadline_s=deadline_s)
 
     async def list(
@@ -209,7 +210,7 @@ class Client:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Rows[ConfigEntry]:
-        """All entries whose key begins with ``prefix``, by key."""
+        """All entries whose key begins with ``prefix``, sorted by key."""
         return await self._ask_pages(ConfigList(prefix), deadline_s, read, at_least, linearizable)
 
     async def wait_changed(
@@ -220,8 +221,8 @@ class Client:
         table: Literal["config", "member"] = "config",
         deadline_s: float | None = None,
     ) -> int:
-        """Wait until the version of ``key`` is not ``slot`` any more, and return it; 0 stands for a
-        key that is absent. At the deadline, return ``slot``. ``table``: "config", or "member" for
+        """Wait until the version of ``key`` differs from ``slot``, and return the new version (0:
+        the key is absent). At the deadline, return ``slot``. With ``table="member"``, ``key`` is
         the id of a member."""
         return await self.driver.changed(table, key, slot, deadline_s)
 
@@ -240,7 +241,7 @@ class Client:
         lease: int = 0,
         deadline_s: float | None = None,
     ) -> Done:
-        """A member joins; with ``lease`` it leaves when that ends. Rejected: exists,
+        """Add a member. With ``lease``, it leaves when that lease ends. Rejected: exists,
         lease_not_found."""
         command = MemberJoin(
             member, address, zone, weight, state, dict(attributes or {}), tokens, lease
@@ -260,14 +261,15 @@ class Client:
         lease: int | None = None,
         deadline_s: float | None = None,
     ) -> Done:
-        """Change what is not None of a member; ``attributes`` replaces all of them, an empty
-        ``address`` or ``zone`` removes it. Rejected: not_found, lease_not_found."""
+        """Change the fields of a member that are not given as None. ``attributes`` replaces all
+        attributes. An empty ``address`` or ``zone`` removes it. Rejected: not_found,
+        lease_not_found."""
         given = None if attributes is None else dict(attributes)
         command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
         return await self.execute(command, deadline_s=deadline_s)
 
     async def leave(self, member: str, *, deadline_s: float | None = None) -> Done:
-        """A member leaves. Rejected: not_found."""
+        """Remove a member. Rejected: not_found."""
         return await self.execute(MemberLeave(member), deadline_s=deadline_s)
 
     async def member(
@@ -292,7 +294,7 @@ class Client:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Rows[Member]:
-        """All members, by id."""
+        """All members, sorted by id."""
         return await self._ask_pages(MemberList(), deadline_s, read, at_least, linearizable)
 
     async def owner(
@@ -304,14 +306,15 @@ class Client:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Placement:
-        """The members that hold ``key`` on the ring, the owner first, and its token."""
+        """The members that hold ``key`` on the ring (the owner first), and the key's token."""
         reply, _ = await self._ask(RingOwner(key), deadline_s, read, at_least, linearizable)
         assert isinstance(reply, Placement), _odd(reply)
         return reply
 
     @property
     def plans(self) -> Plans:
-        """Changes of the ring in steps, so that data can move before its owners change."""
+        """Plans: step-by-step changes of the ring, so that data can move before its
+        owners change."""
         from trex_paxos.voters.client.plans import Plans
 
         return Plans(self)
@@ -323,11 +326,12 @@ class Client:
         *,
         deadline_s: float | None = None,
     ) -> None:
-        """Wait until all members that live and match ``where`` have applied ``slot``. The names in
-        ``where`` are those of attributes or fields. A member that is down, or leaves meanwhile, is
-        not waited for. Its listener, which has its name, says how far it is.
+        """Wait until all live members that match ``where`` have applied ``slot``. The keys of
+        ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped.
+        A member's progress is reported by the listener of the same name.
 
-        Raises Behind at the deadline (None: there is none)."""
+        Raises Behind at the deadline (None: no deadline).
+        """
         await wait_applied(self, slot, where, deadline_s=deadline_s)
 
     # --- leases -----------------------------------------------------------------------------
@@ -353,7 +357,7 @@ class Client:
         return reply
 
     async def leases(self, *, deadline_s: float | None = None) -> Rows[Lease]:
-        """All leases, by name."""
+        """All leases, sorted by id."""
         return await self._ask_pages(LeaseList(), deadline_s)
 
     @asynccontextmanager
@@ -361,7 +365,8 @@ class Client:
         self, ttl_ms: int, *, deadline_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
         """Hold a lease for the block: it is renewed meanwhile and revoked at the end. If the block
-        raises, or no voter can be reached then, it expires. Check ``held`` or wait for ``lost``."""
+        raises, or no voter can be reached at the end, the lease is left to expire. Check ``held``
+        or wait for ``lost``."""
         self._keeper.check_ttl(ttl_ms)
         sent_s = clock_s()
         granted = await self.grant(ttl_ms, deadline_s=deadline_s)
@@ -377,8 +382,9 @@ class Client:
     async def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
-        """Renew an existing lease for the block. ``sent_s`` is ``keeper.clock_s()`` just before it
-        was granted; without it, it is renewed now. Raises Fenced if it is gone."""
+        """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before its
+        grant was requested. Without that, the lease is renewed first. Raises Fenced if it is gone.
+        """
         if sent_s is None:
             sent_s = clock_s()
             if lease not in await self.driver.renew((lease,)):
@@ -391,11 +397,12 @@ class Client:
     def lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """Hold the lock ``name`` for the block. Who waits is served in the order of the requests.
+        """Hold the lock ``name`` for the block. Waiters get it in the order of their requests.
 
-        ``deadline_s`` bounds the wait (None: as long as it takes; 0: do not wait for others): then
-        NotGranted. If the lock is lost, the block is cancelled and ends with Fenced. It is free
-        again ``ttl_ms`` after its holder died."""
+        ``deadline_s`` limits the wait (None: no limit; 0: do not wait for other holders), after
+        which NotGranted is raised. If the lock is lost, the block is cancelled and ends with
+        Fenced. The lock is free again ``ttl_ms`` after its holder died.
+        """
         return hold(self, self._keeper, "lock", name, ttl_ms=ttl_ms, deadline_s=deadline_s)
 
     write_lock = lock
@@ -403,8 +410,8 @@ class Client:
     def read_lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """As :meth:`lock`, but all who ask for a read lock hold it together; a :meth:`write_lock`
-        of that name excludes them."""
+        """As :meth:`lock`, but shared with other readers. A :meth:`write_lock` of the same name
+        excludes them all."""
         return hold(
             self, self._keeper, "lock", name, shared=True, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
@@ -412,7 +419,8 @@ class Client:
     def semaphore(
         self, name: str, permits: int, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """As :meth:`lock`, for ``permits`` holders at once. All must name the same number."""
+        """As :meth:`lock`, for ``permits`` holders at once. All clients must pass the
+        same number."""
         return hold(
             self, self._keeper, "lock", name, permits=permits, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
@@ -425,28 +433,28 @@ class Client:
         ttl_ms: int = TTL_MS,
         deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """Stand for the election ``name``, and lead for the block. Otherwise as :meth:`lock`.
-        ``value`` is what :meth:`elections` shows to others, such as an address."""
+        """Run in the election ``name``, and lead for the block. Otherwise as :meth:`lock`.
+        ``value`` is what :meth:`elections` shows to other clients, such as an address."""
         return hold(
             self, self._keeper, "election", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
-        """``async with`` closes the barrier ``name`` for the block; its ``wait()`` waits until it
-        is open."""
+        """The barrier ``name``. ``async with`` closes it for the block, and its ``wait()`` waits
+        until it is open."""
         return Barrier(self, name, ttl_ms)
 
     def counter(self, name: str) -> Counter:
-        """The whole number at the configuration key ``name``: its ``add()`` and ``value()``."""
+        """The integer counter at the configuration key ``name``, with ``add()`` and ``value()``."""
         return Counter(self, name)
 
     async def locks(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
-        """Who holds, or waits for, the locks and semaphores whose name begins with ``prefix``: by
-        name, in the order in which they are served. ``token`` is 0 for who waits."""
+        """The holders and waiters of the locks and semaphores whose name begins with ``prefix``.
+        Sorted by name, then in the order in which they are served. A waiter's ``token`` is 0."""
         return await self._ask_pages(ClaimList("lock", prefix), deadline_s)
 
     async def elections(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
-        """As :meth:`locks`, for elections: who leads comes first."""
+        """As :meth:`locks`, for elections. The leader comes first."""
         return await self._ask_pages(ClaimList("election", prefix), deadline_s)
 
     # --- transactions -----------------------------------------------------------------------
@@ -459,12 +467,14 @@ class Client:
         otherwise: Iterable[Operation] = (),
         deadline_s: float | None = None,
     ) -> TxnDone:
-        """Do ``then`` if all of ``compare`` hold, else ``otherwise``: in one slot, all or nothing.
+        """Run ``then`` if all of ``compare`` hold, otherwise ``otherwise``: atomically, in one
+        slot.
 
-        Comparisons are made by the functions of ``trex_paxos.voters.when``, operations by those of
-        ``trex_paxos.voters.do``. An operation sees what those before it did. The result says
-        whether the comparisons ``held``, and has one of ``results`` for each operation done. If an
-        operation would be rejected, none is done: Rejected, whose ``detail`` names it.
+        Build comparisons with the functions of ``trex_paxos.voters.when``, and operations with
+        those of ``trex_paxos.voters.do``. An operation sees the effects of those before it. In the
+        result, ``held`` is whether the comparisons held, and ``results`` has an item for each
+        operation that ran. If any operation would be rejected, none is applied: this raises
+        Rejected, whose ``detail`` names the operation.
         """
         command = Txn(tuple(compare), tuple(then), tuple(otherwise))
         for name, parts, kinds, module in (
@@ -489,12 +499,12 @@ class Client:
         return done(await self.driver.submit(data, deadline_s))
 
     async def resolve(self, error: OutcomeUnknown, *, deadline_s: float | None = None) -> Done:
-        """The one result of a command after OutcomeUnknown. Raises ``error`` again if it is still
-        unknown."""
+        """Wait for the result of a command after OutcomeUnknown. Raises OutcomeUnknown again if it
+        is still unknown."""
         return done(await self.driver.resolve(error, deadline_s))
 
     async def status(self, voter: int, *, deadline_s: float | None = None) -> Status:
-        """What one voter reports."""
+        """The status of one voter."""
         return await self.driver.status(voter, deadline_s)
 
     async def hand_over(self, to: int = 0, *, deadline_s: float | None = None) -> int:
@@ -503,7 +513,7 @@ class Client:
 
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that the leader
-        knows). Returns the level it has then. Rejected: somebody could not follow; it says who."""
+        supports). Returns the resulting level. Rejected names the nodes that do not support it."""
         return await self.driver.raise_level(level, deadline_s)
 
     async def change_voters(
@@ -514,10 +524,9 @@ class Client:
         copied: Callable[[Copied], None] | None = None,
         deadline_s: float = CHANGE_S,
     ) -> Eras:
-        """Have the voters at ``add`` come (``HOST:PORT``, their client ports) and those of
-        ``remove`` go, all at once; see
-        :func:`trex_paxos.voters.client.change_voters.change_voters`. Returns who votes:
-        ``now.voters`` are their ids."""
+        """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in
+        ``remove``, in one change; see :func:`trex_paxos.voters.client.change_voters.change_voters`.
+        Returns the new eras: ``now.voters`` has the ids of the voters."""
         return await change_voters(self.driver, add, remove, copied, deadline_s)
 
     async def _ask(
@@ -560,8 +569,8 @@ class Client:
 
 
 def _encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:
-    """``message``, encoded. Raises ``TypeError``, with the name of the argument, for what no voter
-    could read."""
+    """Encode ``message``. Raises ``TypeError``, naming the argument, if no voter could
+    decode it."""
     data = encode(message)
     try:
         decode(data)
@@ -575,8 +584,8 @@ def _encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes],
 
 
 def _read(decode: Callable[[bytes], T], data: bytes, what: str) -> T:
-    """What ``data`` says. Raises :class:`TrexError`, which begins with ``what``, for the words of a
-    feature level that this program does not know."""
+    """Decode ``data``. If it uses a feature level that this program does not support, raises a
+    :class:`TrexError` whose message begins with ``what``."""
     try:
         return decode(data)
     except CommandError as error:
@@ -608,11 +617,11 @@ async def connect(
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> AsyncIterator[Client]:
-    """A client of ``cluster``: what ``read_cluster`` returned, a configuration, the path of a
-    cluster file, or None for the one that TREX_CONFIG names. ``credentials`` is the folder of its
-    certificate; without it, the one that TREX_CREDENTIALS names, or ``credentials/admin`` beside
-    the cluster file. Raises ConfigError; a cluster that is down is noticed at the first call.
-    """
+    """Open a client of ``cluster``: the result of ``read_cluster``, a configuration, the path of a
+    cluster file, or None for the file that TREX_CONFIG names. ``credentials`` is the folder of the
+    client's certificate. It defaults to the folder that TREX_CREDENTIALS names, or else
+    ``credentials/admin`` beside the cluster file. Raises ConfigError. A cluster that is down is
+    only noticed at the first call."""
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     driver = Driver(cluster, folder, deadline_s, in_flight_max)
     keeper = LeaseKeeper(driver)

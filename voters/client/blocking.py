@@ -1,4 +1,4 @@
-"""The client for programs with threads: the same methods, on an event loop in its own thread."""
+"""The client for threaded programs: the same methods, run on an event loop in its own thread."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.plans import BlockingPlans
 
 MAIN_ENDED_S: Final = 0.2
-"""Within so many seconds after the end of the main thread, iterations over states end."""
+"""Iterators over states end within this many seconds after the main thread has ended."""
 
 P = ParamSpec("P")
 A_co = TypeVar("A_co", covariant=True)
@@ -72,10 +72,10 @@ def blocking(
 
 
 class BlockingClient:
-    """The methods of :class:`Client` for programs with threads. Made by :func:`connect_blocking`.
+    """The methods of :class:`Client` for threaded programs. Created by :func:`connect_blocking`.
 
-    Any thread may call them. In a process that was forked after the client was made, it opens a
-    connection and a session of that process's own when it is first used there.
+    Any thread may call them. In a process that was forked after the client was created, the first
+    call opens a separate connection and session for that process.
     """
 
     def __init__(self, opener: Callable[[], AbstractAsyncContextManager[Client]]) -> None:
@@ -155,7 +155,7 @@ class BlockingClient:
 
     def states(self) -> Iterator[ConnectionState]:
         """As :meth:`Client.states`, for a thread of the program. It also ends when the main thread
-        has ended, so that it keeps no program alive."""
+        has ended, so that it does not keep the program alive."""
         return iter(()) if self._closed else _states(self._thread())
 
     put = blocking(Client.put)
@@ -186,8 +186,8 @@ class BlockingClient:
     locks = blocking(Client.locks)
     elections = blocking(Client.elections)
 
-    # The thread that holds one of these is not interrupted when it is lost: it asks ``ensure()``,
-    # and the end of its block raises Fenced.
+    # A thread is not interrupted when it loses one of these. It should call ``ensure()``, and
+    # the end of its block raises Fenced.
     lock = _blocking_block(Client.lock)
     write_lock = lock
     read_lock = _blocking_block(Client.read_lock)
@@ -212,7 +212,7 @@ class BlockingClient:
     def lease(
         self, ttl_ms: int, *, deadline_s: float | None = None
     ) -> AbstractContextManager[HeldLease]:
-        """As :meth:`Client.lease`. Ask ``held`` or ``ensure()`` of what it gives."""
+        """As :meth:`Client.lease`. Check ``held`` or call ``ensure()`` on the lease."""
         thread = self._thread()
         return thread.within(thread.value.lease(ttl_ms, deadline_s=deadline_s))
 
@@ -223,8 +223,8 @@ class BlockingClient:
 
 
 def _states(thread: LoopThread[Client]) -> Iterator[ConnectionState]:
-    """The states of the client in ``thread``. Nothing here keeps its :class:`BlockingClient`, which
-    is closed when nobody uses it any more."""
+    """The states of the client in ``thread``. This holds no reference to the
+    :class:`BlockingClient`, so that it can still be closed by garbage collection."""
     states: States | None = None
 
     async def newer() -> ConnectionState | None:

@@ -1,8 +1,8 @@
-"""Changing who votes, from the client's side: all that comes before the leader is asked.
+"""Changing the voters, on the client's side: the checks and waits before the leader is asked.
 
-A new voter says itself who it is. The change is proposed once it has copied the log, so that the
-cluster never counts on a voter that still has to catch up. Ended before that, nothing has happened;
-given again, what is done is not done twice.
+A new voter reports its own identity. The change is proposed only once that voter has copied the
+log, so that the cluster never depends on a voter that still has to catch up. An interruption before
+that changes nothing, and repeating the call does no step twice.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
 CHANGE_S: Final = 30.0
 """Default for how long a change may go without any progress, in seconds."""
 ANSWER_S: Final = 2.0
-"""How long one question to a new voter may take."""
+"""Deadline of one request to a new voter."""
 LOOK_S: Final = 0.2
-"""Between two looks at how far it is."""
+"""Interval at which a new voter's progress is polled."""
 SAY_S: Final = 1.0
-"""After so long it is said for whom a change waits."""
+"""After this time, the caller is notified that a new voter does not answer."""
 
 
 class Copied(msgspec.Struct, frozen=True):
-    """How far a new voter is: it has the slots up to ``slot``, and the leader those up to
-    ``of``. ``is_known``: its id had a seat before, on another disk."""
+    """The progress of a new voter: it has the slots up to ``slot``, and the leader those up to
+    ``of``. ``is_known`` is true if its id had a seat before, on another disk."""
 
     voter: int
     slot: int
@@ -61,13 +61,14 @@ async def change_voters(
     deadline_s: float = CHANGE_S,
     waits: Callable[[str], None] | None = None,
 ) -> Eras:
-    """Have the voters at ``add`` (``HOST:PORT``, their client ports) come and those of ``remove``
-    go, all at once. A voter whose id is in both gets another disk or machine. ``copied`` is called
-    with how far each new voter is, ``waits`` with why one that does not answer yet cannot be
-    reached. Returns who votes, once the new voters have fixed a slot.
+    """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in ``remove``,
+    in one change. A voter whose id is in both moves to another disk or machine. ``copied`` is
+    called with the progress of each new voter. ``waits`` is called with the reason why a new voter
+    cannot be reached yet. Returns the new eras, once the new voters have fixed a slot.
 
-    ``deadline_s`` is how long it may go without progress. Raises ConfigError, Rejected with what to
-    do first, Unavailable, NoQuorum, and OutcomeUnknown if the change may still come."""
+    ``deadline_s`` is the longest time without progress. Raises ConfigError, Rejected (with what to
+    do first), Unavailable, NoQuorum, and OutcomeUnknown if the change may still happen.
+    """
     places = [address_of(each) for each in add]
     gone = tuple(dict.fromkeys(remove))
     leader = await driver.find_leader(deadline_s)
@@ -79,14 +80,14 @@ async def change_voters(
     era = leader.eras.now
     new: dict[int, Status] = {}
     for place in places:
-        met = await _met(driver, place, deadline_s, waits)
+        met = await _new_voter(driver, place, deadline_s, waits)
         if met.voter in new:
             raise _refused(f"Two of the new voters are voter {met.voter}. Start one of them only")
         new[met.voter] = met
     vote = [voter for voter, met in new.items() if era.has(voter, met.incarnation)]
     if len(vote) == len(new) and not {*gone} - {*vote} & {*era.voters}:
         return leader.eras
-    if vote:  # a change is made as a whole, so this is no earlier one that is repeated
+    if vote:  # changes are atomic, so this cannot be a repeat of an earlier one
         raise _refused(
             f"Voter {vote[0]}, which is to come, votes already. Check its address, or leave it out"
         )
@@ -100,7 +101,7 @@ async def change_voters(
     if unknown := [voter for voter in gone if voter not in era.voters]:
         known = ", ".join(map(str, era.voters))
         raise _refused(f"There is no voter {unknown[0]}. The voters are {known}")
-    seats = await _learned(driver, new, set(era.voters), copied, deadline_s)
+    seats = await _caught_up(driver, new, set(era.voters), copied, deadline_s)
     while True:
         try:
             return await driver.change_seats(seats, gone, era.slot, deadline_s)
@@ -116,7 +117,7 @@ def _refused(why: str) -> Rejected:
 
 
 def _seat(status: Status) -> Seat:
-    assert status.seat is not None, "whoever has none was refused"
+    assert status.seat is not None, "a voter without a seat was refused"
     return status.seat
 
 
@@ -124,13 +125,14 @@ def _place(status: Status) -> str:
     return with_port(_seat(status).host, _seat(status).client_port)
 
 
-async def _met(
+async def _new_voter(
     driver: Driver,
     place: tuple[str, int],
     deadline_s: float,
     waits: Callable[[str], None] | None,
 ) -> Status:
-    """What the new voter at ``place`` says of itself, once it answers."""
+    """The status of the new voter at ``place``. Checks that it also answers at the address that it
+    reports."""
     met = await _status(driver, place, deadline_s, waits)
     if met.seat is None:
         raise _refused(
@@ -157,9 +159,9 @@ async def _status(
     deadline_s: float,
     waits: Callable[[str], None] | None = None,
 ) -> Status:
-    """What the voter at ``place`` reports, as soon as it does."""
+    """Poll the voter at ``place`` until it returns its status."""
     ends = anyio.current_time() + deadline_s
-    say_at = anyio.current_time() + SAY_S
+    report_at = anyio.current_time() + SAY_S
     while True:
         left_s = ends - anyio.current_time()
         try:
@@ -167,21 +169,21 @@ async def _status(
         except Unavailable as error:
             if left_s <= LOOK_S:
                 raise
-            if waits is not None and anyio.current_time() >= say_at:
+            if waits is not None and anyio.current_time() >= report_at:
                 waits(str(error))
                 waits = None
             await anyio.sleep(LOOK_S)
 
 
-async def _learned(
+async def _caught_up(
     driver: Driver,
     new: dict[int, Status],
     known: set[int],
     copied: Callable[[Copied], None] | None,
     deadline_s: float,
 ) -> list[tuple[Seat, int]]:
-    """Wait until each of ``new`` has copied the log, but for the newest ERA_SLOTS. Returns their
-    seats, and the newest slot of each."""
+    """Wait until each of ``new`` has copied the log, except at most the newest ERA_SLOTS. Returns
+    their seats, and the newest slot of each."""
     first, latest = new, dict(new)
     moved = dict.fromkeys(new, anyio.current_time())
     while True:
@@ -219,7 +221,7 @@ async def _learned(
 
 
 def _is_ready(first: Status, now: Status, leader: Status) -> bool:
-    """Whether a new voter is near enough to the leader, and surely holds the same log: it took more
-    of it since it was seen first, or it ends as the leader's does."""
+    """Whether a new voter is close enough to the leader, and surely holds the same log: it has
+    copied more since it was first seen, or its log ends where the leader's does."""
     same = now.fixed > first.fixed or now.fixed == leader.fixed
     return same and leader.fixed - now.fixed <= ERA_SLOTS

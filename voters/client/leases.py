@@ -1,10 +1,10 @@
-"""Leases that this client holds, and until when it can rely on them.
+"""The leases that a client holds: their renewal, and until when it can rely on them.
 
-One renewal covers all leases of a client. It is sent when a third of the shortest time to live is
-over. The client counts a lease's time from the moment it *sent* the request that was answered, less
-the cluster's ``lease_drift_ms``, on a clock that goes on while the machine sleeps. So the lease
-expires here before it can expire at the voters, which start to count later. Only an answer extends
-it.
+One renewal covers all leases of a client. It is sent when a third of the shortest time to live has
+passed. The client counts a lease's time from the moment it *sent* the request that was answered,
+less the cluster's ``lease_drift_ms``, on a clock that keeps running while the machine sleeps. So
+the lease expires here before it can expire at the voters, which start counting later. Only an
+answer extends it.
 """
 
 from __future__ import annotations
@@ -21,17 +21,18 @@ from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Fenced, TrexError
 
 RENEW_AT: Final = 1 / 3
-"""The part of its time to live after which a lease is renewed."""
+"""The fraction of its time to live after which a lease is renewed."""
 RETRY_AT: Final = 1 / 12
-"""The part of its time to live after which a failed renewal is tried again."""
+"""The fraction of its time to live after which a failed renewal is retried."""
 SLEPT_S: Final = 1.0
-"""How soon, in seconds, a lease is found to be over after the machine slept: the clock of the event
-loop stood still meanwhile."""
+"""Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
+machine sleeps, so a longer timer would notice an expiry late."""
 
 
 class HeldLease:
-    """A lease this client keeps alive. ``id`` is the slot of its grant and its fencing token;
-    ``lost`` is set as soon as the client cannot be sure of it any more."""
+    """A lease that this client keeps alive. ``id`` is the slot of its grant, and its fencing token.
+    The event ``lost`` is set as soon as the client can no longer be sure that it holds the lease.
+    """
 
     def __init__(self, lease: int, ttl_ms: int, sure_until_s: float) -> None:
         self.id: Final = lease
@@ -60,7 +61,7 @@ class HeldLease:
 
 
 class LeaseKeeper:
-    """Renews the leases of one client. Its :meth:`run` is the one task that does it."""
+    """Renews the leases of one client, in a single task: :meth:`run`."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -69,7 +70,8 @@ class LeaseKeeper:
         self._wake = anyio.Event()
 
     def check_ttl(self, ttl_ms: int) -> None:
-        """Raises ``ValueError`` for a time to live that the drift margin would eat up."""
+        """Raises ``ValueError`` if the time to live is no longer than the margin for
+        clock drift."""
         if ttl_ms / 1000 <= self._margin_s:
             raise ValueError(
                 f"a lease of {ttl_ms} ms is too short: it must be longer than the cluster's "
@@ -78,9 +80,9 @@ class LeaseKeeper:
 
     @asynccontextmanager
     async def keep(self, lease: int, ttl_ms: int, sent_s: float) -> AsyncIterator[HeldLease]:
-        """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` just before its
-        grant, or its last renewal, was asked for. If that took long, because there was no leader,
-        it is renewed first."""
+        """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` from just before
+        its grant or last renewal was requested. If that took long, because there was no leader, the
+        lease is renewed first."""
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
         self._extend(held, sent_s)
@@ -97,7 +99,7 @@ class LeaseKeeper:
             self._held.pop(lease, None)
 
     def drop_overdue(self) -> float:
-        """Lose each lease whose time is over by this client's clock, and return that."""
+        """Mark each lease as lost that has expired by this client's clock. Returns the time."""
         now_s = clock_s()
         for lease in list(self._held.values()):
             if now_s >= lease.sure_until_s:
@@ -105,7 +107,7 @@ class LeaseKeeper:
         return now_s
 
     async def run(self) -> None:
-        """Renew and watch, for ever."""
+        """Renew the leases and watch for their expiry, until cancelled."""
         while True:
             now_s = self.drop_overdue()
             if not self._held:
@@ -140,12 +142,12 @@ class LeaseKeeper:
             self._extend(lease, now_s)
 
     def _extend(self, lease: HeldLease, asked_s: float) -> None:
-        """``lease`` was granted or renewed, as asked for at ``asked_s``."""
+        """Record a successful grant or renewal of ``lease`` that was requested at ``asked_s``."""
         lease.sure_until_s = asked_s + lease.ttl_ms / 1000 - self._margin_s
         lease.renew_at_s = asked_s + lease.ttl_ms / 1000 * RENEW_AT
 
     def lose(self, lease: HeldLease) -> None:
-        """``lease`` is gone, or may be."""
+        """Record that ``lease`` is gone, or may be."""
         lease.lost.set()
         if self._held.pop(lease.id, None) is not None:  # else its block has ended
             self._driver.lose()

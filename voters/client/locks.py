@@ -1,13 +1,12 @@
 """Locks, read and write locks, semaphores and elections.
 
-A lock or an election is a *claim* on a lease of its own. The voters grant the claims of one name in
-the order in which they came, and the slot of the grant is the fencing token. Whatever ends the
-lease ends the claim, so nothing is left of a client that died, gave up, or never heard whether its
-claim arrived. Who waits sends nothing but the renewal of the leases of its client.
+A lock or an election is a *claim* that is bound to its own lease. The voters grant the claims on
+one name in order of arrival, and the slot of the grant is the fencing token. The claim ends with
+its lease, so nothing remains of a client that died, gave up, or never learned whether its claim
+arrived. A waiting client sends nothing but its lease renewals.
 
-The block is cancelled as soon as the client cannot be sure of its lock any more. A process that
-stood still finds out late: so whatever the lock protects should check the token, see
-:class:`TokenGuard`.
+The block is cancelled as soon as the client can no longer be sure of its lock. A paused process
+finds that out late, so the protected resource should check the token: see :class:`TokenGuard`.
 """
 
 from __future__ import annotations
@@ -35,15 +34,16 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 TTL_MS: Final = 10_000
-"""By default, a lock is free again so long after its holder died, in milliseconds."""
+"""Default time after its holder died until a lock is free again, in milliseconds."""
 RELEASE_S: Final = 1.0
-"""A block that is cancelled gives its release so many seconds; else the lease ends it."""
+"""Deadline, in seconds, of the release after a cancelled block. After it, the lease is left to
+expire."""
 
 
 class HeldClaim:
     """A lock that this client holds, or an election that it has won. ``token`` is the slot of the
-    grant: larger than that of each holder before. ``lost`` is set as soon as the client cannot be
-    sure of it any more."""
+    grant, and is larger than that of every earlier holder. The event ``lost`` is set as soon as the
+    client can no longer be sure that it holds the claim."""
 
     def __init__(self, name: str, token: int, lease: HeldLease) -> None:
         self.name: Final = name
@@ -58,7 +58,8 @@ class HeldClaim:
         return self._lease.held and not self._released
 
     def release(self) -> None:
-        """The block has ended: from now on it is not held, before anybody else can have it."""
+        """Mark it as no longer held. Called when the block ends, before another client
+        can get it."""
         self._released = True
 
     def ensure(self) -> int:
@@ -76,16 +77,16 @@ def _fenced(name: str) -> Fenced:
 
 
 class TokenGuard:
-    """Refuses who is no longer the holder: the resource that a lock protects remembers the highest
-    token it has seen. Keep ``highest`` with the resource if it outlives this process. Check and
-    write must not be separated: do both while no other write can come between."""
+    """A fencing check for the resource that a lock protects. It remembers the highest token that it
+    has seen, and refuses older holders. Store ``highest`` with the resource if that outlives this
+    process. The check and the write must be atomic: let no other write come between them."""
 
     def __init__(self, highest: int = 0) -> None:
         self.highest = highest
         self._lock = threading.Lock()
 
     def check(self, token: int) -> None:
-        """Let the holder with ``token`` pass. Raises :class:`Fenced` if a newer one was here."""
+        """Admit the holder of ``token``. Raises :class:`Fenced` if a newer token was seen."""
         with self._lock:
             if token < self.highest:
                 raise Fenced(
@@ -108,15 +109,15 @@ async def hold(
     ttl_ms: int = TTL_MS,
     deadline_s: float | None = None,
 ) -> AsyncIterator[HeldClaim]:
-    """Wait for a claim, and hold it for the block. The block is cancelled if it is lost, and ends
-    with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
+    """Wait for a claim, and hold it for the block. If the claim is lost, the block is cancelled and
+    ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
     keeper.check_ttl(ttl_ms)
     since = anyio.current_time()
     ends = since + deadline_s if deadline_s else float("inf")
 
     def call_s() -> float:
-        """The deadline of one command: at most that of the client, or nobody would notice that no
-        voter answers."""
+        """The deadline of one command. It is at most the client's default, so that an unreachable
+        cluster is noticed."""
         return min(client.driver.deadline_s, ends - anyio.current_time())
 
     while True:
@@ -125,7 +126,7 @@ async def hold(
         sent_s = clock_s()
         try:
             lease = (await client.grant(ttl_ms, deadline_s=call_s())).slot
-        except OutcomeUnknown as error:  # a lease that nobody renews ends by itself
+        except OutcomeUnknown as error:  # if it was granted, it expires unrenewed
             if anyio.current_time() >= ends:
                 raise _not_granted(name, since) from error
             raise
@@ -140,7 +141,7 @@ async def hold(
                     if error.reason == Reason.LEASE_NOT_FOUND:
                         continue
                     raise
-                except OutcomeUnknown as error:  # whatever came of it ends with the lease
+                except OutcomeUnknown as error:  # if it arrived, it ends with the lease
                     if anyio.current_time() >= ends:
                         raise _not_granted(name, since) from error
                     raise
@@ -179,8 +180,8 @@ def _not_granted(name: str, since: float) -> NotGranted:
 
 
 async def _granted(client: Client, claim: int, lease: HeldLease, deadline_s: float) -> int:
-    """Wait until ``claim`` is granted, and return its token; ``claim`` at the deadline, 0 if it
-    ended with its lease."""
+    """Wait until ``claim`` is granted, and return its token. Returns ``claim`` at the deadline, and
+    0 if the claim ended with its lease."""
     if deadline_s <= 0:
         return claim
     token = 0
@@ -199,7 +200,7 @@ async def _granted(client: Client, claim: int, lease: HeldLease, deadline_s: flo
 async def _watch(
     client: Client, keeper: LeaseKeeper, name: str, claim: int, token: int, lease: HeldLease
 ) -> None:
-    """Raise :class:`Fenced` as soon as the lease is lost, or somebody else has ended it."""
+    """Raise :class:`Fenced` as soon as the lease is lost, or another client has ended the claim."""
     async with anyio.create_task_group() as group:
 
         async def see_end() -> None:
@@ -213,11 +214,11 @@ async def _watch(
 
 
 async def _release(client: Client, name: str, lease: int, claim: int, deadline_s: float) -> None:
-    """End the lease, and with it the claim, whether that has arrived or not. Without an answer, or
-    the right to do so, it expires."""
+    """End the lease, and with it the claim, whether or not that has arrived. Without an answer, or
+    without permission, the lease is left to expire."""
     try:
         await client.revoke(lease, deadline_s=deadline_s)
-    except Unauthorized:  # of a writer with prefixes
+    except Unauthorized:  # a writer that is limited to prefixes may not revoke
         if claim:
             try:
                 await client.execute(ClaimEnd(claim, name), deadline_s=deadline_s)

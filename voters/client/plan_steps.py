@@ -1,7 +1,7 @@
-"""What each step of a plan writes, worked out from the ring and the plans as they are.
+"""The steps of a plan: what each one writes, computed from the current ring and plans.
 
-Every function that makes an :data:`Edit` refuses what would be too early or wrong, with what has to
-come first. ``plans`` carries the edits out.
+A function that returns an :data:`Edit` refuses a step that is too early or wrong, and explains what
+has to come first. ``plans`` carries the edits out.
 """
 
 from __future__ import annotations
@@ -53,28 +53,29 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 NEAR_MAX: Final = TXN_COMPARES_MAX - 8
-"""Most members of which one plan makes sure that they are still there when it is finished."""
+"""Maximum number of members whose existence is checked when a plan is finished."""
 ALL_MAX: Final = 256
-"""In a cluster of so many members, these are all."""
+"""In a cluster of up to this many members, all of them are checked."""
 NEAR: Final = 3
-"""In a larger one, these are the members that hold a range, so many next to them, and those of
-zones with no more members than that: so it notices if so many leave at that very moment."""
+"""In a larger cluster, the check covers the members that hold a range, this many next to them, and
+the members of zones no larger than this. So it notices if up to this many leave at that very
+moment."""
 MEMBERS_MAX: Final = TXN_ROWS_MAX - 2500
-"""Most members of a cluster with plans: whoever finishes one compares them all."""
+"""Maximum number of members in a cluster that uses plans. Finishing a plan compares them all."""
 
 Edit: TypeAlias = tuple[Plan, list[Compare], list[Operation]]
 """The plan after a step, what the step depends on, and what it writes."""
 
 
 class NotYetError(Rejected):
-    """Earlier steps of the plan come first, perhaps again."""
+    """An earlier step of the plan has to be done, or done again, first."""
 
     def __init__(self, why: str) -> None:
         super().__init__("refused", why)
 
 
 class InTheWayError(Rejected):
-    """The plan ``other`` has to end first."""
+    """The conflicting plan ``other`` has to end first."""
 
     def __init__(self, member: str, other: Plan) -> None:
         super().__init__(
@@ -85,11 +86,11 @@ class InTheWayError(Rejected):
         self.other = other
 
 
-# --- what there is -----------------------------------------------------------------------------
+# --- reading -----------------------------------------------------------------------------------
 
 
 class RingView(msgspec.Struct, frozen=True):
-    """The ring and its plans. What was written after ``slot`` may be missing."""
+    """The ring and its plans, as read by a client. Writes after ``slot`` may be missing."""
 
     slot: int
     ring: Ring
@@ -97,10 +98,10 @@ class RingView(msgspec.Struct, frozen=True):
     """The versions of the ring's settings."""
     members: Mapping[str, Member]
     members_slot: int
-    """As ``slot``, of members only: it is newer, since these are written often."""
+    """As ``slot``, for the members only. It is newer, since members are written often."""
     plans: Mapping[str, Plan]
     fetched: frozenset[str]
-    """The keys that say who has fetched its ranges."""
+    """The keys that record which members have fetched their ranges."""
 
     def plan(self, member: str) -> Plan:
         """The plan for ``member``. Raises Rejected if there is none."""
@@ -114,7 +115,7 @@ class RingView(msgspec.Struct, frozen=True):
         return tuple(each for each in plan.gainers if fetched_key(plan, each) not in self.fetched)
 
     def effect(self, plan: Plan) -> Effect:
-        """What the ring would do if ``plan`` were finished at once. Raises Rejected."""
+        """How the ring would change if ``plan`` were finished now. Raises Rejected."""
         try:
             return plan.effect(self.ring, self.members)
         except PlanError as error:
@@ -131,7 +132,7 @@ class RingView(msgspec.Struct, frozen=True):
 
 
 async def read_ring(client: Client) -> Ring:
-    """The ring as of now."""
+    """Read the current ring."""
     settings = await client.list(SETTING_PREFIX)
     return _ring(settings, await client.members())
 
@@ -144,15 +145,15 @@ def _ring(settings: Iterable[ConfigEntry], members: Iterable[Member]) -> Ring:
 
 
 def _places(members: Iterable[Member]) -> list[tuple[object, ...]]:
-    """What of the members the ring depends on."""
+    """The fields of the members that the ring depends on."""
     return [(each.id, each.state, each.weight, each.zone, each.tokens) for each in members]
 
 
 async def look(
     client: Client, deadline_s: float | None = None, before: RingView | None = None
 ) -> RingView:
-    """Read the ring and its plans. ``before`` was read earlier: if its ring is still the same, it
-    is not worked out again. Raises Rejected if a plan cannot be read."""
+    """Read the ring and its plans. The ring of ``before``, an earlier view, is reused if it is
+    unchanged. Raises Rejected if a plan cannot be read."""
     settings = await client.list(SETTING_PREFIX, deadline_s=deadline_s)
     plans = await client.list(PLAN_PREFIX, deadline_s=deadline_s)
     fetched = await client.list(FETCHED_PREFIX, deadline_s=deadline_s)
@@ -185,11 +186,11 @@ async def look(
 
 
 def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
-    """Write down what ``asked`` moves. A plan that is there is written again only if the ring has
-    changed past it. ``given`` is what a member that joins is to be."""
+    """The step that records which ranges ``asked`` moves. An existing plan is rewritten only if a
+    change of the ring has outdated it. ``given`` has the fields of a joining member."""
     member = asked.member
     known = view.plan(member) if asked.slot else view.plans.get(member)
-    if known is not None and _wish(known) != _wish(asked):
+    if known is not None and _requested(known) != _requested(asked):
         raise refused(
             f"There is another plan for {member}: {known.change}. Finish it, or cancel it: `trex "
             f"ring cancel {member}`"
@@ -227,8 +228,8 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
 
 
 def started(view: RingView, given: Plan | str) -> Plan | Edit:
-    """Have those that gain ranges fetch them, by the plan ``given``, or by that for a member as it
-    is now."""
+    """The step that lets the members that gain ranges fetch them. ``given`` is the plan, or the id
+    of a member for its current plan."""
     plan = _current(view, given if isinstance(given, str) else given.member)
     if plan.step == "started":
         return plan
@@ -243,8 +244,8 @@ def started(view: RingView, given: Plan | str) -> Plan | Edit:
 
 
 def finished(view: RingView, member: str) -> Edit:
-    """Change the ring, if it would still change as the plan says. (The comparison of all members
-    does not notice those that have gone.)"""
+    """The step that changes the ring, if the plan still moves the same ranges. (The comparison of
+    all members does not notice members that have left.)"""
     plan = _current(view, member)
     if plan.step != "started":
         raise NotYetError(f"Start the plan for {member} first: `trex ring start {member}`")
@@ -261,13 +262,13 @@ def finished(view: RingView, member: str) -> Edit:
         when.members(slot_max=view.members_slot),
         *(when.member(each, exists=True) for each in _near(view, plan)),
     ]
-    return plan, compare, [plan.last, *_gone(plan)]
+    return plan, compare, [plan.last, *_deletions(plan)]
 
 
 def cancelled(view: RingView, member: str) -> Edit:
-    """End the plan. A member that it made is removed."""
+    """The step that cancels the plan. If the plan added the member, it is removed."""
     plan, row = view.plan(member), view.members.get(member)
-    edits = _gone(plan)
+    edits = _deletions(plan)
     if plan.made_member and row is not None and row.state == "joining":
         edits.append(do.leave(member))
     return plan, [when.config(plan.key, slot=plan.slot), _same(member, row)], edits
@@ -288,19 +289,19 @@ def _near(view: RingView, plan: Plan) -> list[str]:
     zones: dict[str | None, list[str]] = {}
     for row in view.members.values():
         zones.setdefault(row.zone, []).append(row.id)
-    if len(zones) <= REPLICATION_FACTOR_MAX + NEAR:  # else some more or less change nothing
+    if len(zones) <= REPLICATION_FACTOR_MAX + NEAR:  # with more, a lost zone changes nothing
         near.update(each for zone in zones.values() if len(zone) <= NEAR for each in zone)
     return sorted(near)
 
 
-def _gone(plan: Plan) -> list[Operation]:
+def _deletions(plan: Plan) -> list[Operation]:
     return [do.delete(plan.key), do.delete_all(fetched_prefix(plan))]
 
 
 # --- members -----------------------------------------------------------------------------------
 
 
-def _wish(plan: Plan) -> tuple[object, ...]:
+def _requested(plan: Plan) -> tuple[object, ...]:
     return plan.change, plan.weight, plan.zone, plan.tokens
 
 
@@ -327,22 +328,22 @@ def _made(join: MemberJoin) -> Member:
 
 
 def _values(member: Member | None) -> Member | None:
-    """A member without what says when it was written, and on which lease it lives."""
+    """A member without its slots and its lease."""
     if member is None:
         return None
     return msgspec.structs.replace(member, lease=0, joined_slot=0, updated_slot=0)
 
 
-# --- what is refused ---------------------------------------------------------------------------
+# --- refusals ----------------------------------------------------------------------------------
 
 
 def refused(why: str) -> Rejected:
-    """The error for what cannot be done as things are."""
+    """The error for a step that is not possible in the current state."""
     return Rejected("refused", why)
 
 
 def _current(view: RingView, member: str) -> Plan:
-    """The plan for ``member``, if the ring would still change as it says."""
+    """The plan for ``member``. Raises Rejected if a change of the ring has outdated it."""
     plan = view.plan(member)
     if member not in view.members:
         raise Rejected("not_found", f"There is no member {member}. Cancel its plan")
@@ -357,7 +358,7 @@ def _current(view: RingView, member: str) -> Plan:
 def _checked(
     row: Member | None, asked: Plan, given: MemberUpdate | None, known: Plan | None
 ) -> Member:
-    """The member that the plan is for, if there can be such a plan."""
+    """The member that the plan is for. Raises Rejected if it cannot have such a plan."""
     member = asked.member
     if row is None:
         what = "Cancel its plan" if known is not None else "`trex members` lists them"
@@ -383,8 +384,8 @@ def _checked(
 
 
 def _check_others(view: RingView, member: str, effect: Effect) -> None:
-    """Refuse what depends on the same tokens as another plan. One that the ring has changed past
-    has to be prepared again, so it is in nobody's way."""
+    """Refuse a plan that depends on the same tokens as another. An outdated plan is no conflict,
+    since it has to be prepared again."""
     for other in view.plans.values():
         its = view.effect(other)
         if other.member != member and its.moves == other.moves and effect.meets(its):

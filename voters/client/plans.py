@@ -1,8 +1,8 @@
-"""The plans of the ring, for a client: each step is one transaction, which may be repeated.
+"""Plans of the ring, on the client's side. Each step is one transaction, and is safe to repeat.
 
-A step reads the ring and the plans, works out what is to be written (``plan_steps``), and writes it
-only if nothing that it depends on has changed meanwhile; else it looks again. So anybody may do it,
-and several at once.
+A step reads the ring and the plans, computes what to write (``plan_steps``), and writes it only if
+nothing that it depends on has changed meanwhile. Otherwise it reads again. So any client may run a
+step, and several may do so at once.
 """
 
 from __future__ import annotations
@@ -38,27 +38,28 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 LOOK_S: Final = 2.0
-"""While a plan waits for members, it is looked at so often whether anything else has changed."""
+"""While a plan waits for members, it checks for other changes at this interval."""
 WRITE_S_MIN: Final = 0.5
-"""An attempt that began in time may read and write a little later."""
+"""Minimum time for the read and the write of an attempt that began before the deadline."""
 
 
 class Plans:
-    """The plans of the ring: changes in steps, so that data can move before its owners change. Made
-    by :attr:`Client.plans`.
+    """The plans of the ring: step-by-step changes, so that data can move before its owners change.
+    Get it from :attr:`Client.plans`.
 
-    Each step returns the plan; its ``slot`` is the one of the step. A step that is done already is
-    not done again. Raises Rejected, which says what has to come first."""
+    Each step returns the plan, whose ``slot`` is that of the step. A step that is already done is
+    not repeated. A step that is not possible yet raises Rejected, with what has to come first.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def list(self, *, deadline_s: float | None = None) -> tuple[Plan, ...]:
-        """All plans, by member."""
+        """All plans, sorted by member."""
         return tuple((await look(self._client, deadline_s)).plans.values())
 
     async def waits_for(self, member: str, *, deadline_s: float | None = None) -> tuple[str, ...]:
-        """The members that still have to fetch ranges by the plan for ``member``."""
+        """The members that still have to fetch ranges for the plan of ``member``."""
         view = await look(self._client, deadline_s)
         return view.waits_for(view.plan(member))
 
@@ -77,9 +78,9 @@ class Plans:
         wait_s: float = 0.0,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Prepare that ``member`` gets ranges. If there is no such member, it joins, in the state
-        joining, with what is given here. ``wait_s`` is how long to wait for other plans that are in
-        the way."""
+        """Prepare a plan that gives ``member`` ranges. If there is no such member, it is added in
+        the state joining, with the given fields. ``wait_s`` is how long to wait for conflicting
+        plans to end."""
         given = do.update(
             member, address=address, zone=zone, weight=weight, attributes=attributes, tokens=tokens
         )
@@ -89,7 +90,8 @@ class Plans:
     async def leave(
         self, member: str, *, wait_s: float = 0.0, deadline_s: float | None = None
     ) -> Plan:
-        """Prepare that ``member`` leaves. It holds its ranges until the plan is finished."""
+        """Prepare a plan that removes ``member``. It keeps its ranges until the plan is
+        finished."""
         asked = Plan("leave", "prepared", (), member=member)
         return await self._prepare(asked, None, wait_s, deadline_s)
 
@@ -103,25 +105,25 @@ class Plans:
         wait_s: float = 0.0,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Prepare that ``member`` gets another weight or zone, or other tokens, given as for
-        :meth:`Client.update`."""
+        """Prepare a plan that changes the weight, zone or tokens of ``member``. They are given as
+        for :meth:`Client.update`."""
         if weight is None and zone is None and tokens is None:
             raise Rejected("invalid", f"Say what {member} is to get: weight, zone or tokens")
         asked = Plan("move", "prepared", (), weight, zone, tokens, member=member)
         return await self._prepare(asked, None, wait_s, deadline_s)
 
     async def start(self, plan: Plan | str, *, deadline_s: float | None = None) -> Plan:
-        """Have the members that gain ranges fetch them. Before that, wait until all that write have
-        applied the slot of ``plan``: then no write is missed. A plan that is named by its member is
-        taken as it is now."""
+        """Start the plan: the members that gain ranges now fetch them. First wait until all writers
+        have applied the slot of ``plan``, so that no write is missed. Given the id of a member,
+        this uses its current plan."""
         return await self._step(lambda view: started(view, plan), deadline_s)
 
     async def fetched(
         self, plan: Plan | str, *members: str, deadline_s: float | None = None
     ) -> bool:
-        """Say that ``members`` (none given: all that gain ranges) have fetched what ``plan`` moves
-        to them. A plan that is named by its member is taken as it is now. Returns False if the plan
-        has changed or ended meanwhile: then it does not matter any more."""
+        """Report that ``members`` (by default, all that gain ranges) have fetched the ranges that
+        ``plan`` moves to them. Given the id of a member, this uses its current plan. Returns False
+        if the plan has changed or ended meanwhile, which makes the report obsolete."""
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         if isinstance(plan, str):
@@ -139,13 +141,13 @@ class Plans:
         return result.held
 
     async def finish(self, member: str, *, deadline_s: float | None = None) -> Plan:
-        """Change the ring. Who loses ranges may delete them once all that read have applied the
-        slot of this step."""
+        """Change the ring. Members that lose ranges may delete them once all readers have applied
+        the slot of this step."""
         return await self._step(lambda view: finished(view, member), deadline_s)
 
     async def cancel(self, member: str, *, deadline_s: float | None = None) -> Plan:
-        """End the plan for ``member``. The ring stays as it is, and a member that the plan made is
-        removed."""
+        """Cancel the plan for ``member``. The ring stays as it is. If the plan added the member, it
+        is removed."""
         return await self._step(lambda view: cancelled(view, member), deadline_s)
 
     async def run(
@@ -156,25 +158,27 @@ class Plans:
         waits: Callable[[str], None] | None = None,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Take the plan for ``member`` through the steps that are left. In between, wait until the
-        members that match ``where`` have applied each step (see :meth:`Client.wait_applied`), and
-        until all that gain ranges have fetched them. ``waits`` is called with who is waited for.
+        """Run the remaining steps of the plan for ``member``. Between steps, wait until the members
+        that match ``where`` have applied each step (see :meth:`Client.wait_applied`), and until all
+        that gain ranges have fetched them. ``waits`` is called with a message that names the
+        members being waited for.
 
-        It may be interrupted; call it again to go on, from anywhere. At the deadline (None: there
-        is none) it raises :class:`Behind`, and the plan stays as it is."""
+        If it is interrupted, any client can call it again to continue. At the deadline (None: no
+        deadline) it raises :class:`Behind`, and the plan stays as it is.
+        """
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
 
-        said = ""
+        reported = ""
 
-        def say(what: str) -> None:
-            nonlocal said
-            if what != said and waits is not None:
+        def report(what: str) -> None:
+            nonlocal reported
+            if what != reported and waits is not None:
                 waits(what)
-            said = what
+            reported = what
 
         async def applied(plan: Plan) -> Plan:
             left_s = ends - anyio.current_time()
-            await wait_applied(self._client, plan.slot, where, deadline_s=left_s, waits=say)
+            await wait_applied(self._client, plan.slot, where, deadline_s=left_s, waits=report)
             return plan
 
         plan = (await look(self._client)).plan(member)
@@ -202,8 +206,8 @@ class Plans:
                         f"The lease of {member} has ended, and with it the plan: {member} has left "
                         "at once. Check that its ranges have enough copies"
                     ) from error
-                return await applied(msgspec.structs.replace(plan, slot=view.slot))  # by others
-            say(f"Waiting for {named(missing)} to fetch ranges")
+                return await applied(msgspec.structs.replace(plan, slot=view.slot))  # others did it
+            report(f"Waiting for {named(missing)} to fetch ranges")
             left_s = ends - anyio.current_time()
             if left_s <= 0:
                 raise Behind(
@@ -214,7 +218,7 @@ class Plans:
             with suppress(NoQuorum):
                 await self._client.wait_changed(key, 0, deadline_s=min(left_s, LOOK_S))
 
-    # --- how it is done ---------------------------------------------------------------------
+    # --- internals --------------------------------------------------------------------------
 
     async def _prepare(
         self, asked: Plan, given: MemberUpdate | None, wait_s: float, deadline_s: float | None
@@ -233,15 +237,16 @@ class Plans:
     async def _step(
         self, decide: Callable[[RingView], Plan | Edit], deadline_s: float | None = None
     ) -> Plan:
-        """Write what ``decide`` makes of the ring and its plans, unless it is done already."""
+        """Write the edit that ``decide`` computes from the ring and its plans, unless the step is
+        already done."""
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
-        said: Rejected | None = None
+        last_error: Rejected | None = None
         view: RingView | None = None
         while True:
             left_s = ends - anyio.current_time()
             if view is not None and left_s <= 0:
-                raise said or refused(
+                raise last_error or refused(
                     f"Others changed members or plans again and again for {given_s:g} s. Nothing "
                     "was written. Give it more time"
                 )
@@ -251,9 +256,9 @@ class Plans:
             try:
                 decided = decide(view)
             except Rejected as error:
-                if str(error) == str(said):
+                if str(error) == str(last_error):
                     raise
-                said = error  # what was read one after the other may not fit together
+                last_error = error  # the reads were not atomic, so they may be inconsistent
                 continue
             if isinstance(decided, Plan):
                 return decided
@@ -271,7 +276,7 @@ class Plans:
 
 
 class BlockingPlans:
-    """As :class:`Plans`, for programs with threads. Made by :attr:`BlockingClient.plans`."""
+    """As :class:`Plans`, for threaded programs. Get it from :attr:`BlockingClient.plans`."""
 
     def __init__(self, client: BlockingClient) -> None:
         self.client: Final = client

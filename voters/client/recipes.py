@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 
 class Barrier:
-    """Others wait while somebody holds it closed. ``async with`` closes it for the block. Several
-    clients can do so at once: it opens when the last of them has left, or died. It is the read lock
-    of that name. Made by :meth:`Client.barrier`."""
+    """A barrier that blocks :meth:`wait` while any client holds it closed. ``async with`` closes it
+    for the block. Several clients can do so at once: it opens when the last of them has left or
+    died. It is the read lock of the same name. Created by :meth:`Client.barrier`."""
 
     def __init__(self, client: Client, name: str, ttl_ms: int) -> None:
         self._client = client
@@ -42,7 +42,7 @@ class Barrier:
         await self._closed.pop().__aexit__(kind, error, traceback)
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
-        """Wait until nobody holds it closed. Raises :class:`NotGranted` at the deadline."""
+        """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
         while True:
             claims = await self._client.locks(self._name)
@@ -57,8 +57,8 @@ class Barrier:
 
 
 class Counter:
-    """A whole number that clients change together: the value of the configuration key of that name,
-    0 if it is absent. Made by :meth:`Client.counter`."""
+    """An integer that clients share: the value of the configuration key of the same name, or 0 if
+    that is absent. Created by :meth:`Client.counter`."""
 
     def __init__(self, client: Client, name: str) -> None:
         self._client = client
@@ -71,12 +71,13 @@ class Counter:
         return
 
     async def value(self, *, deadline_s: float | None = None) -> int:
-        """The number as of now."""
+        """The current value."""
         return (await self._read(deadline_s))[0]
 
     async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
-        """Add ``amount`` and return the new number. After OutcomeUnknown, ``client.resolve(error)``
-        tells whether it was added. Raises ``TypeError`` if ``amount`` is no whole number."""
+        """Add ``amount`` and return the new value. After OutcomeUnknown, use
+        ``client.resolve(error)`` to find out whether it was added. Raises ``TypeError`` if
+        ``amount`` is not an integer."""
         if type(amount) is not int:
             raise TypeError(f"a counter counts whole numbers, not {amount!r}")
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s

@@ -1,6 +1,7 @@
 """Waiting until members have applied a slot.
 
-A member's listener has its name, and reports to the voters now and then how far it is.
+A member's progress is that of the listener of the same name, which periodically reports it to the
+voters.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
 
 ASK_S: Final = 2.0
-"""How long the first voter is asked. Then the members are read again, and it is the next one's
-turn, for twice as long."""
+"""How long the request to the first voter waits. Then the members are read again, and the next
+voter is asked for twice as long."""
 ASK_S_MAX: Final = 8.0
-"""How long each is asked in the end."""
+"""The limit of that doubling."""
 ANSWER_S: Final = 1.0
-"""A voter that has not answered so long after that is left alone."""
+"""Extra time for a voter's answer after the wait. Then the next voter is tried."""
 ANSWER_S_MIN: Final = 0.2
-"""The same at the deadline."""
+"""The same when the deadline is reached."""
 PAUSE_S: Final = 0.2
 """Pause after an answer that came too early."""
 NAMES_SHOWN: Final = 5
-"""A message names so many members, and counts the others."""
+"""Maximum number of members that a message names. It counts the others."""
 
 _random = random.SystemRandom()
 
@@ -44,7 +45,8 @@ async def wait_applied(
     deadline_s: float | None = None,
     waits: Callable[[str], None] = lambda _: None,
 ) -> None:
-    """As :meth:`Client.wait_applied`. ``waits`` is called with who is behind."""
+    """As :meth:`Client.wait_applied`. ``waits`` is called with a message that names the members
+    that are behind."""
     if not isinstance(slot, int):
         raise TypeError(f"slot must be a whole number, not {slot!r:.100}")
     ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
@@ -85,8 +87,8 @@ async def wait_applied(
 async def _behind(
     client: Client, slot: int, names: tuple[str, ...], wait_s: float, ends: float, turn: int
 ) -> tuple[str, ...]:
-    """Those of ``names`` that are behind ``slot``, as a voter says. Each ``turn`` it is another
-    voter, since one may hear less than others."""
+    """Those of ``names`` that are behind ``slot``, according to one voter. Each ``turn`` asks
+    another voter, since one may miss reports that others receive."""
     voters = client.driver.cluster.voter_ids
     error: Unavailable | Rejected | None = None
     for number in range(len(voters)):
@@ -109,7 +111,7 @@ async def _behind(
 
 
 def _matching(members: Iterable[Member], where: Mapping[str, object]) -> list[Member]:
-    """The members that live and match. Raises Rejected for a name that none of them has."""
+    """The live members that match ``where``. Raises Rejected for a name that no member has."""
     rows = [(member, _values(member)) for member in members]
     for name in where:
         if rows and not any(name in values for _, values in rows):
@@ -133,7 +135,7 @@ def _values(member: Member) -> dict[str, str]:
 
 
 def named(members: Sequence[str]) -> str:
-    """The names of ``members``, at least one, for a message."""
+    """A list of ``members`` for a message. There must be at least one."""
     shown = list(members[:NAMES_SHOWN])
     if more := len(members) - len(shown):
         shown.append(f"{more} more")

@@ -1,6 +1,6 @@
-"""A connection from a client to one voter, and a single request to one.
+"""A client's connection to one voter, and single requests over a connection of their own.
 
-``driver`` decides which voter to visit, and what to do when a connection is lost.
+``dispatcher`` decides which voter to connect to, and what to do when a connection is lost.
 """
 
 from __future__ import annotations
@@ -53,23 +53,24 @@ from trex_paxos.voters.driver.errors import (
 NEVER_S: Final = 86_400.0
 """Longer than any deadline."""
 READ_BYTES: Final = 512 << 10
-"""Of a connection's buffer for reading. Without one the event loop allocates 256 KiB for each read,
-which glibc may map and unmap each time. It holds more than TLS takes from the socket at once: the
-rest would be lost when the connection ends."""
+"""Size of a connection's read buffer. Without one, the event loop allocates 256 KiB for each read,
+which glibc may map and unmap each time. It is larger than what TLS takes from the socket at once:
+any remainder would be lost when the connection ends."""
 OnReplies = Callable[[list[ClientReply], float], None]
-"""Takes replies, and the loop's time at which they came."""
+"""A callback for replies. It also gets the loop's time at which they arrived."""
 
 
-class _LinkLost(Exception):  # noqa: N818 - it says what happened
-    """The connection cannot be used any more; the message says why."""
+class _LinkLost(Exception):  # noqa: N818 - named after the event
+    """The connection can no longer be used. The message gives the reason."""
 
 
 class _Link(asyncio.BufferedProtocol):
-    """One connection to one voter: requests out, replies in. Raises :class:`_LinkLost` only.
+    """One connection to one voter: requests out, replies in. Raises only :class:`_LinkLost`.
 
-    It uses the event loop's own TLS: a stream of coroutines around that costs more than all else
-    here. Replies that were not taken yet are at most those of one turn of the loop. Who has many
-    requests under way gets them by :meth:`deliver_to`, without a task of its own in between."""
+    It uses the event loop's own TLS, because a coroutine-based stream on top would cost more than
+    everything else here. It buffers at most the replies of one turn of the loop. A user with many
+    requests in flight should call :meth:`deliver_to`, which avoids a task switch for replies.
+    """
 
     def __init__(self, cluster_id: bytes) -> None:
         self._loop = asyncio.get_running_loop()
@@ -79,7 +80,7 @@ class _Link(asyncio.BufferedProtocol):
         self._read = memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
         self._replies: list[ClientReply] = []
         self._lost = ""
-        """Why it cannot be used any more."""
+        """Why the connection can no longer be used; empty while it can."""
         self._reader: asyncio.Future[bool] | None = None
         self._drained = asyncio.Event()
         self._drained.set()
@@ -88,8 +89,8 @@ class _Link(asyncio.BufferedProtocol):
         self._on_writable: Callable[[], None] = lambda: None
 
     def deliver_to(self, on_replies: OnReplies, on_writable: Callable[[], None]) -> None:
-        """From now on ``on_replies`` is given the replies as they come, and :meth:`receive` none;
-        ``on_writable`` is called when there is room again for :meth:`write`."""
+        """Pass replies to ``on_replies`` as they arrive, instead of returning them from
+        :meth:`receive`. Call ``on_writable`` whenever the send buffer has space again."""
         self._on_replies, self._on_writable = on_replies, on_writable
         replies, self._replies = self._replies, []
         if replies:
@@ -147,7 +148,7 @@ class _Link(asyncio.BufferedProtocol):
         return session
 
     async def send(self, requests: list[ClientRequest]) -> None:
-        """Write ``requests`` as soon as there is room in the connection's buffer."""
+        """Write ``requests`` as soon as the send buffer has space."""
         await self._drained.wait()
         if self._lost:
             raise _LinkLost(self._lost)
@@ -159,7 +160,7 @@ class _Link(asyncio.BufferedProtocol):
         return self._drained.is_set() and not self._lost
 
     def write(self, requests: list[ClientRequest]) -> None:
-        """Write ``requests`` now. Requires that there is room."""
+        """Write ``requests`` now. Requires :attr:`is_writable`."""
         self._transport.write(b"".join(map(self._framer.frame, requests)))
 
     async def receive(self, timeout_s: float = NEVER_S) -> list[ClientReply] | None:
@@ -179,7 +180,7 @@ class _Link(asyncio.BufferedProtocol):
         return replies
 
     async def ask(self, request: ClientRequest) -> ClientReply:
-        """Send one request on a connection with no other and wait for its reply."""
+        """Send one request and wait for its reply. No other request may be in flight."""
         await self.send([request])
         while True:
             for reply in await self.receive() or ():
@@ -222,7 +223,7 @@ async def _connect_in_time(
         raise _LinkLost(f"no connection in {timeout_s:g} s") from error
     except AddressError as error:
         raise _LinkLost(str(error)) from error
-    except RuntimeError as error:  # a host name takes a thread, and an ending program starts none
+    except RuntimeError as error:  # resolving needs a thread, which cannot start during exit
         raise _LinkLost(f"no connection: {error}") from error
     except OSError as error:
         known = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
@@ -255,8 +256,8 @@ async def ask_voter(
     request: ClientRequest,
     deadline_s: float,
 ) -> Answer | Status | Outcome:
-    """Ask one voter of ``cluster``, leader or not. Raises :class:`Unavailable`, or what its refusal
-    means."""
+    """Send a request to one voter of ``cluster``, leader or not. Raises :class:`Unavailable`, or
+    the error for its refusal."""
     entry = cluster.voter(voter)
     return await _ask_at(entry, cluster.cluster_id_bytes, credentials, request, deadline_s)
 
@@ -268,8 +269,8 @@ async def _ask_at(
     request: ClientRequest,
     deadline_s: float,
 ) -> Answer | Status | Outcome:
-    """Ask the voter at ``entry``, leader or not; if its id is 0, whichever is there. Raises
-    :class:`Unavailable`, or what its refusal means."""
+    """Send a request to the voter at ``entry``, leader or not. With id 0, any voter at that address
+    is accepted. Raises :class:`Unavailable`, or the error for its refusal."""
     try:
         with anyio.fail_after(deadline_s):
             async with _linked(entry, cluster_id, credentials, deadline_s) as link:
@@ -299,7 +300,7 @@ def answer_of(reply: ClientReply) -> Answer:
 
 
 def _refused(refusal: Refusal) -> TrexError:
-    """What a refusal that is not tried again means to the caller."""
+    """The error for a refusal that is not retried."""
     match refusal.reason:
         case RefusalReason.TOO_LARGE:
             return TooLarge(refusal.detail)

@@ -1,7 +1,7 @@
-"""The state of a client's connection, and the iteration over its changes.
+"""The state of a client's connection, and an iterator over its changes.
 
-``driver`` and ``client.leases`` report here what happened. Nobody is called back: whoever wants to
-know waits in a task of their own, and one who is slow delays nobody.
+The driver and ``client.leases`` report events here. There are no callbacks: each reader waits in
+its own task, so a slow reader delays nothing else.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def clock_s() -> float:
-    """Seconds since some moment, the time the machine slept included."""
+    """A monotonic clock in seconds that keeps running while the machine sleeps."""
     return time.clock_gettime(_CLOCK)
 
 
 class ConnectionState(StrEnum):
-    """What a client knows of its connection to the cluster."""
+    """The state of a client's connection to the cluster."""
 
     CONNECTED = "CONNECTED"
     """The leader answers."""
     SUSPENDED = "SUSPENDED"
-    """No voter answers as the leader. Commands under way may still be applied, and the client still
-    has its session and the leases that it keeps."""
+    """No voter answers as the leader. Commands in flight may still be applied, and the client still
+    has its session and the leases that it renews."""
     LOST = "LOST"
-    """The session or a lease that the client keeps is gone, or the lease may have expired; or the
-    client is closed. After a loss it is CONNECTED as soon as the leader answers again."""
+    """The session is gone, a lease that the client renews is gone or may have expired, or the
+    client is closed. After a loss, the state is CONNECTED as soon as the leader answers again."""
 
 
 class StateRecord:
-    """The present state of one client and the number of its losses. An answer of the leader counts
-    for ``sure_s`` seconds."""
+    """The current state of one client, and the number of its losses. An answer from the leader is
+    valid for ``sure_s`` seconds."""
 
     def __init__(self, sure_s: float) -> None:
         self.now = ConnectionState.SUSPENDED
@@ -51,28 +51,28 @@ class StateRecord:
 
     @property
     def is_stale(self) -> bool:
-        """Whether it says CONNECTED of a leader that has not answered for too long."""
+        """Whether the state is CONNECTED although the leader's last answer is too old."""
         connected = self.now == ConnectionState.CONNECTED
         return connected and clock_s() - self._answered_s > self._sure_s
 
     def connected(self) -> None:
-        """A voter has just answered that it leads."""
+        """Record that a voter has just answered as the leader."""
         self._answered_s = clock_s()
         if self.now != ConnectionState.CONNECTED and not self.closed:
             self._set(ConnectionState.CONNECTED)
 
     def suspended(self) -> None:
-        """No voter answers as the leader. After a loss it stays LOST."""
+        """Record that no voter answers as the leader. A LOST state stays LOST."""
         if self.now == ConnectionState.CONNECTED:
             self._set(ConnectionState.SUSPENDED)
 
     def lost(self) -> None:
-        """The session or a lease is gone."""
+        """Record that the session or a lease is gone."""
         self.losses += 1
         self._set(ConnectionState.LOST)
 
     def close(self) -> None:
-        """The client has ended, and so do all iterations."""
+        """Record that the client is closed. This ends all iterators."""
         self.closed = True
         self._set(ConnectionState.LOST)
 
@@ -87,9 +87,9 @@ class StateRecord:
 
 
 class States(AsyncIterator[ConnectionState]):
-    """The present state, and then each newer one. A reader that is slow gets the newest, but after
-    a loss always LOST first. Ends when the client is closed. ``check`` raises where the client
-    cannot be used."""
+    """An iterator over the current state and each new one, until the client is closed. A slow
+    reader gets the newest state, but after a loss always LOST first. ``check`` raises if the client
+    cannot be used in this process."""
 
     def __init__(self, record: StateRecord, check: Callable[[], None]) -> None:
         self._record = record

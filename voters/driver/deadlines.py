@@ -37,12 +37,13 @@ class Pacing(msgspec.Struct, frozen=True):
 
 
 class Deadlines:
-    """Ends futures at their deadlines, with one timer for all: nearly none of them reaches its
-    deadline, and a timer for each is a tenth of what a write costs the client."""
+    """One timer for the deadlines of many futures. Few futures reach their deadline, and a timer
+    for each would be a tenth of the client's cost of a write."""
 
     def __init__(self) -> None:
         self.ends: Final[dict[asyncio.Future[None], float]] = {}
-        """By the loop's clock. Whoever adds a future removes it here when it is done."""
+        """The deadline of each future, by the loop's clock. The caller of :meth:`future` removes
+        the entry when the future is done."""
         self._due = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
@@ -51,7 +52,7 @@ class Deadlines:
         return asyncio.get_running_loop()  # a system call each time, before Python 3.12
 
     def future(self, ends: float) -> asyncio.Future[None]:
-        """One that is done at ``ends``, at the latest."""
+        """A new future that is done at ``ends`` at the latest."""
         future: asyncio.Future[None] = asyncio.Future(loop=self._loop)
         self.ends[future] = ends
         if ends < self._due:
@@ -77,27 +78,28 @@ class Deadlines:
 
 
 class OneShot(msgspec.Struct, eq=False):
-    """Happens once. Any number of tasks may wait for it, each for a time of its own.
+    """A one-shot event. Any number of tasks may wait for it, each with its own deadline.
 
-    An event of anyio and a deadline around it do the same, and cost a write as much as all the rest
-    that the client does for it."""
+    An anyio event inside a timeout does the same, but costs as much as everything else that the
+    client does for a write.
+    """
 
     _happened: bool = False
     _waiting: list[asyncio.Future[None]] = []
 
     def set(self) -> None:
-        """It happens now."""
+        """Set the event, and wake all waiters."""
         self._happened = True
         for future in self._waiting:
             if not future.done():
                 future.set_result(None)
 
     def is_set(self) -> bool:
-        """Whether it has happened."""
+        """Whether the event is set."""
         return self._happened
 
     async def wait(self, deadlines: Deadlines, ends: float) -> None:
-        """Wait until it has happened, or the loop's clock shows ``ends``."""
+        """Wait until the event is set, or the loop's clock reaches ``ends``."""
         if self._happened:
             return
         future = deadlines.future(ends)

@@ -5,7 +5,7 @@ Programs import them from :mod:`trex_paxos.voters`.
 
 from __future__ import annotations
 
-# ruff: noqa: N818 - the names of the error tree are the plan's
+# ruff: noqa: N818 - these names are public API
 from typing import TYPE_CHECKING, ClassVar
 
 if TYPE_CHECKING:
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 
 class TrexError(Exception):
-    """A request to the cluster failed, or may have failed. ``retry_safe``: whether it can be
-    repeated without the risk that it is done twice."""
+    """A request to the cluster failed, or may have failed. ``retry_safe`` is true if it can be
+    repeated without the risk of being applied twice."""
 
     retry_safe: ClassVar[bool] = False
 
@@ -26,15 +26,16 @@ class Unavailable(TrexError):
 
 
 class NoQuorum(TrexError):
-    """Voters answered, but none could lead or take the command by the deadline. It surely was
-    not proposed and never will be."""
+    """Voters answered, but none could lead or accept the command by the deadline. The command
+    surely was not proposed and never will be."""
 
     retry_safe = True
 
 
 class Rejected(TrexError):
-    """The cluster refused the request for good. ``reason`` is one word of a fixed vocabulary,
-    ``detail`` says more, ``slot`` is the version it was refused at (0: does not apply)."""
+    """The cluster definitely refused the request. ``reason`` is one word from a fixed vocabulary,
+    ``detail`` explains it, and ``slot`` is the version at which it was refused (0: not applicable).
+    """
 
     def __init__(self, reason: str, detail: str = "", slot: int = 0) -> None:
         found = f" (slot {slot})" if slot else ""
@@ -45,7 +46,7 @@ class Rejected(TrexError):
 
 
 class Failed(Rejected):
-    """The state machine raised an exception of class ``detail``; its state is as before."""
+    """The state machine raised an exception of class ``detail``. Its state is unchanged."""
 
     def __str__(self) -> str:
         return (
@@ -60,8 +61,8 @@ class TooLarge(TrexError):
 
 
 class Unauthorized(TrexError):
-    """The certificate in use does not allow it; the message names what is missing. Nothing was
-    proposed."""
+    """The client's certificate does not allow the request. The message names the missing
+    permission. Nothing was proposed."""
 
 
 class Compacted(TrexError):
@@ -74,13 +75,13 @@ class Fenced(TrexError):
 
 
 class NotGranted(TrexError, TimeoutError):
-    """Others held the lock, or the barrier, until the deadline. Nothing is left of the request."""
+    """Other clients held the lock or the barrier until the deadline. The request is withdrawn."""
 
     retry_safe = True
 
 
 class Behind(TrexError, TimeoutError):
-    """At the deadline, ``members`` had not applied the slot, or not fetched their ranges."""
+    """At the deadline, ``members`` had not applied the slot, or had not fetched their ranges."""
 
     retry_safe = True
 
@@ -90,9 +91,9 @@ class Behind(TrexError, TimeoutError):
 
 
 class OutcomeUnknown(TrexError):
-    """The command was sent and may be applied, now or later. Repeating it could apply it twice;
-    ``await driver.resolve(error)`` waits for its one result. ``summary`` is the message without the
-    advice to a program."""
+    """The command was sent and may be applied, now or later. Repeating it could apply it twice: use
+    ``await driver.resolve(error)`` to wait for its result. ``summary`` is the message without the
+    advice for programmers."""
 
     def __init__(self, summary: str, token: Ticket, advice: str) -> None:
         super().__init__(f"{summary}; {advice}")

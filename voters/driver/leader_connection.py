@@ -273,7 +273,7 @@ class LeaderConnection:
         if type(reply) is not Outcome and not isinstance(reply, Refusal):
             return None  # its caller gave up
         expired = self._pipeline.expired
-        bounced = not self._pipeline.heard(reply)
+        bounced = not self._pipeline.receive(reply)
         if self._pipeline.expired != expired:
             self._contact.states.lost()
             self.confirm_leader()

@@ -1,8 +1,8 @@
-"""Local reads: any voter answers them, as of what it has applied.
+"""Local reads: any voter answers them, as of the slot that it has applied.
 
-They have a connection of their own, to a voter drawn at random: so the reads of many clients are
-spread over the voters. Many are under way on it at once. If that voter is lost or silent, all are
-asked again at the next.
+They use their own connection, to a randomly chosen voter, which spreads the reads of many clients
+over the voters. Many reads can be in flight at once. If that voter is lost or silent, all are sent
+again to the next one.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.driver.pipeline import FINAL
 
 KEEP_S: Final = 30.0
-"""The connection is closed when nothing was read for so long, in seconds."""
+"""The connection is closed after this many seconds without a read."""
 PAUSE_S: Final = 0.05
-"""After all voters were tried, in seconds."""
+"""Pause after all voters were tried, in seconds."""
 
 
 @dataclass(slots=True, eq=False)
@@ -34,9 +34,9 @@ class _LocalRead:
 
 
 class LocalReads:
-    """``places`` says where voters are, in the order to be tried. ``linked`` connects to one and
-    asks its status; it raises ``_LinkLost``. A voter is given up when it owes an answer and has
-    sent nothing for ``silence_s``."""
+    """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
+    ``linked`` connects to one and gets its status, or raises ``_LinkLost``. A voter counts as lost
+    if an answer is due and it sends nothing for ``silence_s``."""
 
     def __init__(
         self,
@@ -48,24 +48,24 @@ class LocalReads:
         self._linked = linked
         self._silence_s = silence_s
         self._reads: dict[int, _LocalRead] = {}
-        self._asked = 0
+        self._last_id = 0
         self._link: _Link | None = None
-        self._owes = False
-        """Whether something was asked on it since it answered last."""
+        self._answer_due = False
+        """Whether a read was sent since the voter last answered."""
         self._wake = anyio.Event()
         self._trouble = "no voter was asked yet"
 
     async def ask(self, question: bytes, deadline_s: float) -> Answer:
-        """The answer of some voter. Raises Unavailable, or what its refusal means."""
-        self._owes = True
-        self._asked += 1
-        read = self._reads[self._asked] = _LocalRead(Query(self._asked, question, False))
+        """Query any voter. Raises Unavailable, or the error for its refusal."""
+        self._answer_due = True
+        self._last_id += 1
+        read = self._reads[self._last_id] = _LocalRead(Query(self._last_id, question, False))
         try:
             with anyio.move_on_after(deadline_s):
                 if self._link is None:
                     self._wake.set()
                 else:
-                    with suppress(_LinkLost):  # then it is asked elsewhere
+                    with suppress(_LinkLost):  # then it goes to the next voter
                         await self._link.send([read.query])
                 await read.done.wait()
         finally:
@@ -81,7 +81,7 @@ class LocalReads:
         return answer_of(read.reply)
 
     def close(self) -> None:
-        """Nobody is answered any more."""
+        """End all waiting reads without an answer."""
         self._trouble = "the client was closed"
         for read in self._reads.values():
             read.done.set()
@@ -108,20 +108,20 @@ class LocalReads:
                 await anyio.sleep(PAUSE_S)
 
     async def _serve(self, link: _Link) -> None:
-        """Take answers until nobody has read for a while."""
+        """Receive answers until there has been no read for KEEP_S."""
         self._link = link
         waiting: list[ClientRequest] = [read.query for read in self._reads.values()]
         if waiting:
             await link.send(waiting)
-        self._owes, idle_s = bool(waiting), 0.0
+        self._answer_due, idle_s = bool(waiting), 0.0
         while idle_s < KEEP_S:
-            owed = self._owes
+            was_due = self._answer_due
             replies = await link.receive(self._silence_s)
             if replies is not None:
                 for reply in replies:
                     self._take(reply)
-                self._owes, idle_s = bool(self._reads), 0.0
-            elif owed:
+                self._answer_due, idle_s = bool(self._reads), 0.0
+            elif was_due:
                 raise _LinkLost(f"it has sent nothing for {self._silence_s:.1f} s")
             else:
                 idle_s += self._silence_s

@@ -1,22 +1,22 @@
-"""Exactly once, in order: which command of a session is sent, sent again or replaced, and when.
+"""Exactly-once, ordered commands: which command of a session is sent, resent or replaced, and when.
 
-It decides what a client may claim about a command: done, surely not proposed, or unknown. It has no
-socket, clock or task (those are in ``driver`` and ``connection``).
+The pipeline decides what a client may claim about a command: done, surely not proposed, or unknown.
+It uses no socket, clock or task.
 
 Rules, each tested in tests/voters/driver/test_pipeline.py:
 
-1. A sequence is given when a command is first sent, ascending; one that was never sent uses none.
-2. A copy that was *surely not proposed* (refused so, or fixed behind a gap) stops everything from
-   its sequence on, and all of that is sent again in order (go-back-N): first one alone, then with
-   each answer twice as many at once (slow start), so that a busy leader is not flooded.
+1. A command gets the next sequence number when it is first sent. An unsent command uses none.
+2. If a copy was *surely not proposed* (refused, or fixed behind a gap), that command and all later
+   ones are sent again in order (go-back-N). First one is sent alone, and each answer doubles the
+   number in flight (slow start), so that a busy leader is not flooded.
 3. When a connection ends, each unanswered command is sent again in order under the same
-   (session, sequence); a result may come from any copy.
-4. A command given up without a copy that could still be applied becomes a SKIP of its sequence,
-   so that later ones are not blocked; with such a copy it stays as it is, its outcome unknown.
-5. An expired session ends a command whose earlier copy may have been applied as unknown; all
+   (session, sequence). The result may come from any copy.
+4. If a command is given up and no copy of it can still be applied, a SKIP takes its sequence, so
+   that later commands are not blocked. If a copy can, it stays as it is, with an unknown outcome.
+5. When a session expires, a command whose earlier copy may have been applied ends as unknown. All
    others move, in order, to a new session.
-6. In a *pinned* session (an import's) rule 4 makes no SKIP and rule 5 moves nothing: a sequence
-   belongs to its command for ever.
+6. In a *pinned* session (used by imports), rule 4 makes no SKIP and rule 5 moves nothing: a
+   sequence belongs to its command for ever.
 """
 
 from __future__ import annotations
@@ -52,23 +52,23 @@ SURELY_NOT_PROPOSED: Final = frozenset(
 FINAL: Final = frozenset(
     {RefusalReason.TOO_LARGE, RefusalReason.MALFORMED, RefusalReason.UNAUTHORIZED}
 )
-"""Reasons that would be the same at any voter and at any time."""
+"""Reasons of a refusal that would be the same at any voter and at any time."""
 
 COPIES_MAX: Final = 1 << 20
-"""No limit to the copies in flight but the number of commands."""
+"""The limit on copies in flight outside slow start: in effect, none."""
 
 
-def _nobody(call: Call) -> None:
-    """No caller waits."""
+def _no_callback(call: Call) -> None:
+    """The callback of a call that has no caller."""
 
 
 class Call(msgspec.Struct, eq=False):
-    """One command on its way. ``end`` is set once, with the reply that settled it; ``copies``
-    counts the copies sent without a definite "no": above 0 it may be applied."""
+    """One command in progress. ``end`` is set once, to the reply that settled it. ``copies`` counts
+    the copies that were sent and not definitely refused: above 0, the command may be applied."""
 
     kind: int
     command: bytes
-    on_end: Callable[[Call], None] = _nobody
+    on_end: Callable[[Call], None] = _no_callback
     session: int = 0
     sequence: int = 0
     id: int = 0
@@ -78,7 +78,7 @@ class Call(msgspec.Struct, eq=False):
 
     @property
     def place(self) -> tuple[int, int]:
-        """Where it belongs in the order of all commands."""
+        """Its position in the order of all commands."""
         return (self.session, self.sequence)
 
 
@@ -92,13 +92,13 @@ class Ticket(msgspec.Struct, eq=False):
 
 
 class Pipeline:
-    """The commands of one client between being asked for and being answered."""
+    """The commands of one client, from their submission to their answer."""
 
     def __init__(self, session: int = 0, next_sequence: int = 1) -> None:
         self.session = session
         self.pinned = session != 0
         self.expired = 0
-        """The newest of its sessions that the cluster had dropped; 0: none."""
+        """The newest of this client's sessions that has expired; 0 if none has."""
         self._next = next_sequence
         self._open_id = 0
         self._last_id = 0
@@ -106,18 +106,18 @@ class Pipeline:
         self._pending: dict[int, Call] = {}
         self._leftover: list[Call] = []
         self._ready: deque[Call] = deque()
-        self._flying: dict[int, Call] = {}
+        self._copies: dict[int, Call] = {}
         self._limit = COPIES_MAX
 
-    # --- what the driver asks ----------------------------------------------------------------
+    # --- commands ----------------------------------------------------------------------------
 
     def add(self, call: Call) -> None:
-        """Take a command; it is sent after all taken before it."""
+        """Queue a command behind all earlier ones."""
         self._queue.append(call)
 
     def give_up(self, call: Call) -> bool:
-        """No caller waits for ``call`` any more. Returns whether it surely is never proposed. If it
-        may be, it goes on, and ``call.end`` may still be set."""
+        """Record that no caller waits for ``call`` any more. Returns whether it surely will never
+        be proposed. Otherwise it goes on, and ``call.end`` may still be set."""
         assert call.end is None, "an answered command is not given up"
         call.given_up = True
         if call.sequence == 0:
@@ -132,7 +132,7 @@ class Pipeline:
         """Whether something waits to be sent or answered."""
         return bool(
             self._ready
-            or self._flying
+            or self._copies
             or self._pending
             or self._leftover
             or any(not call.given_up for call in self._queue)
@@ -146,24 +146,24 @@ class Pipeline:
     @property
     def in_flight(self) -> int:
         """Copies sent on this connection and not answered yet."""
-        return len(self._flying) + (1 if self._open_id else 0)
+        return len(self._copies) + (1 if self._open_id else 0)
 
     def new_id(self) -> int:
-        """A request id that no reply on any connection of this client can confuse."""
+        """A request id that is unique across all connections of this client."""
         self._last_id += 1
         return self._last_id
 
-    # --- what it sends ----------------------------------------------------------------------
+    # --- sending ----------------------------------------------------------------------------
 
     def outgoing(self, bytes_max: int) -> list[Submit]:
-        """What is to be written now, in this order; about ``bytes_max`` bytes of commands."""
+        """The requests to write now, in order: about ``bytes_max`` bytes of commands at most."""
         out: list[Submit] = []
-        room = bytes_max
-        while self._ready and room > 0 and self.in_flight < self._limit:
+        bytes_left = bytes_max
+        while self._ready and bytes_left > 0 and self.in_flight < self._limit:
             call = self._ready.popleft()
             if call.end is None:
                 out.append(self._copy(call))
-                room -= len(call.command) + 64
+                bytes_left -= len(call.command) + 64
         if self._ready:
             return out
         while self._queue and self._queue[0].given_up:
@@ -173,7 +173,7 @@ class Pipeline:
                 self._open_id = self.new_id()
                 out.append(Submit(self._open_id, Kind.OPEN, 0, 0, 0, b""))
             return out
-        while self._queue and room > 0 and self.in_flight < self._limit:
+        while self._queue and bytes_left > 0 and self.in_flight < self._limit:
             call = self._queue.popleft()
             if call.given_up:
                 continue
@@ -181,13 +181,14 @@ class Pipeline:
             self._next += 1
             self._pending[call.sequence] = call
             out.append(self._copy(call))
-            room -= len(call.command) + 64
+            bytes_left -= len(call.command) + 64
         return out
 
-    # --- what it receives -------------------------------------------------------------------
+    # --- receiving --------------------------------------------------------------------------
 
-    def heard(self, reply: Outcome | Refusal) -> bool:
-        """Take a reply. Returns False when a copy bounced: pause before the next outgoing()."""
+    def receive(self, reply: Outcome | Refusal) -> bool:
+        """Handle a reply. Returns False if a copy bounced: then pause before the next
+        outgoing()."""
         if reply.id == self._open_id:
             self._open_id = 0
             if isinstance(reply, Refusal):
@@ -201,7 +202,7 @@ class Pipeline:
                 return False
             self.session, self._next = reply.slot, 1
             return True
-        call = self._flying.pop(reply.id, None)
+        call = self._copies.pop(reply.id, None)
         if call is None or call.end is not None:
             return True
         if not isinstance(reply, Outcome):
@@ -220,13 +221,13 @@ class Pipeline:
         return True
 
     def cut(self) -> None:
-        """The connection ended: all that is unanswered goes again, in order."""
-        self._flying.clear()
+        """Record that the connection ended. All unanswered commands are sent again, in order."""
+        self._copies.clear()
         self._open_id = 0
         self._limit = COPIES_MAX
         self._again(self._waiting())
 
-    # --- inside -----------------------------------------------------------------------------
+    # --- internals --------------------------------------------------------------------------
 
     def _waiting(self) -> list[Call]:
         return [*self._leftover, *self._pending.values()]
@@ -242,7 +243,7 @@ class Pipeline:
     def _copy(self, call: Call) -> Submit:
         call.id = self.new_id()
         call.copies += 1
-        self._flying[call.id] = call
+        self._copies[call.id] = call
         unanswered = self._unanswered(call)
         return Submit(call.id, call.kind, call.session, call.sequence, unanswered, call.command)
 
@@ -268,7 +269,7 @@ class Pipeline:
         if refusal.reason in SURELY_NOT_PROPOSED:
             call.copies -= 1
         if refusal.reason in FINAL and call.copies == 0:
-            if call.kind == Kind.SKIP:  # not even that may be said: nothing behind it will be
+            if call.kind == Kind.SKIP:  # even a SKIP is refused, and so will all behind it be
                 self._forget(call)
             elif not self.pinned:
                 self._fill(call)
@@ -308,7 +309,7 @@ class Pipeline:
         gone = set(map(id, moved))
         self._leftover = [other for other in self._leftover if id(other) not in gone]
         self._ready = deque(other for other in self._ready if id(other) not in gone)
-        self._flying = {key: other for key, other in self._flying.items() if id(other) not in gone}
+        self._copies = {key: other for key, other in self._copies.items() if id(other) not in gone}
         for other in reversed(moved):
             other.copies = 0
             if other.given_up or other.kind == Kind.SKIP:

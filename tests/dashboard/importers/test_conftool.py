@@ -1,4 +1,5 @@
-"""The history of conftool: each commit once, whole, and only on what it expects."""
+"""Importing a conftool history: each commit is applied once, atomically, and only to the state that
+it expects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recorded clusters: each row once, in order, whatever is interrupted when."""
+"""Importing machine events: each row is applied once and in order, despite any interruption."""
 
 from __future__ import annotations
 

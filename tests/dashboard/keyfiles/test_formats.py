@@ -1,4 +1,5 @@
-"""Files of configuration keys: what is written reads as it was, in every format and editor."""
+"""Files of configuration keys: what is written is read back unchanged, in every format and
+encoding."""
 
 from __future__ import annotations
 

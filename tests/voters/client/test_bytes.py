@@ -1,4 +1,4 @@
-"""Values that are not text, as a program writes and reads them."""
+"""Binary values, as a program writes and reads them."""
 
 from __future__ import annotations
 

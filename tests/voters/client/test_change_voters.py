@@ -1,4 +1,4 @@
-"""Voters that change: how a client finds those of today, and how it asks for others."""
+"""Changing voters: how a client finds the current ones, and how it requests a change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Locks and elections with real voters: who holds them, when, and what is left afterwards."""
+"""Locks and elections with real voters: their holders, their order, and the clean-up afterwards."""
 
 from __future__ import annotations
 

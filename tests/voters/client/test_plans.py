@@ -1,4 +1,4 @@
-"""Plans of the ring: many people and nodes at once, and what is refused."""
+"""Plans of the ring: concurrent operators and nodes, and refused steps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""A store on a real cluster: its nodes join, leave and move at once, and whoever drives it dies."""
+"""Plans on a real cluster: a store's nodes join, leave and move concurrently, and the processes
+that run the plans die."""
 
 from __future__ import annotations
 

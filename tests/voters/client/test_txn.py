@@ -1,4 +1,4 @@
-"""``client.txn`` and what its parts are made with."""
+"""``client.txn``, and the functions that build its comparisons and operations."""
 
 from __future__ import annotations
 

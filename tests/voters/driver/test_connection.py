@@ -1,4 +1,4 @@
-"""A client's connection gives every reply that came before its end."""
+"""A client's connection delivers every reply that arrived before it ended."""
 
 from __future__ import annotations
 

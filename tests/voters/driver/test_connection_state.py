@@ -1,4 +1,4 @@
-"""What a client says of its connection: CONNECTED, SUSPENDED or LOST, and what causes each."""
+"""The state of a client's connection (CONNECTED, SUSPENDED or LOST), and what causes each."""
 
 from __future__ import annotations
 

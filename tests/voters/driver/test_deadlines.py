@@ -1,4 +1,4 @@
-"""What happens once, and who waits for it."""
+"""One-shot events, and the deadlines of their waiters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads that spare the leader: any voter answers, and a client never has to go back in time."""
+"""Local reads: any voter answers, and a client can avoid reading older state than it has seen."""
 
 from __future__ import annotations
 
