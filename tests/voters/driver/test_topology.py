@@ -17,9 +17,9 @@ async def fake():
         yield cluster
 
 
-def test_newer_eras_replace_the_voters_and_older_ones_are_ignored(fake):
+async def test_newer_eras_replace_the_voters_and_older_ones_are_ignored(fake):
     topology = Topology(fake.config)
-    assert topology.eras is None and topology.cluster is fake.config
+    assert topology.eras is None and topology.cluster == fake.config
     fake.vote(1, 2, 3)
     old = fake.status(1, 1)
     fake.vote(1, 2, 4, number=1)
@@ -29,14 +29,14 @@ def test_newer_eras_replace_the_voters_and_older_ones_are_ignored(fake):
     assert [place.id for place in topology.places] == [1, 2, 4, 3], "the file's come last"
 
 
-def test_the_level_never_falls(fake):
+async def test_the_level_never_falls(fake):
     topology = Topology(fake.config)
     for level in (3, 1):
         topology.update(replace(fake.status(1, 1), level=level))
         assert topology.level == 3
 
 
-def test_an_avoided_address_gives_way_to_the_next_one_for_a_while(fake):
+async def test_an_avoided_address_gives_way_to_the_next_one_for_a_while(fake):
     listed = replace(fake.config.voter(1), client_port=9)
     topology = Topology(replace(fake.config, voters=(listed, *fake.config.voters[1:])))
     fake.vote(1, 2, 3)
@@ -51,7 +51,7 @@ def test_an_avoided_address_gives_way_to_the_next_one_for_a_while(fake):
     assert topology.usable_place(7, now=4.0) is None
 
 
-def test_all_addresses_are_tried_in_turn(fake):
+async def test_all_addresses_are_tried_in_turn(fake):
     topology = Topology(fake.config)
     assert [topology.after(place).id for place in topology.places] == [2, 3, 4, 1]
     assert topology.after(replace(topology.places[1], client_port=9)).id == 1
