@@ -134,7 +134,7 @@ async def test_a_plan_goes_on_when_a_leader_dies(here, monkeypatch):
     async def applied(*_, **__):
         """Nobody listens here."""
 
-    monkeypatch.setattr(plans_module, "wait_applied", listener_waits)
+    monkeypatch.setattr(plans_module, "wait_applied", applied)
     async with client_of(here) as client:
         await client.join("a")
         await client.plans.join("b")
