@@ -1,7 +1,7 @@
-"""Names and addresses of machines, as people write them and as they are kept.
+"""Host names and IP addresses: validation, normalisation and formatting.
 
-An IPv6 address is kept in its shortest form and without brackets, so that one machine is written in
-one way only; it has brackets where a port follows it: ``[fd00::7]:7401``.
+An IPv6 address is stored in its shortest form and without brackets, so that each address has one
+spelling. It gets brackets when a port follows it: ``[fd00::7]:7401``.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ HOST_CHARS_MAX: Final = 253
 PORT_MAX: Final = 65_535
 _LABEL: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _SCOPES: Final = "3456789abcde"
-"""Of IPv6 multicast groups: those that are not confined to one interface or link, where a group is
-another one on each interface."""
+"""The usable scopes of IPv6 multicast groups. Interface-local and link-local scopes are excluded,
+because there the same address is a different group on each interface."""
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -28,17 +28,17 @@ def _address(text: str) -> Address | None:
 
 
 def is_address(text: str) -> bool:
-    """Whether this is an IPv4 or IPv6 address, and no name."""
+    """Whether ``text`` is an IPv4 or IPv6 address rather than a name."""
     return _address(text) is not None
 
 
 def is_ipv6(text: str) -> bool:
-    """Whether an address, or a network, is one of IPv6."""
+    """Whether an address or network is IPv6."""
     return ":" in text
 
 
 def is_loopback(text: str) -> bool:
-    """Whether this is an address by which a machine reaches itself only, and no name."""
+    """Whether ``text`` is a loopback address. False for any host name."""
     address = _address(text)
     return address is not None and address.is_loopback
 
@@ -59,7 +59,8 @@ def is_network(text: str) -> bool:
 
 
 def kept(host: str) -> str:
-    """A name or an address as it is to be kept. What is neither is returned as it is."""
+    """The normalised form of a host: an IPv6 address shortened and without brackets. Any other text
+    is returned unchanged."""
     bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     address = _address(bare)
     return str(address) if address is not None and address.version == 6 else host
@@ -71,7 +72,7 @@ def with_port(host: str, port: int) -> str:
 
 
 def split_port(text: str) -> tuple[str, int] | None:
-    """Host and port of ``HOST:PORT``; None if it is none."""
+    """Split ``HOST:PORT`` into host and port; None if ``text`` does not have that form."""
     host, _, port = text.rpartition(":")
     digits = port.isascii() and port.isdigit() and len(port) <= len(str(PORT_MAX))
     if not host or not digits or not 0 < int(port) <= PORT_MAX:
@@ -83,8 +84,8 @@ def split_port(text: str) -> tuple[str, int] | None:
 
 
 def why_no_host(host: str) -> str:
-    """What is wrong with ``host``, to follow it in a sentence; "" if it is the name of a machine or
-    an address that others can use, as it is kept."""
+    """What is wrong with ``host``, as the rest of a sentence that starts with it. "" if it is a
+    valid host name, or a normalised address that other machines can use."""
     labels = host.removesuffix(".").split(".")
     if is_ipv6(host):
         return _why_no_ipv6(host)
@@ -103,7 +104,7 @@ def why_no_host(host: str) -> str:
 
 
 def _why_no_ipv6(host: str) -> str:
-    """The same, of what contains a colon."""
+    """Like :func:`why_no_host`, for a host that contains a colon."""
     address = _address(host)
     if host.count(":") == 1 or split_port(host) is not None:
         return "contains a colon. Write the name or address alone: ports have keys of their own"

@@ -32,7 +32,7 @@ def chain_run(before: bytes, first: int, values: tuple[bytes, ...]) -> tuple[byt
     """The chain at each slot of a run that starts at ``first``."""
     chains = []
     for slot, value in enumerate(values, first):
-        digest = _EMPTY_DIGEST.copy()  # quicker than to make one
+        digest = _EMPTY_DIGEST.copy()  # faster than creating a new one
         digest.update(b"".join((before, slot.to_bytes(8, "big"), value[1:2], value)))
         before = digest.digest()
         chains.append(before)
@@ -57,8 +57,8 @@ class FixedRun(msgspec.Struct, frozen=True, gc=False):
 
 
 def genesis_of(values: tuple[bytes, ...], known: Genesis | None) -> Genesis | None:
-    """The genesis after a run was fixed: decoded from its first value, if that is the first of the
-    cluster (in slot 1, or in the one after the seed of a restored cluster)."""
+    """The genesis after ``values`` are fixed: ``known``, or else decoded from the first value if
+    that is the cluster's first (in slot 1, or right after the seed of a restored cluster)."""
     if known is None and values and value_kind(values[0]) == Kind.GENESIS:
         return msgspec.msgpack.decode(decode_value(values[0]).command, type=Genesis)
     return known

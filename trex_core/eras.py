@@ -1,15 +1,16 @@
-"""Who votes on which slot.
+"""Eras: which voters vote on which slots.
 
-Who votes stands in the log. A change that is fixed in slot *n* begins a new *era* in slot
-*n* + ERA_SLOTS; until then its voters learn, and no leader proposes so far ahead. So everybody who
-has fixed the slots up to *n* derives the same voters for the next ERA_SLOTS slots.
+The set of voters is stored in the log. A change that is fixed in slot *n* starts a new *era* in
+slot *n* + ERA_SLOTS. Until then the new voters only learn, and no leader proposes that far ahead.
+So every node that has fixed the slots up to *n* derives the same voters for the next ERA_SLOTS
+slots.
 
-E1  An era is a number, a first slot and its seats. A *seat* is one disk of one voter. Era 0 begins
-    with the first slot, and has the incarnations that Genesis names there. The era *in force* at a
-    voter is that of its slot ``fixed + 1``.
-E2  A change has effect if ``after`` names the newest change that had, no era is coming, and the
-    seats are 1 to VOTERS_MAX distinct ids, ascending; otherwise it is fixed without effect. The
-    same seats with other keys or addresses are known at once, and begin no era.
+E1  An era has a number, a first slot and seats. A *seat* is one disk of one voter. Era 0 starts
+    with the first slot, and has the incarnations that its Genesis lists. A voter's *current* era
+    is that of its slot ``fixed + 1``.
+E2  A change takes effect if ``after`` is the slot of the last effective change, no era is coming,
+    and the seats have 1 to VOTERS_MAX distinct, ascending ids. Otherwise it is fixed without
+    effect. A change of only keys or addresses applies at once and starts no era.
 
 Source of the window: Lamport, "Paxos Made Simple" §3 (the state machine changes its servers).
 """
@@ -36,7 +37,7 @@ from trex_paxos.core.wire.messages import (
 )
 
 ERA_SLOTS: Final = 1024
-"""How many slots after its change an era begins. Part of what a log means: it can never change."""
+"""Slots between a change and the start of its era. Existing logs depend on it: never change it."""
 
 assert WINDOW_SLOTS_MAX <= ERA_SLOTS, "a leader must know who votes on what it proposes"
 
@@ -51,7 +52,7 @@ def first_eras(genesis: Genesis) -> Eras:
 
 
 def era_value(change: EraChange, value: Value) -> bytes:
-    """``value`` as the encoded value of a change."""
+    """Encode ``change`` as a slot value, with the other fields taken from ``value``."""
     command = msgspec.msgpack.encode(change)
     return encode_value(msgspec.structs.replace(value, kind=Kind.ERA, command=command))
 
@@ -59,13 +60,14 @@ def era_value(change: EraChange, value: Value) -> bytes:
 def eras_after(
     eras: Eras | None, genesis: Genesis | None, first: int, values: tuple[bytes, ...]
 ) -> Eras | None:
-    """The eras once ``values`` are fixed from slot ``first`` (E1, E2); None before Genesis is."""
+    """The eras after ``values`` are fixed from slot ``first`` (E1, E2). None until Genesis is
+    fixed."""
     if genesis is None:
         return None
     if eras is None:
         eras = first_eras(genesis)
     for slot, value in enumerate(values, first):
-        if value[1:2] == _ERA:  # as ``value_kind`` has it, for each value ever fixed
+        if value[1:2] == _ERA:  # ``value_kind``, inlined: this runs for every fixed value
             eras = _changed(_entered(eras, slot), slot, value)
     return _entered(eras, first + len(values))
 

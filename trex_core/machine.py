@@ -1,8 +1,8 @@
-"""The contract between the log and the state machine it replicates, and its guard.
+"""The interface of a replicated state machine, and a guard against its exceptions.
 
-This module alone says what a replicated state machine must offer (:class:`Machine`) and what
-becomes of one that raises (:class:`GuardedMachine`): its failure is a replicated result with the
-state as before, at every replica alike, and never a dead cluster.
+:class:`Machine` is what a state machine must implement. :class:`GuardedMachine` turns an exception
+in it into an ordinary result and rolls the state back. Every replica does the same, so a failing
+command cannot stop the cluster.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ from trex_paxos.core.wire.messages import OutcomeStatus
 RESULT_BYTES_MAX: Final = 1 << 20
 """Largest result of one command, in bytes; a larger one fails the command (ResultTooLarge)."""
 UNDO_BYTES_MIN: Final = 1 << 20
-"""A guard renews its base no earlier than after this many bytes of commands."""
+"""Minimum bytes of commands before their size makes a guard take a new base snapshot."""
 UNDO_COMMANDS_MAX: Final = 16_384
-"""Most commands a guard keeps since its base, and so replays after a failure."""
+"""Maximum number of commands that a guard keeps since its base, and replays after a failure."""
 
 
-class TooOld(Exception):  # noqa: N818 - the word of the design
-    """A fixed slot holds something of a newer feature level than this program knows.
+class TooOld(Exception):  # noqa: N818 - an established name
+    """A fixed slot needs a higher feature level than this program supports.
 
-    The replica must stop and be upgraded: to reject would be to diverge from the newer ones.
-    It is the one exception that passes through ``apply`` of the built-in machine and of the guard.
+    The replica must stop and be upgraded. If it rejected the command, it would diverge from newer
+    replicas. This is the only exception that ``apply`` of the built-in machine raises, and the
+    guard does not catch it.
     """
 
     def __init__(self, what: str) -> None:
@@ -34,13 +35,13 @@ class TooOld(Exception):  # noqa: N818 - the word of the design
         )
 
 
-class QueryFailed(Exception):  # noqa: N818 - a report, not a mistake here
-    """A user's ``query`` raised; the text is the name of the class it raised."""
+class QueryFailed(Exception):  # noqa: N818 - reports a failure of the user's code
+    """A user's ``query`` raised an exception. The message is the exception's class name."""
 
 
 class Machine(Protocol):
-    """A deterministic state machine: same commands in the same slots give the same results and
-    the same snapshot bytes, whatever the host, the time, or the hash seed."""
+    """A deterministic state machine. The same commands in the same slots must give the same results
+    and the same snapshot bytes, regardless of host, time and hash seed."""
 
     def apply(self, slot: int, command: bytes) -> bytes:
         """Apply one command of at most COMMAND_BYTES_MAX bytes; return at most RESULT_BYTES_MAX
@@ -52,27 +53,29 @@ class Machine(Protocol):
         ...
 
     def snapshot(self) -> Iterable[bytes]:
-        """The state, in pieces. It is captured by the call; the pieces are taken later, possibly
-        in another thread while ``apply`` goes on, so each should be made quickly."""
+        """Return the state as chunks of bytes. The call must capture the state. The chunks are read
+        later, possibly in another thread while ``apply`` continues, so each should be quick to
+        produce."""
         ...
 
     def restore(self, data: bytes) -> None:
-        """Replace the state by that of the joined pieces of a snapshot."""
+        """Replace the state with a snapshot, given as its concatenated chunks."""
         ...
 
 
 class GuardedMachine:
-    """A machine whose ``apply`` never raises: an exception becomes (FAILED, class name), and the
-    state is put back to what it was before the command.
+    """A wrapper that catches exceptions in a machine's ``apply``. It returns (FAILED, class name)
+    and rolls the state back to before the command.
 
-    To put it back, the guard keeps a *base* (a snapshot) and the commands applied since, and on
-    failure restores the one and replays the others.  The base is renewed after a failure, and
-    when the commands outweigh it, so the cost of renewing stays proportional to the work done.
-    ``total=True`` promises that ``apply`` raises nothing but :class:`TooOld` (the built-in machine
-    does): then nothing is kept.
+    For the rollback, the guard keeps a *base* snapshot and the commands applied since. It restores
+    the base and replays the commands. It takes a new base after a failure, and when the commands
+    become larger than the base, so the cost stays proportional to the work done. ``total=True``
+    declares that ``apply`` raises only :class:`TooOld`, as in the built-in machine. The guard then
+    keeps nothing.
 
-    ``MemoryError`` passes through: it tells of this host, not of the command, and a replica that
-    turned it into a result would diverge.  Whatever ``snapshot`` or ``restore`` raise passes too.
+    ``MemoryError`` is not caught. It depends on the host, not on the command, so a replica that
+    turned it into a result would diverge. Exceptions from ``snapshot`` and ``restore`` are not
+    caught either.
     """
 
     def __init__(self, machine: Machine, *, total: bool = False) -> None:
@@ -137,7 +140,7 @@ class GuardedMachine:
 
 
 def _refused_result(result: object) -> str:
-    """Name of what is wrong with a result; empty if nothing is."""
+    """The error name for an invalid result; empty if the result is valid."""
     if not isinstance(result, bytes):
         return "TypeError"
     if len(result) > RESULT_BYTES_MAX:

@@ -1,11 +1,11 @@
-"""A persistent map: every edit makes a new one and shares what it did not touch.
+"""A persistent map: each edit returns a new map that shares the unchanged parts.
 
-This module alone knows how.  ``Map`` is that of ``immutables``, which is in C, where that package
-is installed.  Else it is the class below, which does the same in Python, a few times slower.  Its
-entries lie in dicts, the leaves of a tree that is walked by the bits of a key's hash; an edit
-copies one leaf and the nodes above it.  A leaf that has become empty stays.
+``Map`` is the C implementation from ``immutables`` if that package is installed. Otherwise it is
+the equivalent Python class below, which is a few times slower. Its entries are in dicts, the leaves
+of a tree indexed by the bits of a key's hash. An edit copies one leaf and the nodes above it. Empty
+leaves are not removed.
 
-The order of entries depends on hashes and on what came first: whoever needs an order sorts.
+Iteration order depends on hashes and insertion order. Callers that need an order must sort.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 LEAF_MAX: Final = 32
-"""Most entries in a leaf; one more splits it."""
+"""Maximum number of entries in a leaf. One more splits it."""
 BITS: Final = 5
-"""A node has a child for each value of so many bits: 200,000 entries lie three nodes deep."""
+"""Hash bits used per tree level. With 5, a map of 200,000 entries is three levels deep."""
 MASK: Final = (1 << BITS) - 1
 HASH_BITS: Final = 60
-"""So many bits of a hash are used: keys that have all of them in common share a leaf."""
+"""Total hash bits used. Keys that agree in all of them share a leaf."""
 
 Node: TypeAlias = "list[Any] | dict[Any, Any]"
 """A list of nodes, or a leaf."""
 _GONE: Final = object()
-"""The value of a key that is to go."""
+"""A sentinel value that means: delete the key."""
 
 
 class Map(Mapping[K, V]):
-    """Values by keys. Never changed once made."""
+    """An immutable mapping."""
 
     __slots__ = ("_root", "_size")
 
@@ -41,15 +41,15 @@ class Map(Mapping[K, V]):
         self._size = len(leaf)
 
     def set(self, key: K, value: V) -> Map[K, V]:
-        """With ``value`` at ``key``."""
+        """A copy with ``key`` set to ``value``."""
         return self._edited(key, value)
 
     def delete(self, key: K) -> Map[K, V]:
-        """Without ``key``, which must be there: ``KeyError``."""
+        """A copy without ``key``. Raises ``KeyError`` if it is absent."""
         return self._edited(key, _GONE)
 
     def update(self, entries: Mapping[K, V]) -> Map[K, V]:
-        """With all of ``entries``."""
+        """A copy with all of ``entries`` set."""
         after = self
         for key, value in entries.items():
             after = after.set(key, value)
@@ -97,7 +97,7 @@ class Map(Mapping[K, V]):
 
 
 def _split(leaf: dict[Any, Any], depth: int) -> Node:
-    """A leaf, or a node with its entries if they are too many. ``depth``: bits used above it."""
+    """Split ``leaf`` into a node if it is too large. ``depth``: the hash bits used above it."""
     if len(leaf) <= LEAF_MAX or depth >= HASH_BITS:
         return leaf
     parts: list[dict[Any, Any]] = [{} for _ in range(MASK + 1)]

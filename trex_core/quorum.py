@@ -1,7 +1,7 @@
-"""Quorum systems: which sets of voters may promise, and which may accept.
+"""Quorum systems: which sets of voters are enough to promise, and which to accept.
 
-This module alone counts votes. A system is constructed only if each promise quorum meets each
-accept quorum. Source: PMS §2.2 (P2c); flexible quorums: Howard, Malkhi, Spiegelman 2016.
+All votes are counted here. A system can be constructed only if every promise quorum intersects
+every accept quorum. Source: PMS §2.2 (P2c); flexible quorums: Howard, Malkhi, Spiegelman 2016.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ class Tally(Enum):
 def tally(
     weights: Mapping[int, int], needed: int, yes: Collection[int], no: Collection[int]
 ) -> Tally:
-    """Weigh votes: WIN at ``needed`` weight of yes; LOSE once yes can no longer reach it (so also
-    when all voted and the vote is split); WAIT otherwise. Voters unknown to ``weights`` count 0."""
+    """Count weighted votes. WIN if the yes votes weigh at least ``needed``; LOSE if they can no
+    longer reach it (which includes a finished, split vote); otherwise WAIT. Voters that are not in
+    ``weights`` count as 0."""
     for_it = undecided = 0
     for voter, weight in weights.items():
         if voter in yes:
@@ -64,7 +65,7 @@ class Weighted:
 
 
 class Majority(Weighted):
-    """Each voter weighs one; more than half promise and more than half accept."""
+    """Simple majorities: each voter has weight 1, and both quorums need more than half."""
 
     def __init__(self, voters: Collection[int]) -> None:
         needed = len(voters) // 2 + 1

@@ -1,9 +1,9 @@
-"""Seeds: the data that a new cluster begins with, and what several of them know together.
+"""Seeds: the initial data of a restored cluster, and how several seeds are merged.
 
-A seed is a snapshot and, behind it, what its voter had accepted above that slot. A snapshot alone
-is a seed too. Format, big endian::
+A seed is a snapshot, followed by the values that its voter had accepted above the snapshot's slot.
+A snapshot alone is also a seed. Format, big endian::
 
-    snapshot   as :mod:`trex_core.snapshot` says
+    snapshot   see :mod:`trex_core.snapshot`
     tail       MessagePack of :class:`SeedTail`
     end        8 length of the tail, 6 magic "TxSeed", 2 format version (1),
                32 BLAKE2b-256 of all bytes before these 32
@@ -34,17 +34,17 @@ from trex_paxos.core.wire.messages import Ballot, Era, Number
 MAGIC: Final = b"TxSeed"
 FORMAT_VERSION: Final = 1
 LIFE_SLOTS: Final = 1 << 32
-"""A new cluster goes on at the next multiple of so many slots: no slot that anybody was told of
-is told again."""
+"""A restored cluster continues at the next multiple of this, so that it never reuses a slot number
+that a client may have seen."""
 
 _END: Final = struct.Struct(">Q6sH32s")
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
 class SeedTail(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot does not say: the id and name of its cluster, and, if it was salvaged, the
-    voter and incarnation it is from, the highest slot that this voter knew of, what it had accepted
-    above the snapshot, and the chain at earlier slots, to compare with those of other voters."""
+    """The part of a seed after the snapshot: the id and name of its cluster. A salvaged seed also
+    has its voter and incarnation, the highest slot that this voter knew of, the values that it had
+    accepted above the snapshot, and the chain at earlier slots for comparison with other voters."""
 
     cluster_id: bytes = b""
     cluster: str = ""
@@ -59,7 +59,7 @@ _tail: Final = msgspec.msgpack.Decoder(SeedTail)
 
 
 class Seed(msgspec.Struct, frozen=True):
-    """A decoded seed; ``name`` is what messages call it."""
+    """A decoded seed. ``name`` identifies it in messages."""
 
     name: str
     snapshot: Snapshot
@@ -67,11 +67,13 @@ class Seed(msgspec.Struct, frozen=True):
 
 
 class Merged(msgspec.Struct, frozen=True):
-    """What several seeds know together: the snapshot of ``newest`` and the values that follow it.
-    ``last_slot`` is the highest slot that any of them knew of. ``is_backup``: no seed was salvaged
+    """The result of merging seeds: the snapshot of ``newest`` and the values that follow it.
+
+    ``last_slot`` is the highest slot that any seed knew of. ``is_backup``: no seed was salvaged
     from a voter. ``salvaged`` are the voters that seeds were salvaged from, out of ``voters``
-    (empty: the seeds do not say who voted). ``is_whole``: they are a majority, which has all that
-    was acknowledged."""
+    (empty if the seeds do not record the voters). ``is_whole``: the salvaged voters are a majority,
+    so no acknowledged write is missing.
+    """
 
     newest: Seed
     values: tuple[bytes, ...]
@@ -83,12 +85,12 @@ class Merged(msgspec.Struct, frozen=True):
 
     @property
     def first_slot(self) -> int:
-        """Where the new life begins."""
+        """The slot at which the restored cluster starts."""
         return (self.last_slot // LIFE_SLOTS + 1) * LIFE_SLOTS
 
 
 class SeedError(ValueError):
-    """Seeds that do not belong together; the text names them."""
+    """The seeds do not belong together. The message names them."""
 
 
 def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
@@ -104,7 +106,7 @@ def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
 
 
 def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
-    """The bytes of the snapshot in a seed, unverified, and the tail, verified. Raises
+    """Split a seed into its snapshot bytes (unverified) and its tail (verified). Raises
     :class:`SnapshotError`."""
     if len(data) < _END.size:
         return data, SeedTail()
@@ -124,16 +126,15 @@ def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
 
 
 def decode_seed(name: str, data: bytes) -> Seed:
-    """Decode a seed or a snapshot. Total: raises :class:`SnapshotError` naming what is wrong and
-    nothing else."""
+    """Decode a seed or a snapshot. Raises only :class:`SnapshotError`, which names the problem."""
     snapshot, tail = split_seed(data)
     return Seed(name, decode_snapshot(snapshot), tail)
 
 
 def merge(seeds: Sequence[Seed]) -> Merged:
-    """Put together what ``seeds`` (at least one) know: all that any of them knew to be fixed, and
-    beyond it, up to the first hole, what one of them had accepted at the highest ballot. Raises
-    :class:`SeedError` when they are from different clusters or contradict each other."""
+    """Merge one or more seeds. The result has every slot that any of them knew to be fixed. After
+    those, up to the first gap, it has the values accepted at the highest ballot. Raises
+    :class:`SeedError` if the seeds are from different clusters or contradict each other."""
     _check_clusters(seeds)
     _check_chains(seeds)
     newest = max(seeds, key=lambda seed: seed.snapshot.slot)
@@ -159,8 +160,8 @@ def merge(seeds: Sequence[Seed]) -> Merged:
 
 
 def _eras(newest: Snapshot, values: tuple[bytes, ...]) -> tuple[Era, ...]:
-    """Who voted on the slots after ``newest``, up to the one after ``values``: each of these eras
-    may have acknowledged some. Empty if the cluster was not formed as far as is known."""
+    """The eras of the slots after ``newest``, up to the slot after ``values``. Each of them may
+    have acknowledged writes. Empty if the cluster is not known to have formed."""
     genesis = genesis_of(values, newest.formed)
     before = eras_after(newest.eras, genesis, newest.slot + 1, ())
     after = eras_after(newest.eras, genesis, newest.slot + 1, values)
@@ -190,7 +191,7 @@ def _check_chains(seeds: Sequence[Seed]) -> None:
 
 
 def _accepted(seeds: Sequence[Seed]) -> dict[int, tuple[Ballot, bytes, str]]:
-    """What was accepted at the highest ballot in each slot, and in which seed it is."""
+    """For each slot: the highest ballot, the value accepted at it, and the name of its seed."""
     found: dict[int, tuple[Ballot, bytes, str]] = {}
     for seed in seeds:
         for run in seed.tail.accepted:

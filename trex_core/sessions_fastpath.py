@@ -1,9 +1,9 @@
-"""Delivering slot after slot, without a new value of the sessions for each.
+"""A fast path for sessions that avoids building a new immutable value for each slot.
 
-:func:`sessions.deliver` is the definition. A replica rarely looks at its sessions, and nearly every
-slot holds the next command of an open session, far from any limit. Such a command changes a working
-copy of its session in place. Everything else goes to the definition, and so does the result of a
-command that comes near a limit. tests/core/test_sessions_fastpath.py compares the two.
+:func:`sessions.deliver` defines the behaviour. A replica rarely reads its sessions, and nearly
+every slot holds the next command of an open session, far from any limit. Such a command updates a
+mutable copy of its session. All other values go to :func:`sessions.deliver`, as does the result of
+a command near a limit. tests/core/test_sessions_fastpath.py compares the two paths.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _COMMAND: Final = Kind.COMMAND
 
 @dataclass(slots=True)
 class _Totals:
-    """What is kept for all sessions of one owner."""
+    """Totals of the results kept for all sessions of one owner."""
 
     results: int
     result_bytes: int
@@ -29,7 +29,7 @@ class _Totals:
 
 @dataclass(slots=True)
 class _Working:
-    """A :class:`Session` that is changed in place, which is slower with a Struct."""
+    """A mutable :class:`Session`. A dataclass is faster to update than a Struct."""
 
     next: int
     unanswered: int
@@ -41,7 +41,7 @@ class _Working:
 
 
 class Delivery:
-    """The sessions of one replica, from ``sessions`` on; commands go to ``apply``."""
+    """The sessions of one replica, starting from ``sessions``. Passes commands to ``apply``."""
 
     def __init__(self, sessions: Sessions, apply: Apply) -> None:
         self._sessions = sessions
@@ -51,7 +51,7 @@ class Delivery:
 
     @property
     def sessions(self) -> Sessions:
-        """The sessions now, as a value that never changes."""
+        """The current sessions, as an immutable value."""
         for name, each in self._working.items():
             results = tuple(each.results)
             session = Session(
@@ -63,7 +63,7 @@ class Delivery:
         return self._sessions
 
     def why_not_owner(self, session: int, owner: bytes) -> str:
-        """As :func:`sessions.why_not_owner`. No command changes who owns a session."""
+        """Like :func:`sessions.why_not_owner`. The fast path never changes a session's owner."""
         return rules.why_not_owner(self._sessions, session, owner)
 
     def deliver(self, slot: int, value: Value) -> Delivered | None:
@@ -90,7 +90,7 @@ class Delivery:
         results.append((slot, status, body))
         session.next = sequence + 1
         session.used_slot = slot
-        if grown or len(results) != kept:  # mostly one result takes the place of another
+        if grown or len(results) != kept:  # usually one result replaces another
             session.result_bytes += grown
             totals.result_bytes += grown
             totals.results += len(results) - kept

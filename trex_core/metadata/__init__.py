@@ -1,6 +1,8 @@
-"""The built-in state machine: members, their ring, configuration, leases, locks.
+"""The built-in state machine: members, their ring, configuration, leases and locks.
 
-``commands`` is its vocabulary, ``state`` says what commands do, ``claims`` who holds a lock,
-``transactions`` what several commands do at once. ``ring`` derives placement from members,
-``ordered`` is the persistent sequence they are built on.
+``commands`` defines the commands, queries and rows. ``state`` is the immutable state,
+``transitions`` applies commands to it, ``queries`` reads it, and ``encoding`` turns it into bytes.
+``machine`` combines these into a ``Machine``. ``claims`` grants locks, and ``transactions`` runs
+several operations atomically. ``ring`` derives placement from the members, and ``plans`` changes it
+in steps. ``ordered`` is the persistent sorted sequence that they use.
 """

@@ -1,8 +1,8 @@
-"""Claims: who holds a lock or an election, and who waits for it, in which order.
+"""Claims: the queues of holders and waiters for locks and elections.
 
-This module alone grants.  The claims of one name are granted in the order of their ids, so those
-who hold are always the first of them, and those who wait come after the newest that was granted.
-That is why nothing here looks at more claims than it ends or grants, however many wait.
+The claims of one name are granted in id order. So the holders are always at the front of the queue,
+and the waiters follow the newest granted claim. An operation therefore visits only the claims that
+it ends or grants, however many are waiting.
 """
 
 from __future__ import annotations
@@ -19,29 +19,29 @@ from trex_paxos.core.metadata.ordered import NOTHING, Ordered, grouped, ungroupe
 
 
 class _Queue(msgspec.Struct, frozen=True):
-    """The claims of one name, at least one."""
+    """The claims of one name. Never empty."""
 
     ids: Ordered[int]
     permits: int
     holders: int
-    """So many of them hold."""
+    """The number of granted claims."""
     shared: bool
-    """They hold together, without a limit."""
+    """Whether the granted claims are shared, so that their number has no limit."""
     newest: int
-    """The newest that was granted, which may have ended since; those after it wait."""
+    """The id of the newest granted claim, which may have ended since. Later claims are waiting."""
 
     def fits(self, claim: Claim) -> bool:
-        """Whether ``claim`` may hold beside those who do."""
+        """Whether ``claim`` is compatible with the current holders."""
         return self.holders < self.permits or (self.shared and claim.shared)
 
     def granted(self, claim: Claim) -> _Queue:
-        """As it is once ``claim`` holds too."""
+        """The queue after ``claim`` is granted."""
         return _Queue(self.ids, self.permits, self.holders + 1, claim.shared, claim.id)
 
 
 class Claims(msgspec.Struct, frozen=True):
-    """All claims by id; what follows is derived from them: the queue of each kind and name, these
-    in order, and the claims on each lease."""
+    """All claims by id (``rows``), with derived indexes: the queue of each (kind, name), those
+    pairs in order, and the claims on each lease."""
 
     rows: Map[int, Claim]
     queues: Map[tuple[str, str], _Queue]
@@ -53,8 +53,9 @@ NO_CLAIMS: Final = Claims(Map(), Map(), NOTHING, Map())
 
 
 def claimed(claims: Claims, slot: int, put: ClaimPut) -> tuple[Claims, Claim]:
-    """With what ``put`` asks for in ``slot``, granted if it fits and nobody waits. The fields of
-    ``put`` must be good and its lease alive. Raises :class:`Rejection`."""
+    """Add the claim that ``put`` requests in ``slot``. It is granted if it is compatible with the
+    holders and no claim is waiting. ``put`` must be valid and its lease alive. Raises
+    :class:`Rejection`."""
     place = put.kind, put.name
     names = claims.names
     queue = claims.queues.get(place)
@@ -89,8 +90,8 @@ def claimed(claims: Claims, slot: int, put: ClaimPut) -> tuple[Claims, Claim]:
 
 
 def ended(claims: Claims, slot: int, gone: Sequence[Claim]) -> tuple[Claims, list[Change]]:
-    """Without the claims ``gone``, which are on one lease; ``slot`` grants those that fit now. The
-    changes: first what ended, then what was granted."""
+    """Remove the claims ``gone``, which must share one lease, and grant in ``slot`` the claims that
+    now fit. The changes list the ended claims first, then the granted ones."""
     rows, queues = claims.rows, claims.queues
     by_place: dict[tuple[str, str], list[Claim]] = {}
     changes = []
@@ -129,7 +130,7 @@ def ended(claims: Claims, slot: int, gone: Sequence[Claim]) -> tuple[Claims, lis
 
 
 def listed(claims: Claims, asked: ClaimList) -> Iterator[Claim]:
-    """The claims that ``asked`` is about, in order, without its limit."""
+    """The claims that match ``asked``, in order, ignoring its limit."""
     name, last = asked.after
     for place in claims.names.since((asked.kind, max(asked.prefix, name))):
         if place[0] != asked.kind or not place[1].startswith(asked.prefix):
@@ -139,7 +140,7 @@ def listed(claims: Claims, asked: ClaimList) -> Iterator[Claim]:
 
 
 def claims_of(rows: Iterable[Claim]) -> Claims:
-    """All claims, of their rows in any order."""
+    """Build the claims and their indexes from rows in any order."""
     by_id = {claim.id: claim for claim in rows}
     queues: dict[tuple[str, str], list[Claim]] = {}
     on_lease: dict[int, list[int]] = {}

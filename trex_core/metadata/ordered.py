@@ -1,9 +1,9 @@
-"""A persistent sorted sequence: every edit makes a new one and shares what it did not touch.
+"""A persistent sorted sequence: each edit returns a new one that shares the unchanged parts.
 
-This module alone knows how.  It serves ring tokens, configuration keys and member ids: hundreds of
-thousands of items, a few edited at a time, read in order from anywhere.  Items lie in chunks of at
-most CHUNK_MAX; an edit copies the chunks it touches and the list of chunks.  Two levels and this
-size are what costs least for eight edits among 100,000 items (most of it is counting references).
+It holds ring tokens, configuration keys and member ids: hundreds of thousands of items, edited a
+few at a time and read in order from any position. Items are stored in chunks of at most CHUNK_MAX.
+An edit copies the affected chunks and the list of chunks. Two levels and this chunk size are
+fastest for eight edits among 100,000 items; most of the cost is reference counting.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Any, Final, Generic, TypeVar
 from trex_paxos.core.maps import Map
 
 CHUNK_MAX: Final = 96
-"""Most items in a chunk; one more splits it in two."""
+"""Maximum number of items in a chunk. One more splits it in two."""
 CHUNK_FILL: Final = 64
-"""Items in a chunk when all are given at once."""
+"""Items per chunk when a sequence is built all at once."""
 _FIRST: Final = itemgetter(0)
 
 T = TypeVar("T", bound=Any)
@@ -26,13 +26,13 @@ K = TypeVar("K")
 
 
 class Ordered(Generic[T]):
-    """Distinct items in ascending order. Never changed once made."""
+    """An immutable sequence of distinct items in ascending order."""
 
     __slots__ = ("chunks", "size")
 
     def __init__(self, chunks: Sequence[tuple[T, ...]], size: int) -> None:
         self.chunks: Final = chunks
-        """Ascending, none empty."""
+        """The chunks, in ascending order. None of them is empty."""
         self.size: Final = size
 
     @classmethod
@@ -43,8 +43,8 @@ class Ordered(Generic[T]):
         return cls([tuple(items[at : at + CHUNK_FILL]) for at in starts], len(items))
 
     def edited(self, remove: Iterable[T], add: Iterable[T]) -> Ordered[T]:
-        """Without the items of ``remove``, then with those of ``add``. An item removed must be
-        there and one added must not: ``KeyError``."""
+        """A copy with the items of ``remove`` removed, then those of ``add`` added. Raises
+        ``KeyError`` if a removed item is absent or an added one is present."""
         chunks = list(self.chunks)
         size = self.size
         for item in remove:
@@ -77,7 +77,7 @@ class Ordered(Generic[T]):
         return Ordered(chunks, size)
 
     def merged(self, ascending: Sequence[T]) -> Ordered[T]:
-        """With many more items, none of which may be there: each chunk is copied once."""
+        """A copy with many new items added, none of them present yet. Copies each chunk once."""
         chunks, end = list(self.chunks), len(ascending)
         if not chunks:
             return Ordered.of(ascending)
@@ -127,11 +127,12 @@ NOTHING: Final[Ordered[Any]] = Ordered((), 0)
 
 
 def grouped(groups: Map[K, Ordered[T]], key: K, item: T) -> Map[K, Ordered[T]]:
-    """With ``item``, which must not be there, in the group ``key``."""
+    """Add ``item``, which must be absent, to the group ``key``."""
     return groups.set(key, groups.get(key, NOTHING).edited((), (item,)))
 
 
 def ungrouped(groups: Map[K, Ordered[T]], key: K, items: Iterable[T]) -> Map[K, Ordered[T]]:
-    """Without ``items``, which must be there, in the group ``key``. None is empty."""
+    """Remove ``items``, which must be present, from the group ``key``. An empty group is
+    deleted."""
     rest = groups[key].edited(items, ())
     return groups.set(key, rest) if rest else groups.delete(key)

@@ -1,18 +1,19 @@
-"""Plans: changes of the ring in steps, so that data can move before its owners change.
+"""Plans: ring changes in several steps, so that data can move before its owners change.
 
-A plan is for one member, and is the configuration key ``ring-plans/MEMBER``. Its value is a JSON
-object (:class:`Plan`), so whoever reads the configuration sees the plans. The steps, each one slot:
+A plan concerns one member and is stored in the configuration key ``ring-plans/MEMBER``, as a JSON
+object (:class:`Plan`). So every reader of the configuration sees the plans. Each step takes one
+slot:
 
-1. *prepared*: the ranges that will move are written down. From now on a write goes to who holds
-   its key and to who will (:func:`writers`).
-2. *started*: everybody does so. Who gains ranges fetches them from who holds them, and then writes
-   a key of its own (:func:`fetched_key`).
-3. *finished*: the ring changes, and the plan is gone, in one slot. Or it is *cancelled*: the plan
-   is gone, and the ring is as it was.
+1. *prepared*: the ranges that will move are recorded. From now on, a write goes to both the current
+   and the future holders of its key (:func:`writers`).
+2. *started*: all writers do so. Each member that gains ranges fetches them from their current
+   holders, and then writes its own key (:func:`fetched_key`).
+3. *finished*: in one slot, the ring changes and the plan is deleted. Or *cancelled*: the plan is
+   deleted and the ring stays as it was.
 
-What a plan moves is written down and not derived again, because who fetched a range must keep it
-until the plan is gone, whatever happens to the ring meanwhile. The plan is finished only if the
-ring would still change in exactly that way.
+The moves are recorded instead of derived again, because a member that has fetched a range must keep
+it until the plan is deleted, whatever happens to the ring meanwhile. A plan can be finished only if
+the ring would still change in exactly the recorded way.
 """
 
 from __future__ import annotations
@@ -39,24 +40,24 @@ from trex_paxos.core.metadata.ring import Effect, Move, Ring, key_token
 from trex_paxos.core.metadata.state import MetadataState, apply, state_of
 
 PLAN_PREFIX: Final = "ring-plans/"
-"""What the keys of plans begin with; the id of the member follows."""
+"""The prefix of the keys of plans. The member id follows it."""
 FETCHED_PREFIX: Final = "ring-fetched/"
-"""What the keys begin with that say who has fetched its ranges."""
+"""The prefix of the keys that record which members have fetched their ranges."""
 PLAN_BYTES_MAX: Final = 512 << 10
-"""Longest value of a plan, in bytes: some thousand ranges."""
+"""Maximum size of a plan's value, in bytes. Enough for a few thousand ranges."""
 
 ChangeKind: TypeAlias = Literal["join", "leave", "move"]
 Step: TypeAlias = Literal["prepared", "started"]
 
 
 class PlanError(ValueError):
-    """No plan can be read or made so; the text says why."""
+    """A plan cannot be read or made. The message has the reason."""
 
 
 class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A change of the ring that is under way: ``member`` joins, leaves, or moves to another
-    ``weight``, ``zone`` or ``tokens`` (None: as they are; an empty zone is none, empty tokens are
-    derived ones). ``slot`` wrote it last."""
+    """A ring change in progress: ``member`` joins, leaves, or moves to another ``weight``, ``zone``
+    or ``tokens``. None means unchanged, an empty zone means no zone, and empty tokens mean derived
+    ones. ``slot`` is the slot that last wrote the plan."""
 
     change: ChangeKind
     step: Step
@@ -66,15 +67,15 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     zone: str | None = None
     tokens: tuple[int, ...] | None = None
     made_member: bool = False
-    """The member was not there before, so it goes if the plan is cancelled."""
+    """Whether the plan created the member. If so, cancelling the plan removes it."""
     lease: int = 0
-    """The lease of the member. The plan goes with it."""
+    """The member's lease. The plan is deleted when it ends."""
     member: str = ""
     slot: int = 0
 
     @property
     def key(self) -> str:
-        """Where it is stored."""
+        """The configuration key that stores the plan."""
         return PLAN_PREFIX + self.member
 
     @property
@@ -83,12 +84,12 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         return tuple(sorted({member for move in self.moves for member in move.gained}))
 
     def fetches(self, member: str) -> tuple[Move, ...]:
-        """The ranges that ``member`` must fetch, each from one of those who held it ``before``."""
+        """The ranges that ``member`` must fetch, each from one of the members in ``before``."""
         return tuple(move for move in self.moves if member in move.gained)
 
     @property
     def last(self) -> MemberUpdate | MemberLeave:
-        """What is done to the member when the plan is finished."""
+        """The command that is applied to the member when the plan is finished."""
         match self.change:
             case "join":
                 return MemberUpdate(self.member, state="up")
@@ -100,8 +101,8 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
                 )
 
     def effect(self, ring: Ring, members: Mapping[str, Member]) -> Effect:
-        """What the ring would do if the plan were finished at once. Raises :class:`PlanError` if
-        the member could not be changed so."""
+        """The effect on the ring if the plan were finished now. Raises :class:`PlanError` if the
+        change of the member would be rejected."""
         old = members.get(self.member)
         if old is None:
             return ring.effect(())
@@ -111,7 +112,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
 def member_after(
     member: Member | None, command: MemberJoin | MemberUpdate | MemberLeave
 ) -> Member | None:
-    """What ``command`` makes of a member, wherever it lives. Raises :class:`PlanError` if it is
+    """The member after ``command``, ignoring its lease. Raises :class:`PlanError` if the command is
     rejected."""
     rows = [] if member is None else [msgspec.structs.replace(member, lease=0)]
     _, result, changes = apply(state_of(0, rows), 1, encode_command(command))
@@ -137,23 +138,23 @@ def plan_of(entry: ConfigEntry) -> Plan:
 
 
 def plan_text(plan: Plan) -> str:
-    """The value of its key."""
+    """The plan as JSON, to be stored in its key."""
     return msgspec.json.encode(msgspec.structs.replace(plan, member="", slot=0)).decode()
 
 
 def fetched_prefix(plan: Plan) -> str:
-    """What the keys begin with by which members say that they have fetched what this very version
-    of the plan moves to them."""
+    """The prefix of the keys with which members report that they have fetched their ranges, for
+    this exact version of the plan."""
     return f"{FETCHED_PREFIX}{plan.slot}/"
 
 
 def fetched_key(plan: Plan, member: str) -> str:
-    """The key by which ``member`` says so."""
+    """The key with which ``member`` reports that it has fetched its ranges."""
     return fetched_prefix(plan) + member
 
 
 def writers(key: str | bytes, ring: Ring, plans: Iterable[Plan]) -> tuple[str, ...]:
-    """Who must get a write of ``key``: who holds it, the owner first, then who will."""
+    """The members that must get a write of ``key``: its holders, owner first, then future ones."""
     token = key_token(key)
     found = ring.replicas_at(token)
     for plan in plans:
@@ -164,8 +165,8 @@ def writers(key: str | bytes, ring: Ring, plans: Iterable[Plan]) -> tuple[str, .
 
 
 class KeptPlans:
-    """The plans of a state that goes on changing: each is read once, when it is asked for. A key
-    that holds none is passed over."""
+    """A cache of the plans in a changing state. Each plan is parsed once, on demand. Keys that do
+    not hold a valid plan are skipped."""
 
     def __init__(self) -> None:
         self._config: Mapping[str, ConfigEntry] | None = None

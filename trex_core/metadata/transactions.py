@@ -1,7 +1,7 @@
 """Transactions of the metadata service: comparisons, then the operations of one branch.
 
-This module alone judges comparisons and makes one change of many.  What an operation does to the
-state is not said here: ``state`` does, for a command that stands alone and for one in here alike.
+This module evaluates the comparisons and merges the changes. ``transitions`` defines what each
+write does, both on its own and inside a transaction.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.metadata.state import MetadataState
 
 CarryOut: TypeAlias = "Callable[[MetadataState, Write], tuple[MetadataState, tuple[Change, ...]]]"
-"""Does one write. Raises :class:`Rejection`."""
+"""Applies one write. Raises :class:`Rejection`."""
 _T = TypeVar("_T")
 _Read = TypeVar("_Read", ConfigEntry, Member, Lease)
 
@@ -90,13 +90,13 @@ def transact(
             at += 1
     except Rejection as rejection:
         why = rejection.result
-        found = why.slot if why.slot < state.slot else 0  # what this slot wrote is not there
+        found = why.slot if why.slot < state.slot else 0  # this slot's writes are discarded
         raise Rejection(why.reason, f"{part}[{at}]: {why.detail}", found) from None
     return work.state, TxnDone(state.slot, held, tuple(results)), tuple(work.changes.values())
 
 
 def between(names: Ordered[str], start: str, end: str) -> Iterator[str]:
-    """The names from ``start`` to before ``end`` (empty: to the last), in order."""
+    """The names from ``start`` up to but excluding ``end`` (empty: no upper bound), in order."""
     for name in names.since(start):
         if end and name >= end:
             return
@@ -104,7 +104,7 @@ def between(names: Ordered[str], start: str, end: str) -> Iterator[str]:
 
 
 class _Work:
-    """A transaction that is being done: the state so far, what changed, and what it cost."""
+    """A transaction in progress: the state so far, its changes, and its use of the limits."""
 
     def __init__(self, state: MetadataState, carry_out: CarryOut) -> None:
         self.state = state
@@ -150,7 +150,7 @@ class _Work:
     # --- operations ---
 
     def result_of(self, operation: Operation) -> OperationResult:
-        """Do an operation; returns its result."""
+        """Run one operation and return its result."""
         self._count_bytes(limits.TXN_RESULT_BYTES)
         state = self.state
         match operation:
@@ -168,7 +168,7 @@ class _Work:
                 return MemberPage(*self._listed((state.members[id_] for id_ in ids), limit))
             case ConfigDeleteRange(start=start, end=end):
                 for _ in self._touched(between(state.keys, start, end)):
-                    pass  # a range that is too long is not even begun
+                    pass  # reject a range that is too long before deleting anything
                 return Deleted(self._write(operation))
             case LeaseGrant():
                 if self._granted:
@@ -189,7 +189,7 @@ class _Work:
         return Done(state.slot)
 
     def _write(self, write: Write) -> int:
-        """Do it; returns how many rows it changed."""
+        """Apply one write and return the number of rows that it changed."""
         self.state, changes = self._carry_out(self.state, write)
         for change in changes:
             row = change.kind, change.key
@@ -210,7 +210,7 @@ class _Work:
             found.append(row)
         return tuple(found), False
 
-    # --- what it costs ---
+    # --- limits ---
 
     def _read(self, row: _Read | None) -> _Read | None:
         if row is not None:
@@ -240,7 +240,7 @@ class _Work:
 
 
 def _check_asked(compare: Compare, names: int) -> None:
-    """Refuse a comparison that compares nothing; its first ``names`` fields say with what."""
+    """Reject a comparison without a condition. Its first ``names`` fields only select the rows."""
     if all(field is None for field in msgspec.structs.astuple(compare)[names:]):
         raise Rejection(Reason.INVALID, "it does not say what to compare")
 

@@ -1,1 +1,1 @@
-"""What a node reports of itself: readiness and metrics, as values."""
+"""Readiness checks and metrics of a node, as pure values."""

@@ -1,6 +1,6 @@
-"""The metrics of voters and listeners: their names, what they mean, and how they are made.
+"""The metrics of voters and listeners: names, help texts, and how each is computed.
 
-``docs/monitoring.md`` lists them in tables that are made from these.
+The tables in ``docs/monitoring.md`` are generated from these definitions.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 from trex_paxos.core.monitoring.vitals import Durations, is_ready
 
 Value: TypeAlias = float | Mapping[str, float] | Durations | None
-"""A number, a number for each value of the label, or a histogram. None: there is none now."""
+"""A number, one number per label value, or a histogram. None if there is no value now."""
 
 
 class Metric(NamedTuple):
-    """One metric. ``of`` makes its value of the vitals and of now, by the monotonic clock. The name
-    of a counter ends with ``_total``."""
+    """The definition of one metric. ``of`` computes its value from the vitals and the current
+    monotonic time. The name of a counter ends with ``_total``."""
 
     name: str
     kind: Literal["gauge", "counter", "histogram"]
@@ -26,7 +26,7 @@ class Metric(NamedTuple):
 
 
 def _beginning(counters: Mapping[str, int], *prefixes: str) -> dict[str, float]:
-    """The counters whose names begin so, without that."""
+    """The counters whose names start with one of ``prefixes``, with the prefix removed."""
     found: dict[str, float] = {}
     for name, value in counters.items():
         for prefix in prefixes:

@@ -1,8 +1,7 @@
-"""How a voter or a listener is, as it reports to the process that serves metrics and health for it;
-and whether it is ready.
+"""Health reports (*vitals*) of voters and listeners, and the readiness checks based on them.
 
-The times in a report are measured when it is made, so a judgement adds how long ago that was: an
-old report says nothing of now.
+A node sends its vitals to the process that serves its metrics and health endpoints. Durations in a
+report are measured when the report is made, so the checks add the report's age.
 """
 
 from __future__ import annotations
@@ -16,23 +15,23 @@ import msgspec
 from trex_paxos.core.wire.messages import Status
 
 VITALS: Final = b"="
-"""A line that a child process is told begins so if it is a report. Older versions ignore it."""
+"""The prefix of a report among the lines sent to a child process. Older versions ignore it."""
 REPORT_S: Final = 0.25
-"""A voter or listener reports so often, in seconds."""
+"""Interval between the reports of a voter or listener, in seconds."""
 SILENT_MS: Final = 1_000
-"""Who has not reported for longer is stopped or overloaded."""
+"""A node that has not reported for longer than this is stopped or overloaded."""
 DEAD_MS: Final = 30_000
-"""Who has not reported for longer does not recover by itself: start it again."""
+"""A node that has not reported for longer than this will not recover and needs a restart."""
 QUORUM_MS: Final = 2_000
-"""A voter knows a quorum if a majority answered its leader in this time. It is longer than an
-election usually takes."""
+"""A voter has a quorum if a majority has answered its leader within this time. This is longer than
+a typical election."""
 BEHIND_SLOTS: Final = 1_000
-"""A voter or listener that lacks more slots is behind: such a voter is no help when another one
-fails."""
+"""A voter or listener that lacks more slots than this is behind. Such a voter cannot step in when
+another one fails."""
 BEHIND_MS: Final = 5_000
-"""A listener is ready while it has not been behind for longer."""
+"""A listener that has been behind for longer than this is not ready."""
 HEARD_MS: Final = 10_000
-"""A listener that has heard from no voter for longer does not know what is new."""
+"""A listener that has heard from no voter for longer than this may have stale data."""
 DURATIONS_US: Final = (
     250,
     500,
@@ -48,12 +47,12 @@ DURATIONS_US: Final = (
     1_000_000,
     2_500_000,
 )
-"""The upper ends of the classes in which durations are counted, in microseconds."""
+"""Upper bounds of the histogram buckets for durations, in microseconds."""
 
 
 class Durations(msgspec.Struct, frozen=True):
-    """How many durations were in each class of DURATIONS_US, the longer ones last; and their
-    sum."""
+    """A histogram of durations: the count in each bucket of DURATIONS_US, then the count of longer
+    ones; and their sum."""
 
     counts: tuple[int, ...]
     sum_us: int
@@ -73,16 +72,18 @@ class Histogram:
 
     @property
     def durations(self) -> Durations:
-        """What was counted until now."""
+        """The histogram so far."""
         return Durations(tuple(self._counts), self._sum_us)
 
 
 class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
-    """How a voter is. ``at_s`` is when this was measured, by the monotonic clock of the machine.
-    ``quorum_age_ms`` is how long ago a majority answered the leader, as far as this voter knows;
-    -1: never. ``listeners`` is how many are heard. ``votes`` is false if its disk has no vote.
-    ``lacks`` is how many fixed slots it knows of and does not have. ``revoked``: its certificate
-    was."""
+    """A voter's health report, measured at ``at_s`` on the machine's monotonic clock.
+
+    ``quorum_age_ms`` is the time since a majority answered the leader, as far as this voter knows
+    (-1: never). ``listeners`` is the number of listeners that report. ``votes`` is false if its
+    disk has no seat. ``lacks`` is the number of fixed slots that it knows of but does not have.
+    ``revoked`` is true if its certificate has been revoked.
+    """
 
     at_s: float
     pid: int
@@ -104,9 +105,10 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
 
 
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
-    """How a listener is. ``at_s`` and ``pid`` as in :class:`VoterVitals`. ``stored`` is -1 without
-    a store. ``heard_ms`` is how long ago it heard from a voter; -1: never. ``behind_ms``: since
-    when it lacks slots. ``store_error`` says why nothing is stored now."""
+    """A listener's health report. ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored``
+    is -1 without a store. ``heard_ms`` is the time since it last heard from a voter (-1: never).
+    ``behind_ms`` is how long it has lacked slots. ``store_error`` is the reason why it cannot store
+    now."""
 
     at_s: float
     pid: int
@@ -131,15 +133,15 @@ Vitals: TypeAlias = VoterVitals | ListenerVitals
 
 
 class Check(NamedTuple):
-    """One condition of being ready: why it does not hold, for people; "" if it does."""
+    """One readiness condition. ``why`` explains to a person why it fails; "" if it holds."""
 
     name: str
     why: str
 
 
 def checks(vitals: Vitals | None, now_s: float) -> tuple[Check, ...]:
-    """What is to hold for being ready, and whether it does at ``now_s``, by the monotonic clock.
-    None: there was no report yet."""
+    """Evaluate the readiness conditions at monotonic time ``now_s``. ``vitals`` is None if the node
+    has not reported yet."""
     if vitals is None:
         return (Check("reports", "it has not reported yet"),)
     silent_ms = _since_ms(vitals, now_s)
@@ -154,7 +156,7 @@ def is_ready(vitals: Vitals | None, now_s: float) -> bool:
 
 
 def is_alive(vitals: Vitals | None, now_s: float) -> bool:
-    """Whether it reports, or has not been silent for long."""
+    """Whether the node has reported within DEAD_MS, or has yet to send its first report."""
     return vitals is None or _since_ms(vitals, now_s) <= DEAD_MS
 
 
@@ -198,12 +200,12 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
 
 
 def encode_vitals(vitals: Vitals) -> bytes:
-    """As a line."""
+    """Encode a report as one line."""
     return VITALS + msgspec.json.encode(vitals) + b"\n"
 
 
 def decode_vitals(line: bytes) -> Vitals:
-    """The inverse. Raises ``ValueError``, also for any other line."""
+    """Decode a report. Raises ``ValueError`` for any other line."""
     return _decoder.decode(line.removeprefix(VITALS))
 
 

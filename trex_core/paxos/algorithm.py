@@ -1,48 +1,54 @@
-"""The algorithm: ``step(config, state, event) -> (state, effects)``, and nothing else.
+"""The Paxos algorithm: ``step(config, state, event) -> (state, effects)``.
 
-This module alone decides what a voter does.  It is multi-Paxos with one Prepare for a suffix of
-slots.  The rules, each cited where it is followed:
+Every protocol decision of a voter is made here. The caller, called the *shell*, does the I/O. The
+algorithm is multi-Paxos with one Prepare for a whole suffix of the log. PMS is Lamport's "Paxos
+Made Simple". The code cites each of these rules where it follows it:
 
-R1  A ballot is promised on disk before its Prepare leaves, so no ballot is used twice (I7).
-R2  A Prepare at or above the promise, for slots above ``fixed``, is promised and answered with the
-    (slot, ballot) pairs held; below the promise, or at or below ``fixed``, refused. PMS §2.2 1(b).
-R3  A candidate leads once a promise quorum answered *this* ballot for *every* slot from its first;
-    it re-proposes, slot by slot, the value of the highest ballot named, and only where nobody
-    named one is it free: a no-op below the last slot named, commands above. PMS §2.2 2(a), §3.
-R4  An Accept at or above the promise, for slots above ``fixed``, is accepted and is itself a
-    promise (I6); otherwise refused. PMS §2.2 2(b).
-R5  Votes (Prepare, Promise, Accepted) leave after the records before them are synced, one's own
-    too; Accepts need no local disk. PMS §2.5.
-R6  A slot is fixed when an accept quorum accepted one ballot there; a leader announces in slot
-    order and only what it counted at its own ballot (I8). PMS §2.3.
+R1  A candidate writes the promise for its ballot to disk before it sends Prepare, so no ballot is
+    used twice (I7).
+R2  A voter promises a Prepare at or above its promised ballot, for slots above ``fixed``, and
+    replies with the (slot, ballot) pairs that it holds. It refuses a Prepare below its promised
+    ballot, or for slots at or below ``fixed``. PMS §2.2 1(b).
+R3  A candidate becomes leader once a promise quorum has answered *this* ballot for *every* slot
+    from its first. In each slot it proposes again the value of the highest ballot reported. It is
+    free to choose only where no voter reported one: a no-op below the last reported slot, commands
+    above it. PMS §2.2 2(a), §3.
+R4  A voter accepts an Accept at or above its promised ballot, for slots above ``fixed``; this is
+    also a promise (I6). It refuses any other Accept. PMS §2.2 2(b).
+R5  Votes (Prepare, Promise, Accepted) are sent only after all earlier records are synced. This
+    includes a voter's votes to itself. Accepts do not wait for the local disk. PMS §2.5.
+R6  A slot is fixed when an accept quorum has accepted one ballot in it. A leader announces slots in
+    order, and only those whose votes it counted at its own ballot (I8). PMS §2.3.
 R7  A follower learns a slot from an announcement only if it holds exactly that (slot, ballot), or
-    if the chain over what it holds equals the announced chain. Otherwise it catches up.
-R8  What is learned from a peer is fixed, never an accept; nothing reads a ballot from it.
-R9  Who hears no leader asks first whether others do (pre-vote); a leader that hears no accept
-    quorum for an election timeout steps down (check-quorum).
-R10 Messages of an older boot than one heard of count for nothing.
-R11 Whose leader has ended does not wait for an election timeout: the voters that follow it by their
-    ids ask first (R9), one after the other. If it still lives, its next heartbeat says so.
+    if the hash chain over its values equals the announced chain. Otherwise it catches up.
+R8  A value learned from a peer is fixed. It never counts as accepted, and has no ballot.
+R9  A voter that has lost its leader first asks whether the others have too (pre-vote). A leader
+    that has had no reply from an accept quorum for an election timeout steps down (check-quorum).
+R10 A message is ignored if its boot number is below the highest seen from that sender.
+R11 When the leader's process has ended, followers do not wait for an election timeout. They start
+    pre-votes (R9) one after another, in id order from the leader. If the leader is in fact alive,
+    its next heartbeat stops this.
 
-Who votes changes with the log (``eras`` has E1 and E2):
+The set of voters changes through the log (E1 and E2 are in ``eras``):
 
-E3  Who stands takes the era in force as its ballot's. A leader proposes only in slots of that era,
-    at most WINDOW_SLOTS_MAX above ``fixed``. What it recovered beyond that it leaves alone: once
-    all before it is fixed it stands anew and finds the rest again.
-E4  A voter promises and accepts only ballots of the era in force at it; others it refuses, and
-    catches up. So whoever promised in an era holds everything before it.
-E5  Quorums are of the seats of the era in force. A vote counts only if its sender's disk has one.
-E6  A leader that knows of a coming era fills its own up with no-ops. When the last slot is fixed it
-    says so in a heartbeat, and stands at once, without a poll; without a seat it falls silent.
-E7  A voter without a seat learns, and does nothing else: with each election timeout it asks an
-    archive for what is new. So does who polls in vain, for it may have slept through its removal,
-    and who knows no first slot, whoever stands: they may all be new.
-E9  Until the first slot is fixed the voters are those of one's own cluster file, and all must
-    promise, each only to who begins with the same chain. That slot records their incarnations;
-    nothing new is proposed above it before it is fixed, so that no other disk's vote counts
-    there. Later the file only says where else to ask.
+E3  A candidate's ballot carries the current era. A leader proposes only in slots of that era, at
+    most WINDOW_SLOTS_MAX above ``fixed``. It does not propose recovered values beyond that limit:
+    once all earlier slots are fixed, it runs a new election and recovers the rest again.
+E4  A voter promises and accepts only ballots of its current era. It refuses others, and catches up.
+    So a voter that has promised in an era holds all slots before that era.
+E5  Quorums consist of seats of the current era. A vote counts only if its sender's disk has a seat.
+E6  A leader that knows of a coming era fills the rest of its own era with no-ops. When the last
+    slot is fixed, it announces that in a heartbeat and starts an election at once, without a
+    pre-vote. If it has no seat in the new era, it steps down.
+E7  A voter without a seat only learns: at each election timeout it asks an archive for new slots.
+    So does a voter whose pre-vote fails, because it may have missed its own removal. So does a
+    voter that lacks the first slot, whichever candidate there is: all the others may be new too.
+E9  Until the first slot is fixed, the voters are those of the local cluster file. All of them must
+    promise, and each promises only to a candidate with the same initial chain. The first slot
+    records their incarnations. No new value is proposed above it until it is fixed, so no vote of
+    another disk can count there. After that the file only lists further voters to catch up from.
 
-A leader's ballot never changes: to raise it is to stand again with a fresh phase 1 (defect D1).
+A leader's ballot never changes. A higher ballot needs a new election with phase 1 (defect D1).
 """
 
 from __future__ import annotations
@@ -129,31 +135,32 @@ from trex_paxos.core.wire.messages import (
 )
 
 FLIGHTS_MAX: Final = 64
-"""Most runs proposed and not yet fixed: beyond it proposals gather into larger runs."""
+"""Maximum number of runs proposed but not yet fixed. Beyond it, proposals form larger runs."""
 RESEND_FLIGHTS_MAX: Final = 8
-"""Most flights re-sent in one tick."""
+"""Maximum number of flights retransmitted in one tick."""
 FILL_SLOTS: Final = 128
-"""Before another era begins, so many no-ops are proposed at once."""
+"""Number of no-ops proposed at a time to fill an era that is ending."""
 SUCCESSOR_TICKS: Final = 3
-"""After the leader has ended one voter after the other asks to succeed it, so many ticks apart:
-time for the others to notice too, and for an election."""
+"""Ticks between the pre-votes of successive voters after the leader's process has ended. This is
+enough for the others to notice too, and for an election."""
 CHASE_PATIENCE_TICKS: Final = 2
-"""How long a follower waits for accepts still under way before it catches up over TCP."""
+"""Ticks a follower waits for Accepts still in transit before it catches up over TCP."""
 CHASE_ROUNDS_MAX: Final = 20
-"""A catch-up that reports nothing for this many longest election timeouts is asked elsewhere."""
+"""A catch-up without progress for this many maximum election timeouts moves to another voter."""
 BACKOFF_DOUBLINGS_MAX: Final = 3
 CHAIN_MARKS_MAX: Final = 4
 
 _ANSWERS: Final = (Promise, Accepted, PollAnswer, HeartbeatAck)
-"""What is counted."""
+"""The replies that count towards a quorum."""
 
 _replace = msgspec.structs.replace
 
 
 def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
-    """Take one event: return the next state and what the shell must do (see ``Effects``).
+    """Process one event. Return the next state and what the shell must do (see ``Effects``).
 
-    Pure and total: any event in any state is allowed; what is stale or foreign changes nothing.
+    Pure and total: any event is allowed in any state. Stale events, and messages from outside the
+    set of voters, change nothing.
     """
     if state.halted:
         return state, Effects()
@@ -184,8 +191,8 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
 
 
 def window_left(state: State) -> tuple[int, int]:
-    """How many slots and bytes of values a Propose may carry now; (0, 0) unless leading, not
-    draining, and with window and slots of its era to spare."""
+    """The number of slots and of value bytes that a Propose may carry now. (0, 0) if this voter is
+    not the leader, is handing over, or has used up its window or its era."""
     role = state.role
     if (
         not isinstance(role, Leader)
@@ -197,7 +204,7 @@ def window_left(state: State) -> tuple[int, int]:
     if state.eras is not None and state.eras.coming is not None:
         end = min(end, state.eras.coming.first)  # E3
     if state.eras is None or role.barrier >= role.next_slot:
-        end = role.next_slot  # E9: one slot, then its voters; E3: what is there was recovered
+        end = role.next_slot  # E9: first slot only; E3: recovered values come first
     slots = end - role.next_slot
     size = WINDOW_BYTES_MAX
     for flight in role.flights:
@@ -206,8 +213,9 @@ def window_left(state: State) -> tuple[int, int]:
 
 
 def backoff_ticks(config: Config, attempt: int) -> int:
-    """An election timeout: drawn from ``election_ticks_min``..``max`` by a pure hash of (seed,
-    voter, attempt); the spread doubles with each failed attempt up to BACKOFF_DOUBLINGS_MAX."""
+    """An election timeout between ``election_ticks_min`` and ``election_ticks_max``, chosen by a
+    hash of (seed, voter, attempt). The range doubles with each failed attempt, at most
+    BACKOFF_DOUBLINGS_MAX times."""
     low, high = config.election_ticks_min, config.election_ticks_max
     return _backoff_ticks(config.seed, config.voter, attempt, low, high)
 
@@ -229,7 +237,7 @@ def _draw(seed: int, voter: int, attempt: int) -> int:
 
 
 class _Turn:
-    """One step under way: the state so far and the effects so far. Dies with the step."""
+    """The working data of one call of ``step``: the state and the effects so far."""
 
     __slots__ = ("config", "fixed", "records", "sends", "state")
 
@@ -240,10 +248,11 @@ class _Turn:
         self.sends: list[Send] = []
         self.fixed: list[FixedRun] = []
 
-    # --- small verbs ------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------
 
     def set(self, **changes: Any) -> None:  # noqa: ANN401 - fields of the state
-        """Transitions that run for each commit use ``_replace`` itself, which is quicker."""
+        """Replace fields of the state. Code that runs per commit calls ``_replace``: it is
+        faster."""
         self.state = _replace(self.state, **changes)
 
     def send(self, to: int, message: PeerMessage) -> None:
@@ -251,7 +260,7 @@ class _Turn:
 
     @property
     def era(self) -> int:
-        """The number of the era in force (E1)."""
+        """The number of the current era (E1)."""
         eras = self.state.eras
         return 0 if eras is None else eras.now.number
 
@@ -261,7 +270,7 @@ class _Turn:
 
     @property
     def quorums(self) -> QuorumSystem:
-        """How they are counted (E5)."""
+        """The quorum system of the current voters (E5)."""
         return self.config.quorums(self.voters)
 
     def has_seat(self, voter: int, incarnation: int) -> bool:
@@ -270,7 +279,7 @@ class _Turn:
         return voter in self.config.voters if eras is None else eras.now.has(voter, incarnation)
 
     def is_seated(self) -> bool:
-        """Whether this voter itself does (E7)."""
+        """Whether this voter's own disk has a seat (E7)."""
         return self.has_seat(self.config.voter, self.config.incarnation)
 
     def tell_peers(self, message: PeerMessage) -> None:
@@ -282,7 +291,7 @@ class _Turn:
         self.send(to, Refused(ballot, self.state.promised, self.state.fixed))
 
     def follow(self, attempt: int) -> None:
-        """Give up any role; stand or poll again after an election timeout."""
+        """Become a follower. The next pre-vote starts after an election timeout."""
         self.set(
             role=Follower(),
             attempt=attempt,
@@ -290,7 +299,7 @@ class _Turn:
         )
 
     def hear(self, ballot: Ballot, age_ticks: int) -> None:
-        """A leader under ``ballot`` lives: its last quorum answer is ``age_ticks`` old."""
+        """Record that the leader of ``ballot`` is alive and had a quorum ``age_ticks`` ago."""
         state = self.state
         deadline = state.tick - age_ticks + backoff_ticks(self.config, 0)
         if (
@@ -300,7 +309,7 @@ class _Turn:
             and not state.attempt
             and type(state.role) is Follower
         ):
-            return  # heard in this tick already
+            return  # already recorded in this tick
         role = Follower() if type(state.role) is Polling else state.role
         self.state = _replace(
             self.state,
@@ -312,13 +321,13 @@ class _Turn:
         )
 
     def yield_to(self, ballot: Ballot) -> None:
-        """Whoever led or stood below ``ballot`` follows."""
+        """Become a follower if leader or candidate with a ballot below ``ballot``."""
         role = self.state.role
         if (type(role) is Leader or type(role) is Candidate) and role.ballot < ballot:
             self.follow(self.state.attempt)
 
     def promise(self, ballot: Ballot) -> None:
-        """A higher ballot than any before is promised, in memory and on disk."""
+        """Promise ``ballot``, which is higher than any before, in memory and on disk."""
         self.set(promised=ballot)
         self.records.append(PromiseRecord(ballot))
 
@@ -332,8 +341,9 @@ class _Turn:
     # --- admission (R10, E5) ----------------------------------------------------------------
 
     def admit(self, event: Receive) -> bool:
-        """Is this a disk with a seat, now or soon, under its newest boot? If not, nothing happens;
-        but a disk that was rolled back is told so."""
+        """Whether to process a message: the sender's disk has a seat in this era or the coming one,
+        and its boot number is the newest. A sender whose disk was rolled back gets
+        ``StaleJournal``."""
         sender, incarnation = event.sender, event.incarnation
         config, eras = self.config, self.state.eras
         if sender == config.voter:
@@ -397,7 +407,7 @@ class _Turn:
             case StaleJournal():
                 self.on_fenced(message)
             case Catchup():  # pragma: no branch - there is no other message
-                pass  # an instruction to one's own shell; from outside it means nothing
+                pass  # an instruction to the local shell; meaningless from a peer
 
     def on_fenced(self, message: StaleJournal) -> None:
         config = self.config
@@ -436,10 +446,11 @@ class _Turn:
         self.tick_chase()
 
     def tick_candidate(self, role: Candidate) -> None:
-        """Ask again what is missing; give up after an election timeout, with more back-off.
+        """Repeat unanswered requests. After an election timeout, give up and increase the back-off.
 
-        An election is two syncs and a round trip. Patience grows with the attempts as the back-off
-        does, or disks slower than half an election timeout would never elect anybody."""
+        An election takes two syncs and a round trip. The timeout grows with the attempts, like the
+        back-off. Otherwise no election could succeed on disks slower than half an election timeout.
+        """
         tick = self.state.tick
         doublings = min(self.state.attempt, BACKOFF_DOUBLINGS_MAX)
         if tick - role.since_tick >= self.config.election_ticks_min << doublings:
@@ -458,7 +469,7 @@ class _Turn:
         config, tick = self.config, self.state.tick
         if tick - role.quorum_tick > config.election_ticks_min:
             self.set(leader=NO_BALLOT)
-            self.follow(self.state.attempt)  # R9: check-quorum; falls silent
+            self.follow(self.state.attempt)  # R9: check-quorum; step down
             return
         if role.handover is not None and tick >= role.handover[1]:
             role = _replace(role, handover=None)
@@ -469,21 +480,22 @@ class _Turn:
         self.fill_era()
         role = self.leading()
         newest = role.beat_ticks[-1][1] if role.beat_ticks else -config.heartbeat_ticks
-        # R6. While something is under way or expected, the next Accept tells what is fixed.
+        # R6. If a proposal is in flight or expected, the next Accept announces what is fixed.
         is_news = self.state.fixed > role.announced and not (role.flights or is_busy)
         if is_news or tick - newest >= config.heartbeat_ticks:
             self.on_beat()
         self.try_hand_over()
 
     def room_wait(self) -> int:
-        """Who has no room on its disk lets the others poll first; if none has room somebody must
-        lead all the same: reads need a leader, and proposals are refused by the shell."""
+        """Extra ticks before a pre-vote: a voter with a full disk lets the others go first. If all
+        disks are full, one must still lead, because reads need a leader. The shell then refuses
+        proposals."""
         return 0 if self.state.has_room else self.config.election_ticks_max
 
     def on_disk_room(self, has_room: bool) -> None:
         self.set(has_room=has_room)
         if not has_room:
-            self.on_start_hand_over(0)  # its own proposals would fill its disk to the end
+            self.on_start_hand_over(0)  # its own proposals would use up the remaining space
 
     def leading(self) -> Leader:
         role = self.state.role
@@ -491,7 +503,8 @@ class _Turn:
         return role
 
     def resend(self, role: Leader) -> None:
-        """Send again what is not accepted by all yet, oldest first: loss costs time, not safety."""
+        """Retransmit flights to voters that have not accepted them, oldest first. A lost message
+        only causes delay."""
         tick, due = self.state.tick, self.config.retry_ticks
         again = [f for f in role.flights if tick - f.sent_tick >= due][:RESEND_FLIGHTS_MAX]
         if not again:
@@ -546,7 +559,7 @@ class _Turn:
         if not isinstance(role, Polling) or message.attempt != role.attempt:
             return
         if message.fixed > self.state.fixed:
-            return  # behind: catch up first; to stand now would only be refused
+            return  # catch up first: a Prepare would be refused now
         answers = tuple(pair for pair in role.answers if pair[0] != sender)
         self.set(
             role=_replace(
@@ -567,12 +580,12 @@ class _Turn:
     # --- phase 1 ----------------------------------------------------------------------------
 
     def stand(self, highest: Ballot) -> None:
-        """R1, E3: a fresh ballot of the era in force, above all promises heard of, promised on disk
-        before it is used."""
+        """R1, E3: start an election. The new ballot is of the current era, above all known
+        promises, and promised on disk before it is used."""
         state, config = self.state, self.config
         top = max(state.promised, highest)
         if not self.is_seated() or top.era > self.era:
-            return  # E7; or somebody is over the border already: catch up first
+            return  # E7; or another voter is in the next era already: catch up first
         ballot = Ballot(self.era, top.round + 1 if top.era == self.era else 1, config.voter)
         self.promise(ballot)
         self.set(
@@ -588,7 +601,7 @@ class _Turn:
             ),
             leader=NO_BALLOT,
         )
-        for voter in self.voters:  # oneself too: the own promise is a vote like any other (R5)
+        for voter in self.voters:  # including this voter: its promise is a vote like any other (R5)
             self.prepare(voter, ballot, state.fixed + 1)
 
     def prepare(self, voter: int, ballot: Ballot, first: int) -> None:
@@ -625,7 +638,7 @@ class _Turn:
         )
 
     def on_promise(self, sender: int, incarnation: int, message: Promise) -> None:
-        """R3: only of this very ballot (defect D2), merged by the slots it covers."""
+        """R3: count promises for this exact ballot only (defect D2); merge parts by slot range."""
         role = self.state.role
         if not isinstance(role, Candidate) or message.ballot != role.ballot:
             return
@@ -644,7 +657,7 @@ class _Turn:
         self.count_promises()
 
     def count_promises(self) -> None:
-        """R3, E9: a quorum complete? Then make the plan, and fetch the values that lack."""
+        """R3, E9: once a quorum has promised, compute the plan and fetch the missing values."""
         role = self.state.role
         assert isinstance(role, Candidate)
         first = max(role.first, self.state.fixed + 1)
@@ -670,8 +683,8 @@ class _Turn:
         self.try_to_lead()
 
     def lacking(self, role: Candidate) -> tuple[tuple[int, int, Ballot], ...]:
-        """The pairs of the plan, as far as it is to be proposed, whose values are neither held nor
-        fetched."""
+        """The (slots, ballot) pairs of the plan, within the window, whose values are neither held
+        nor fetched."""
         lack: list[tuple[int, int, Ballot]] = []
         end = self.state.fixed + WINDOW_SLOTS_MAX  # E3
         for first, planned, ballot in role.plan or ():
@@ -691,7 +704,7 @@ class _Turn:
         return tuple(lack)
 
     def fetch(self, role: Candidate, done: Iterable[Part]) -> None:
-        """Ask, for each pair that lacks, the first voter that named exactly it."""
+        """Request each missing pair from the first voter that reported exactly that pair."""
         asked: dict[int, list[Pairs]] = {}
         for first, last, ballot in self.lacking(role):
             slot = first
@@ -712,8 +725,8 @@ class _Turn:
             self.send(voter, Fetch(role.ballot, tuple(wanted)))
 
     def drop_silent_holders(self, role: Candidate) -> None:
-        """Who named what lacks and does not answer: its promise is dropped; another quorum will do.
-        A later promise of it (each retry asks for one) brings it back."""
+        """Drop the promises of voters that hold missing values but do not answer, so that another
+        quorum can be used. A later promise (each retry asks for one) brings such a voter back."""
         lack = self.lacking(role)
         holders = {
             part.voter
@@ -731,7 +744,8 @@ class _Turn:
         self.count_promises()
 
     def on_fetch(self, sender: int, message: Fetch) -> None:
-        """Answer with exactly the pairs asked for, or say why not: promised higher, or fixed."""
+        """Reply with exactly the requested pairs. Refuse if another ballot is promised or the slots
+        are fixed."""
         state = self.state
         if message.ballot.voter != sender:
             return
@@ -766,8 +780,8 @@ class _Turn:
             self.try_to_lead()
 
     def try_to_lead(self) -> None:
-        """R3: with every value of the plan at hand, lead and re-propose it, as far as the window
-        reaches (E3)."""
+        """R3: once all values of the plan are available, become leader and propose them, up to the
+        end of the window (E3)."""
         role = self.state.role
         if not isinstance(role, Candidate) or role.plan is None or self.lacking(role):
             return
@@ -814,7 +828,7 @@ class _Turn:
         self.on_beat()
 
     def filler(self, slot: int, role: Candidate) -> bytes:
-        """What a free slot of the plan gets: a no-op; the first slot all incarnations (E9)."""
+        """The value for a free slot of the plan: a no-op, or ``Genesis`` in the first slot (E9)."""
         if self.state.genesis is None and slot == self.state.fixed + 1:
             genesis = Genesis(self.config.voters, self.incarnations())
             command = msgspec.msgpack.encode(genesis)
@@ -823,7 +837,7 @@ class _Turn:
         return encode_value(Value(Kind.NOOP, role.ballot))
 
     def incarnations(self) -> tuple[int, ...]:
-        """Of all voters, in order: as their promises said."""
+        """The incarnations of all voters, in id order, as reported with their promises."""
         role = self.state.role
         assert isinstance(role, Candidate)
         told = {part.voter: part.incarnation for part in role.parts}
@@ -837,7 +851,7 @@ class _Turn:
             self.propose(values)
 
     def propose(self, values: Iterable[bytes]) -> None:
-        """Send Accepts for the next slots, in runs; they need no sync of one's own (R5)."""
+        """Send Accepts for the next slots, in runs. They do not wait for the local sync (R5)."""
         rest = tuple(values)
         while rest:
             run = clip(rest)
@@ -922,9 +936,9 @@ class _Turn:
             self.fill_era()
 
     def stand_anew(self, seated: tuple[int, ...]) -> None:
-        """E6, and E3 for what was left of a recovered plan: the others hear what is fixed, also
-        those that were ``seated`` until now, and this voter stands under a fresh ballot, without a
-        poll, for no other leader can be there."""
+        """E6, and E3 for the rest of a recovered plan: announce what is fixed, also to the voters
+        ``seated`` until now, and start an election with a new ballot. No pre-vote is needed,
+        because there can be no other leader."""
         self.on_beat(seated)
         self.set(leader=NO_BALLOT)
         self.follow(self.state.attempt)
@@ -932,8 +946,8 @@ class _Turn:
             self.stand(self.state.promised)
 
     def fill_era(self) -> None:
-        """E6: no-ops up to the border, if an era is coming; a few at a time, so that commands go in
-        between and wait for the election only."""
+        """E6: if an era is coming, fill the current one with no-ops. Propose a few at a time, so
+        that commands can go in between and only have to wait for the election."""
         eras, flying = self.state.eras, self.leading().next_slot - self.state.fixed
         if eras is not None and eras.coming is not None and flying <= FILL_SLOTS:
             self.propose_noops(min(window_left(self.state)[0], FILL_SLOTS))
@@ -944,7 +958,7 @@ class _Turn:
         return Tip(self.state.fixed, self.state.chain, self.leading().counted)
 
     def fix(self, values: tuple[bytes, ...], chains: tuple[bytes, ...]) -> None:
-        """The slots after ``fixed`` are fixed with what is held there."""
+        """Fix the slots after ``fixed`` with the values accepted in them."""
         last = self.state.fixed + len(values)
         self.records.append(FixedRecord(last, chains[-1]))
         self.advance(values, chains)
@@ -975,13 +989,13 @@ class _Turn:
             self.compare_chains()
 
     def after_fixed(self) -> None:
-        """What follows from a higher ``fixed``, however it came about."""
+        """End the catch-up if ``fixed`` has reached its goal, by whatever means."""
         state = self.state
         if state.chase is not None and state.fixed >= state.chase.goal:
             self.set(chase=None)
 
     def learn_tip(self, sender: int, ballot: Ballot, tip: Tip) -> None:
-        """R7: from an announcement of the leader of ``ballot``."""
+        """R7: learn fixed slots from the tip announced by the leader of ``ballot``."""
         state = self.state
         if tip.fixed <= state.fixed:
             return
@@ -1001,8 +1015,8 @@ class _Turn:
     # --- leader and followers ---------------------------------------------------------------
 
     def on_beat(self, seated: tuple[int, ...] = ()) -> None:
-        """Start a heartbeat round. A lone voter is its own quorum. Who was ``seated`` hears it
-        too."""
+        """Start a heartbeat round, which also goes to the voters ``seated``. A single voter is its
+        own quorum."""
         role = self.state.role
         if not isinstance(role, Leader):
             return
@@ -1017,7 +1031,7 @@ class _Turn:
         message = Heartbeat(role.ballot, role.beat, self.tip(), tick - role.quorum_tick)
         self.tell_peers(message)
         eras = self.state.eras
-        if eras is not None and eras.coming is not None:  # E6: they are to be there in time
+        if eras is not None and eras.coming is not None:  # E6: let new voters catch up in time
             seated = eras.coming.voters
         for voter in seated:
             if voter not in self.voters and voter != self.config.voter:
@@ -1025,7 +1039,7 @@ class _Turn:
         self.count_acks()
 
     def count_acks(self) -> None:
-        """Date the newest heartbeat round that an accept quorum acknowledged (R9)."""
+        """Record when the newest heartbeat acknowledged by an accept quorum was sent (R9)."""
         role = self.leading()
         beats = sorted({role.beat, *(ack.beat for ack in role.acks)}, reverse=True)
         for beat in beats:
@@ -1089,7 +1103,7 @@ class _Turn:
         self.try_hand_over()
 
     def fill_up(self, last_accepted: int) -> None:
-        """Somebody holds an accept above one's last slot: fix all up to there, with no-ops."""
+        """If a follower has accepted slots above the last proposed one, propose no-ops in them."""
         role = self.leading()
         slots, _ = window_left(self.state)
         self.propose_noops(min(last_accepted - role.next_slot + 1, slots, RUN_SLOTS_MAX))
@@ -1107,10 +1121,12 @@ class _Turn:
             return
         if not self.has_seat(sender, incarnation):  # E5
             return
-        # Somebody promised higher. The ballot is never raised in place (defect D1): stand anew.
+        # The sender promised a higher ballot. A ballot is never raised in place (defect D1), so
+        # this needs a new election.
         if isinstance(role, Leader):
-            # At once, if it led for long and is heard: a peer that stood in vain must be won
-            # back, and nobody else passes the poll. A fresh leader waits: no duels.
+            # An established leader with a quorum starts it at once: it must win back a peer whose
+            # election failed, and no other voter can pass a pre-vote. A new leader waits, to avoid
+            # duelling candidates.
             tick, config = self.state.tick, self.config
             heard = tick - role.quorum_tick <= 2 * config.heartbeat_ticks
             settled = tick - role.since_tick >= config.election_ticks_min
@@ -1143,7 +1159,8 @@ class _Turn:
         self.try_hand_over()
 
     def try_hand_over(self) -> None:
-        """Drained and the heir up to date? Then tell it to stand; it skips the poll."""
+        """Once nothing is in flight and the successor is up to date, ask it to start an election
+        without a pre-vote."""
         role = self.state.role
         if not isinstance(role, Leader) or role.handover is None or role.flights:
             return
@@ -1163,7 +1180,8 @@ class _Turn:
     # --- catch-up (R8) ----------------------------------------------------------------------
 
     def chase(self, goal: int, hint: int) -> None:
-        """Slot ``goal`` is fixed, ``hint`` says so; get there, if it is not reached."""
+        """Catch up to slot ``goal``, which voter ``hint`` reported as fixed, unless already
+        there."""
         chase = self.state.chase
         if goal <= self.state.fixed:
             return
@@ -1174,7 +1192,7 @@ class _Turn:
             self.set(chase=_replace(chase, goal=goal))
 
     def learn_news(self) -> None:
-        """E7: ask an archive whether there is something newer."""
+        """E7: ask an archive for newer slots."""
         if self.state.chase is None:
             self.set(chase=CatchupState(0, 0, self.state.fixed + 1, 0, self.state.tick))
 
@@ -1184,15 +1202,16 @@ class _Turn:
             self.ask(chase)
 
     def ask(self, chase: CatchupState) -> None:
-        """Ask the next voter in turn: first who told, then the others. A follower without room on
-        its disk waits for room: what it learned would be journalled as what it accepts is."""
+        """Request catch-up from the next voter: first the hinted one, then the others in turn. A
+        follower with a full disk waits for free space, because learned values are journalled
+        too."""
         if not self.state.has_room and not isinstance(self.state.role, Leader):
             self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick))
             return
         known, eras = list(self.voters), self.state.eras
-        if eras is not None and eras.coming is not None:  # the leader that it hears may be of these
+        if eras is not None and eras.coming is not None:  # the leader may be one of these
             known.extend(eras.coming.voters)
-        if not self.hears_leader():  # E9: everybody it knows of may be gone
+        if not self.hears_leader():  # E9: all voters known from the log may be gone
             known.extend(self.config.voters)
         peers = [voter for voter in dict.fromkeys(known) if voter != self.config.voter]
         if not peers:
@@ -1210,7 +1229,7 @@ class _Turn:
             self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick + wait))
 
     def on_learn(self, event: Learn) -> None:
-        """R8: entries that are fixed elsewhere; taken only if they continue one's own chain."""
+        """R8: learn entries fixed elsewhere, but only if they continue the local hash chain."""
         state = self.state
         skip = state.fixed + 1 - event.first
         if skip < 0 or not event.values or event.first < 1:
@@ -1237,9 +1256,9 @@ class _Turn:
             self.ask(_replace(chase, hint=voter, attempt=0))
 
     def on_install(self, event: Install) -> None:
-        """A snapshot replaces all slots up to its own."""
+        """Install a snapshot, which replaces all slots up to its own."""
         state = self.state
-        if event.slot <= state.fixed:  # overtaken while it came: what is missing still is
+        if event.slot <= state.fixed:  # outdated during its download: ask for what is missing
             if state.chase is not None:
                 self.ask_more(state.chase.asked)
             return
@@ -1258,9 +1277,10 @@ class _Turn:
             self.ask_more(state.chase.asked)
 
     def jump(self) -> None:
-        """``fixed`` moved by learning: a leader counted none of it (R6); a candidate whose first
-        slot is fixed stands again under the same ballot, under which it proposed nothing. Whoever
-        is in another era by that follows (E3): others led it there."""
+        """Adjust the role after ``fixed`` has advanced by learning. A leader has counted none of
+        these slots (R6). A candidate whose first slot is now fixed prepares again with the same
+        ballot, under which it has proposed nothing. Either becomes a follower if the era has
+        changed (E3), because another leader ended that era."""
         state = self.state
         role = state.role
         if isinstance(role, Leader | Candidate) and (
@@ -1284,7 +1304,7 @@ class _Turn:
             )
             self.fix_counted()
         elif isinstance(role, Candidate) and state.fixed >= role.first:
-            # E5: while it stood for the first slot it could not tell which disks have a seat.
+            # E5: before the first slot was fixed, the candidate could not know the seats.
             parts = tuple(p for p in role.parts if self.has_seat(p.voter, p.incarnation))
             self.set(
                 role=_replace(
@@ -1308,7 +1328,8 @@ class _Turn:
         self.compare_chains()
 
     def compare_chains(self) -> None:
-        """Who differs from a majority at a slot stops (DESIGN §4); without one: only an alarm."""
+        """Halt if the local chain differs from that of a majority at some slot. A difference from
+        fewer voters is only an alarm."""
         for slot, chain in self.state.chain_marks:
             told: dict[bytes, set[int]] = {}
             for voter, at, other in self.state.chain_reports:
@@ -1339,8 +1360,9 @@ def clip(values: tuple[bytes, ...]) -> tuple[bytes, ...]:
 
 
 def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tuple[Promise, ...]:
-    """The answer to a Prepare: what is held from ``first``, in parts of PROMISE_PAIRS_MAX runs.
-    Each part names the range it covers; the last covers every slot above its first."""
+    """The reply to a Prepare: the pairs held from slot ``first``, in parts of at most
+    PROMISE_PAIRS_MAX runs. Each part states the range that it covers. The last one has no upper
+    bound."""
     pairs: list[Pairs] = []
     for run in accepted:
         if run.last < first:
@@ -1362,8 +1384,8 @@ def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tupl
 def merge_part(
     part: Part, first: int, last: int, runs: tuple[tuple[int, int, Ballot], ...]
 ) -> Part:
-    """``part`` with one more promise of the same voter and ballot. What the two say of the same
-    slot is the same (a promise under one ballot is stable until that ballot proposes)."""
+    """Merge one more promise of the same voter and ballot into ``part``. The two agree on any slot
+    that both cover, because a promise does not change until its ballot proposes."""
     ranges = sorted((*part.covered, (first, last)))
     covered: list[tuple[int, int]] = []
     for a, b in ranges:
@@ -1381,7 +1403,7 @@ def covers(covered: tuple[tuple[int, int], ...], first: int) -> bool:
 
 
 def first_missing(role: Candidate, voter: int) -> int | None:
-    """The first slot from which ``voter`` has not answered the candidate; None if it has."""
+    """The first slot that ``voter``'s promise does not cover yet; None if it is complete."""
     for part in role.parts:
         if part.voter == voter:
             slot = role.first
@@ -1395,7 +1417,7 @@ def first_missing(role: Candidate, voter: int) -> int | None:
 
 
 def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ballot], ...]:
-    """Slot by slot from ``first`` the highest ballot that any part names, as disjoint runs.
+    """For each slot from ``first``, the highest ballot that any part reports, as disjoint runs.
 
     Source: PMS §2.2 phase 2(a): the value of the highest-numbered proposal among the responses.
     """
@@ -1422,8 +1444,8 @@ def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ba
 def count_votes(
     flights: tuple[Flight, ...], first: int, last: int, voter: int
 ) -> tuple[Flight, ...]:
-    """``flights`` with one voter's Accepted for ``first``..``last``; a flight that it covers only
-    in part is split, so that votes are always for all slots of a flight."""
+    """Add one voter's Accepted for ``first``..``last`` to ``flights``. A partly covered flight is
+    split, so that a vote always applies to all slots of a flight."""
     if not flights or last < flights[0].first or first > last or first > flights[-1].last:
         return flights
     out: list[Flight] = []
@@ -1436,7 +1458,7 @@ def count_votes(
             out.append(_replace(flight, votes=votes))
             continue
         low, high = max(flight.first, first), min(flight.last, last)
-        size = flight.size_bytes  # of a split flight: all at its first piece, until that is fixed
+        size = flight.size_bytes  # the first piece of a split flight keeps the whole size
         if flight.first < low:
             out.append(_replace(flight, last=low - 1))
             size = 0

@@ -1,8 +1,9 @@
-"""What must hold after every step, checked on every step, in production too.
+"""Safety invariants, checked after every step, also in production.
 
-This module alone says what can never be; it raises before any effect leaves the process and
-survives ``python -O``.  Numbers are those of the ancestors' list (I1..I15), restated for early
-Accepts, suffix Prepares, pre-vote and snapshot install; I16 to I20 are about who votes (``eras``).
+A violation raises before any effect leaves the process, even under ``python -O``. I1 to I15 keep
+their numbers from the implementations that TRex derives from, and are restated for early Accepts,
+suffix Prepares, pre-vote and snapshot installation. I16 to I20 concern the set of voters
+(``eras``).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from trex_paxos.core.wire.messages import Accept, Accepted, Fetch, Heartbeat, Pr
 
 
 class InvariantViolation(Exception):  # noqa: N818 - the field's own word
-    """A step broke a rule of the protocol: the process must end before its effects leave."""
+    """A step broke a protocol rule. The process must exit without carrying out its effects."""
 
 
 def check_step(config: Config, before: State, event: Event, after: State, effects: Effects) -> None:
@@ -95,7 +96,7 @@ def _era(state: State) -> int:
 def _check_eras(
     config: Config, before: State, event: Event, after: State, effects: Effects
 ) -> None:
-    """Counted here apart from ``paxos``."""
+    """Recompute the eras and recount the votes, independently of ``algorithm``."""
     eras, genesis = before.eras, before.genesis
     if type(event) is Install and event.slot > before.fixed:
         eras, genesis = event.eras, event.genesis
@@ -246,7 +247,7 @@ def _check_sends(before: State, after: State, effects: Effects) -> None:
                 )
             case Heartbeat(ballot=ballot) | Fetch(ballot=ballot):
                 _require(
-                    any(  # E6: at the border a leader speaks once more under its old ballot
+                    any(  # E6: at the end of an era, a leader uses its old ballot once more
                         isinstance(role, Leader | Candidate) and role.ballot == ballot
                         for role in (before.role, after.role)
                     ),
@@ -261,7 +262,8 @@ def _slots_held(after: State, first: int, last: int) -> int:
 
 
 def _held(after: State, first: int, values: tuple[bytes, ...]) -> bool:
-    """Are exactly these values held from ``first``? The common case, one run, by identity."""
+    """Whether exactly these values are held from ``first``. The common case, a single run, is
+    checked by identity."""
     for run in reversed(after.accepted):
         if run.first == first and run.values is values:
             return True

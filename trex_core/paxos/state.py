@@ -1,8 +1,8 @@
-"""The state of one voter, the events it takes, the effects it asks for, and its journal records.
+"""The state of one voter, its input events, its output effects, and its journal records.
 
-This module alone says what a voter remembers.  ``paxos.step`` moves a :class:`State` to the next;
-:func:`replay` folds journal records back into one after a restart.  All values are immutable;
-small maps are tuples of pairs sorted by key, so states can be compared and hashed.
+``algorithm.step`` turns one :class:`State` into the next. :func:`replay` rebuilds a state from
+journal records after a restart. All values are immutable. Small maps are tuples of pairs sorted by
+key, so that states can be compared and hashed.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ from trex_paxos.core.wire.messages import (
 
 
 class Config(msgspec.Struct, frozen=True):
-    """What one voter's algorithm is told once. Times are in ticks (the shell says how long one is).
+    """The constant settings of one voter's algorithm. Times are in ticks; the shell defines a tick.
 
-    ``voters`` are the voters that form the cluster, ids ascending; once the first slot is fixed the
-    log says who votes (``eras``).  ``voter`` is one's own id.  ``seed`` feeds the pure hash
-    from which election back-off is drawn.  An election timeout is drawn from
-    ``election_ticks_min``..``election_ticks_max``; advice: min >= 5 * ``heartbeat_ticks``.
-    ``quorum`` counts promises, polls, accepts and heartbeat rounds; None is a majority of voters.
-    With another the voters cannot be changed. ``level`` is what the first slot says of feature
-    levels (``voters.server.feature_levels``); 0: nothing.
-    Raises ``ValueError`` when the fields contradict each other.
+    ``voters`` are the ids of the initial voters, ascending. Once the first slot is fixed, the log
+    determines the voters (``eras``). ``voter`` is this voter's id. ``seed`` is input to the hash
+    that chooses election timeouts between ``election_ticks_min`` and ``election_ticks_max``.
+    Recommended: min >= 5 * ``heartbeat_ticks``. ``quorum`` counts promises, pre-votes, accepts and
+    heartbeat rounds. None means a majority; with any other system the voters cannot be changed.
+    ``level`` is the feature level recorded in the first slot (``voters.server.feature_levels``); 0:
+    none.
+
+    Raises ``ValueError`` if the fields contradict each other.
     """
 
     voter: int
@@ -60,7 +61,7 @@ class Config(msgspec.Struct, frozen=True):
             raise ValueError("the quorum system must weigh exactly the voters; 0 is a weight")
 
     def quorums(self, voters: tuple[int, ...]) -> QuorumSystem:
-        """How ``voters`` are counted: by majority unless another system was given."""
+        """The quorum system for ``voters``: a majority, unless another system is configured."""
         return self.quorum if self.quorum is not None else _majority(voters)
 
 
@@ -69,7 +70,7 @@ def _majority(voters: tuple[int, ...]) -> Majority:
     return Majority(voters)
 
 
-# --- what is remembered ---------------------------------------------------------------------
+# --- state ----------------------------------------------------------------------------------
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -86,8 +87,9 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Part(msgspec.Struct, frozen=True):
-    """What one voter promised a candidate so far, merged: ``runs`` names (first, last, ballot) of
-    what it holds within the covered ranges ``covered`` ((first, last), last 0 = no upper bound)."""
+    """One voter's promise to a candidate, merged from the parts received so far. ``covered`` are
+    the slot ranges (first, last) that it has answered for; last 0 means no upper bound. ``runs``
+    are the (first, last, ballot) that it has accepted in those ranges."""
 
     voter: int
     incarnation: int
@@ -96,7 +98,8 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Flight(msgspec.Struct, frozen=True):
-    """Slots ``first``..``last`` proposed by the leader; ``votes`` accepted all of them."""
+    """Slots ``first``..``last``, proposed but not yet fixed. ``votes`` are the voters that have
+    accepted all of them."""
 
     first: int
     last: int
@@ -106,22 +109,23 @@ class Flight(msgspec.Struct, frozen=True):
 
 
 class Follower(msgspec.Struct, frozen=True):
-    """Follows whatever leader it hears (``State.leader``)."""
+    """The role of a voter that follows the leader in ``State.leader``, if there is one."""
 
 
 class Polling(msgspec.Struct, frozen=True):
-    """Heard no leader for an election timeout and asks whether others do (pre-vote)."""
+    """The role of a voter that runs a pre-vote, after an election timeout without a leader."""
 
     attempt: int
     answers: tuple[tuple[int, bool], ...]
-    """(voter, does it hear a leader); one's own answer is among them"""
+    """(voter, whether it has a live leader), including this voter's own answer."""
     highest: Ballot
-    """The highest ballot promised by anybody who answered."""
+    """The highest promised ballot in any answer."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """Stands under ``ballot`` for all slots from ``first``. ``plan`` is what must be re-proposed
-    once a promise quorum is complete; ``fetched`` are values got for it so far."""
+    """The role of a voter that runs phase 1 with ``ballot`` for all slots from ``first``. ``plan``
+    lists what must be proposed again, once a promise quorum is complete. ``fetched`` are the values
+    obtained for it so far."""
 
     ballot: Ballot
     first: int
@@ -134,7 +138,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class Ack(msgspec.Struct, frozen=True, gc=False):
-    """The newest heartbeat answer of ``voter``: the round, its slots, whether its disk has room."""
+    """The newest heartbeat reply of ``voter``: the round, its slots, whether it has disk space."""
 
     voter: int
     beat: int
@@ -146,11 +150,13 @@ class Ack(msgspec.Struct, frozen=True, gc=False):
 
 
 class Leader(msgspec.Struct, frozen=True):
-    """Leads under ``ballot`` since slot ``first``: proposes at ``next_slot``; ``flights`` are the
-    proposed slots not yet fixed; slots ``counted``..fixed it counted itself at this ballot.
+    """The role of the leader, with ``ballot``, since slot ``first``.
 
-    ``barrier`` is the last slot that earlier leaders may have fixed: until it is fixed here, no
-    read may be answered. It is above what was proposed again if that passed the window (E3)."""
+    It proposes next in ``next_slot``. ``flights`` are the slots proposed but not yet fixed. It has
+    counted the votes for ``counted``..fixed itself, at this ballot. ``barrier`` is the last slot
+    that earlier leaders may have fixed: no read may be answered until it is fixed here. If the
+    recovered values exceed the window, the barrier lies above those proposed again (E3).
+    """
 
     ballot: Ballot
     first: int
@@ -159,7 +165,8 @@ class Leader(msgspec.Struct, frozen=True):
     flights: tuple[Flight, ...]
     beat: int
     beat_ticks: tuple[tuple[int, int], ...]
-    """(beat, tick at which it was sent) of the newest heartbeats, to date answers."""
+    """(beat, tick at which it was sent) for the newest heartbeats, to compute the age of
+    replies."""
     acks: tuple[Ack, ...]
     """The newest answer of each other voter, sorted by voter."""
     beat_acked: int
@@ -169,18 +176,19 @@ class Leader(msgspec.Struct, frozen=True):
     since_tick: int
     """When this leadership began."""
     announced: int
-    """The fixed slot told to followers last."""
+    """The fixed slot last announced to the followers."""
     barrier: int = 0
     handover: tuple[int, int] | None = None
-    """(voter that is to lead, tick at which to give up waiting), while draining."""
+    """(successor, tick at which to give up), while a hand-over is in progress."""
 
 
 Role: TypeAlias = Follower | Polling | Candidate | Leader
 
 
 class CatchupState(msgspec.Struct, frozen=True):
-    """A catch-up under way. ``goal`` is a slot known to be fixed; ``hint`` is who told. Until
-    somebody is asked ``asked`` is 0; at ``until_tick`` the next voter is asked."""
+    """A catch-up in progress. ``goal`` is a slot known to be fixed, and ``hint`` the voter that
+    reported it. ``asked`` is the voter being asked (0: none). At ``until_tick`` the next one is
+    asked."""
 
     asked: int
     hint: int
@@ -190,10 +198,10 @@ class CatchupState(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct, frozen=True):
-    """All that one voter knows. Durable: ``promised``, ``fixed``, ``chain``, ``accepted``,
-    ``genesis``, ``eras``. The rest dies with the process.
+    """The complete state of one voter. ``promised``, ``fixed``, ``chain``, ``accepted``,
+    ``genesis`` and ``eras`` are durable. The other fields are lost on a restart.
 
-    ``accepted`` holds only slots above ``fixed``: ascending, disjoint runs.
+    ``accepted`` holds only slots above ``fixed``, as ascending, disjoint runs.
     """
 
     promised: Ballot
@@ -201,26 +209,26 @@ class State(msgspec.Struct, frozen=True):
     chain: bytes
     accepted: tuple[Run, ...]
     genesis: Genesis | None
-    """None until the first slot of the cluster is fixed here; so is ``eras``."""
+    """None until the cluster's first slot is fixed here. The same holds for ``eras``."""
     eras: Eras | None = None
-    """Who votes on slot ``fixed + 1``, and who will."""
+    """The voters of slot ``fixed + 1``, and those of the coming era."""
     role: Role = Follower()
     tick: int = 0
     leader: Ballot = NO_BALLOT
-    """Ballot of the leader heard last; NO_BALLOT when there is none."""
+    """The ballot of the leader last heard from; NO_BALLOT if there is none."""
     heard_tick: int = 0
-    """When that leader was heard last (younger than its own quorum age)."""
+    """The tick at which that leader was last heard from, minus the quorum age that it reported."""
     deadline: int = 0
     """Tick at which a follower polls, or a poller or candidate tries again."""
     attempt: int = 0
-    """Elections tried since a leader was heard; grows the back-off."""
+    """Elections tried since a leader was last heard from. Increases the back-off."""
     boots: tuple[tuple[int, int, int], ...] = ()
-    """(voter, incarnation, highest boot number heard)"""
+    """(voter, incarnation, highest boot number seen)"""
     chase: CatchupState | None = None
     has_room: bool = True
-    """Whether the own journal disk has room for accepts."""
+    """Whether the local journal disk has enough free space to accept values."""
     halted: str = ""
-    """Why this voter must stop, in words; once set, no event changes anything any more."""
+    """The reason why this voter must stop. Once it is set, all events are ignored."""
     chain_marks: tuple[tuple[int, bytes], ...] = ()
     """(slot, own chain) at the newest multiples of CHAIN_CHECK_SLOTS"""
     chain_reports: tuple[tuple[int, int, bytes], ...] = ()
@@ -233,7 +241,7 @@ class State(msgspec.Struct, frozen=True):
 
 
 def voters_now(config: Config, state: State) -> tuple[int, ...]:
-    """Who votes on the next slot: the seats of the era in force, or who forms the cluster."""
+    """The voters of the next slot: those of the current era, or else the initial ones."""
     return config.voters if state.eras is None else state.eras.now.voters
 
 
@@ -249,15 +257,15 @@ def first_state(cluster_id: bytes) -> State:
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):
-    """One tick of time passed. ``is_busy``: the voter leads and expects to propose again before the
-    next tick. That only saves heartbeats; nothing relies on it."""
+    """One tick has passed. ``is_busy``: the voter leads and expects to propose again before the
+    next tick. This hint only saves heartbeats; correctness does not depend on it."""
 
     is_busy: bool = False
 
 
 class Receive(msgspec.Struct, frozen=True, gc=False):
-    """A message came from ``sender`` (or from oneself), with the incarnation and boot number its
-    frame carried."""
+    """A message has arrived from ``sender``, which may be this voter. ``incarnation`` and ``boot``
+    are from its frame."""
 
     sender: int
     incarnation: int
@@ -266,15 +274,16 @@ class Receive(msgspec.Struct, frozen=True, gc=False):
 
 
 class Propose(msgspec.Struct, frozen=True, gc=False):
-    """Propose these encoded values in the next slots, in order. Ignored unless leading (and not
-    draining): the shell looks at ``Leader.next_slot`` before and after."""
+    """Propose these encoded values in the next slots, in order. Ignored unless this voter leads and
+    is not handing over. The shell finds out by comparing ``Leader.next_slot`` before and after."""
 
     values: tuple[bytes, ...]
 
 
 class Learn(msgspec.Struct, frozen=True, gc=False):
-    """Fixed entries from catch-up at ``voter``: ``values`` from ``first``; ``tip_slot`` is the
-    newest fixed slot there. Empty ``values``: it has nothing newer yet."""
+    """Fixed entries received by catch-up from ``voter``: ``values`` from slot ``first``.
+    ``tip_slot`` is that voter's newest fixed slot. ``values`` is empty if it has nothing newer
+    yet."""
 
     voter: int
     first: int
@@ -284,7 +293,7 @@ class Learn(msgspec.Struct, frozen=True, gc=False):
 
 
 class CatchupFailed(msgspec.Struct, frozen=True, gc=False):
-    """The catch-up conversation with ``voter`` failed or was sent away: try another."""
+    """Catch-up from ``voter`` failed or was refused. Another voter will be tried."""
 
     voter: int
 
@@ -305,14 +314,14 @@ class StartHandOver(msgspec.Struct, frozen=True, gc=False):
 
 
 class DiskRoom(msgspec.Struct, frozen=True, gc=False):
-    """The journal disk has room for accepts, or has not."""
+    """An update on whether the journal disk has enough free space to accept values."""
 
     has_room: bool
 
 
 class Ended(msgspec.Struct, frozen=True, gc=False):
-    """The process of ``voter`` has ended, as far as its machine says: nobody listens at its port
-    any more. It may be wrong."""
+    """The process of ``voter`` seems to have ended: its port refuses connections. This is a hint
+    and may be wrong."""
 
     voter: int
 
@@ -360,8 +369,8 @@ class FixedRecord(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False)
 
 
 class LearnedRecord(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """``values`` are fixed from slot ``first``, learned from another voter; ``chain`` at the last.
-    No accept of anybody is claimed by it and it has no ballot."""
+    """``values`` from slot ``first`` are fixed, as learned from another voter. ``chain`` is the
+    chain at the last of them. The record has no ballot and does not count as an accept."""
 
     first: int
     values: tuple[bytes, ...]
@@ -369,7 +378,7 @@ class LearnedRecord(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=Fals
 
 
 class InstallRecord(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """The snapshot at ``slot`` replaces all up to there."""
+    """The snapshot at ``slot`` replaces all slots up to and including it."""
 
     slot: int
     chain: bytes
@@ -380,20 +389,20 @@ Record: TypeAlias = PromiseRecord | AcceptRecord | FixedRecord | LearnedRecord |
 
 
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """Send ``message`` to voter ``to`` (oneself allowed: deliver it as a ``Receive``)."""
+    """Send ``message`` to voter ``to``. If that is this voter, deliver it as a ``Receive``."""
 
     to: int
     message: PeerMessage
 
 
 class Effects(msgspec.Struct, frozen=True, gc=False):
-    """What the shell must do after a step, in this contract:
+    """What the shell must do after a step.
 
-    1. ``records``: append to the journal, in order.
-    2. ``sends``: a *vote* (Prepare, Promise, Accepted; ``messages.VOTES``) leaves, or is delivered
-       to oneself, only after all records of this and earlier steps are synced. Everything else
-       may leave at once.
-    3. ``fixed``: apply to the state machine, publish, answer clients: at once, in order.
+    1. ``records``: append them to the journal, in order.
+    2. ``sends``: send a *vote* (Prepare, Promise, Accepted; ``messages.VOTES``), even to this voter
+       itself, only after all records of this and earlier steps are synced. Other messages may be
+       sent at once.
+    3. ``fixed``: apply to the state machine, publish, and reply to clients, at once and in order.
 
     Effects of successive steps concatenate field by field. Source: PMS §2.5; etcd-io/raft Ready.
     """
@@ -448,11 +457,11 @@ def above(runs: tuple[Run, ...], slot: int) -> tuple[Run, ...]:
 def contiguous(
     runs: tuple[Run, ...], first: int, last: int, ballot: Ballot | None = None
 ) -> tuple[bytes, ...]:
-    """The values held from ``first`` without a gap, up to ``last`` at most; with ``ballot`` only
-    as long as they are held at exactly that ballot."""
+    """The consecutive values held from slot ``first``, up to ``last`` at most. If ``ballot`` is
+    given, stop at the first slot that was accepted at another ballot."""
     if not runs:
         return ()
-    newest = runs[-1]  # most calls are about it, or about what follows it
+    newest = runs[-1]  # most calls concern this run or later slots
     end = newest.first + len(newest.values)
     if first >= end:
         return ()
@@ -471,16 +480,16 @@ def contiguous(
 
 
 class ReplayError(ValueError):
-    """The journal's records contradict each other: it must be refused, not repaired."""
+    """The journal's records contradict each other. The journal must be rejected, not repaired."""
 
 
 def replay(state: State, record: Record) -> tuple[State, tuple[FixedRun, ...]]:
-    """Fold one journal record into the state of a restarting voter.
+    """Apply one journal record to the state of a restarting voter.
 
-    The fold starts from :func:`first_state` or from a snapshot's (slot, chain, genesis) with the
-    promise of the oldest journal header; what a record says about slots at or below ``fixed`` is
-    skipped. Returns the state and the newly fixed runs, to be applied in order.
-    Raises :class:`ReplayError` when a fixed slot has no value or the chain does not match.
+    Replay starts from :func:`first_state`, or from a snapshot's (slot, chain, genesis) with the
+    promise in the oldest journal header. The parts of a record that concern slots at or below
+    ``fixed`` are skipped. Returns the state and the newly fixed runs, to be applied in order.
+    Raises :class:`ReplayError` if a fixed slot has no value or the chain does not match.
     """
     match record:
         case PromiseRecord(ballot=ballot):

@@ -1,1 +1,1 @@
-"""What is sent and stored, and its bytes: messages, frames, encryption and signatures."""
+"""Wire formats: message types, frames, encryption and signatures."""

@@ -1,17 +1,17 @@
-"""Tells a cluster from a copy of it.
+"""Address marks, which distinguish a cluster from a copy of it.
 
-A copy of a cluster's folder, started for a test, has the cluster's id, its keys and its multicast
-group.  Only the addresses of its voters differ: they must, or they could not run beside the others.
-So whoever speaks on the stream names its *address mark*, a hash of where its own cluster file has
-the archives of all voters, which is where listeners ask.  The mark stands in the header of each
-datagram (``frames``), and is signed with each tip (``crypto``), so that nobody else can put another
-in its place.
+A copy of a cluster's folder, started for a test, has the same cluster id, keys and multicast group.
+Only the addresses of its voters differ, or they could not run beside the originals. So every sender
+on the stream includes its *address mark*: a hash of the archive addresses of all voters in its
+cluster file, which are the addresses that listeners connect to. The mark is in the header of each
+datagram (``frames``). It is also signed with each tip (``crypto``), so that it cannot be replaced.
 
-The rule, which :class:`Marks` keeps: what names a mark counts only if that mark is *known*.  Known
-are the mark of one's own cluster file, and those that a voter gave over TLS at its address in that
-file.  (The files may differ: a voter has moved, or is behind NAT.)
+:class:`Marks` enforces the rule: a message with a mark is used only if that mark is *known*. A mark
+is known if it is that of the local cluster file, or if a voter reported it over TLS at its address
+in that file. (Cluster files may differ, because a voter has moved or is behind NAT.)
 
-Older versions name no mark.  A tip without one counts until the voter has signed one under a mark.
+Older versions send no mark. A voter's tips without a mark are accepted until it has signed one with
+a mark.
 """
 
 from __future__ import annotations
@@ -22,41 +22,42 @@ from trex_paxos.core.wire.messages import Ballot
 
 
 def marked(mark: int) -> Ballot:
-    """``mark`` as it is signed with a tip: where older versions sign the leader's ballot, so that
-    they can verify it. No voter has the id 0, so no leader has such a ballot."""
+    """Encode ``mark`` as a ballot, for signing with a tip. Older versions sign the leader's ballot
+    in that place, so they can still verify the signature. No leader has such a ballot, because no
+    voter has id 0."""
     return Ballot(0, mark, 0)
 
 
 def mark_in(ballot: Ballot) -> int:
-    """The mark that is signed with a tip; 0: none."""
+    """The mark encoded in the ballot of a signed tip; 0 if there is none."""
     return 0 if ballot.voter else ballot.round
 
 
 class Marks:
-    """The marks known to one process; ``own`` is that of its cluster file. ``strange`` is called
-    with a voter (0: a listener) and a mark, each time something under an unknown one is
-    ignored."""
+    """The address marks known to one process. ``own`` is the mark of its cluster file. Each time a
+    message with an unknown mark is ignored, ``strange`` is called with the sender (0: a listener)
+    and the mark."""
 
     def __init__(self, own: int, strange: Callable[[int, int], None] | None = None) -> None:
         self._own = own
         self._strange = strange
         self._given: dict[int, int] = {}
-        """Voter -> the mark that it gave over TLS."""
+        """The mark that each voter reported over TLS."""
         self._signing: set[int] = set()
-        """Voters that sign under a mark."""
+        """Voters known to sign with a mark."""
         self.spoken = own
-        """The mark to speak under. 0 once others are known: not every voter need know this one."""
+        """The mark to send. 0 once other marks are known, as some voters may not know this one."""
 
     def knows(self, mark: int) -> bool:
-        """Is this a mark of one's own cluster?"""
+        """Whether ``mark`` belongs to this cluster."""
         return mark != 0 and (mark == self._own or mark in self._given.values())
 
     def hears(self, sender: int, mark: int) -> bool:
-        """Whether to read a datagram whose header names this sender and ``mark`` (0: none)."""
+        """Whether to accept a datagram with ``sender`` and ``mark`` (0: none) in its header."""
         return mark == 0 or self._known(sender, mark)
 
     def counts(self, voter: int, mark: int) -> bool:
-        """Whether a tip counts that ``voter`` signed under ``mark`` (0: none)."""
+        """Whether to accept a tip that ``voter`` signed with ``mark`` (0: none)."""
         return (mark == 0 and voter not in self._signing) or self._known(voter, mark)
 
     def _known(self, voter: int, mark: int) -> bool:
@@ -67,16 +68,18 @@ class Marks:
         return False
 
     def signed(self, voter: int, mark: int) -> None:
-        """A tip that counts was signed by ``voter`` under ``mark``."""
+        """Record that ``voter`` signed an accepted tip with ``mark``."""
         if mark:
             self._signing.add(voter)
 
     def given_by(self, voter: int) -> int | None:
-        """The mark that ``voter`` gave over TLS (0: none); None: it was not asked yet."""
+        """The mark that ``voter`` reported over TLS (0: none); None if it has not been asked
+        yet."""
         return self._given.get(voter)
 
     def given(self, voter: int, mark: int) -> None:
-        """``voter`` gave ``mark`` (0: none) over TLS, at its address in the cluster file."""
+        """Record the ``mark`` (0: none) that ``voter`` reported over TLS at its configured
+        address."""
         self._given[voter] = mark
         self._signing.discard(voter)
         self.signed(voter, mark)

@@ -1,28 +1,29 @@
-"""Seals and signatures: this module alone knows keys, sub-keys, replay windows and what is signed.
+"""Encryption and signatures: keys, sub-keys, replay windows, and the exact bytes that are signed.
 
-Datagrams are sealed with AES-256-GCM, the first 64 bytes of the frame as associated data, under a
-*sub-key* that one sender uses during one run of its process only: BLAKE2b of a *key* that all of a
-group share and of who sends (:func:`_sub_key`).  The nonce is the number of the datagram, so that
-none is used twice under a sub-key.  Two groups, two keys (DESIGN §5):
+Datagrams are *sealed*: encrypted and authenticated with AES-256-GCM, with the first 64 bytes of the
+frame as associated data. Each sender uses its own *sub-key* for one run of its process. The sub-key
+is the BLAKE2b hash of a shared *key* and the sender's identity (:func:`_sub_key`). The nonce is the
+datagram's sequence number, so no nonce is used twice with a sub-key. There are two shared keys:
 
 ==========  =========================  ==========================================================
-key         who has it                 what it opens
+key         held by                    protects
 ==========  =========================  ==========================================================
-voter key   voters                     datagrams between voters.  A sub-key comes from a secret
-                                       that its sender draws at each start and tells over TLS,
-                                       with the number of its next datagram: what was recorded
-                                       before is behind the replay window of whoever hears it.
-stream key  voters and listeners       stream, repair requests, reports.  A sub-key comes from the
-                                       header alone, so that any holder opens what it hears first.
-                                       No replay window: slots and tips are idempotent.
+voter key   voters                     Datagrams between voters. The sub-key also depends on a
+                                       random secret that the sender chooses at each start. It
+                                       sends the secret over TLS, with its next sequence number,
+                                       so datagrams recorded earlier are rejected as replays.
+stream key  voters and listeners       The stream, repair requests and reports. The sub-key
+                                       depends only on the key and the header, so any holder can
+                                       decrypt the first datagram it gets. There is no replay
+                                       window, because slots and tips are idempotent.
 ==========  =========================  ==========================================================
 
-Holding the stream key is no proof of origin, so a voter signs its tips with Ed25519
-(:class:`Signer`): what a listener applies is covered by a signature, back through the chain.  A
-copy of the cluster has these keys too: it is told apart by the address mark (``address_marks``),
+The stream key does not prove where a datagram came from, so a voter signs its tips with Ed25519
+(:class:`Signer`). Through the hash chain, a signature covers everything that a listener applies. A
+copy of the cluster has the same keys. It is recognised by its address mark (``address_marks``),
 which is signed with each tip.
 
-Values in, values out: whoever calls draws the random numbers and reads the files.
+The module is pure: the caller supplies random numbers and reads the key files.
 """
 
 from __future__ import annotations
@@ -55,22 +56,22 @@ from trex_paxos.core.wire.messages import CHAIN_BYTES, Ballot, SignedTip, Snapsh
 
 KEY_BYTES: Final = 32
 STREAM_SALT_BYTES: Final = 4
-"""Drawn at each start of whoever speaks on the stream, so that no nonce is used twice."""
+"""Length of the random salt that a stream sender chooses at each start, to avoid nonce reuse."""
 EPOCH_MAX: Final = 0xFFFF
 KEYS_MAX: Final = 4
-"""Most keys of a ring: the one in use, and those of a rotation on its way."""
+"""Maximum number of keys in a key ring: the current one, and those of a rotation in progress."""
 WINDOW_DATAGRAMS: Final = 4096
-"""Datagrams that may come out of order before they count as replayed."""
+"""Size of the replay window. A datagram that is further out of order counts as a replay."""
 SUB_KEYS_MAX: Final = 4096
-"""Most sub-keys of the stream that are remembered; the oldest is worked out again."""
+"""Maximum number of cached stream sub-keys. The oldest is evicted, and derived again if needed."""
 SIGNATURE_BYTES: Final = 64
 TOLD_PER_DISK_MAX: Final = 2
-"""Sub-keys kept of one disk: that of the epoch in use and that of the one before or after."""
+"""Sub-keys kept per disk of a peer: one for the current epoch, one for the previous or next."""
 DISKS_PER_SENDER_MAX: Final = 4
-"""Disks of one voter that are heard: the old one and the new one, while it is replaced, and some
-that were formatted in vain."""
+"""Disks per voter whose sub-keys are kept: the old and the new one during a replacement, and a few
+that were formatted but never got a seat."""
 WINDOWS_PER_SENDER_MAX: Final = 16
-"""Most replay windows remembered of one voter: one of each epoch of each run that it told of."""
+"""Maximum number of replay windows kept per voter. There is one per epoch of each announced run."""
 _WINDOW_MASK: Final = (1 << WINDOW_DATAGRAMS) - 1
 _PEER: Final = b"trex voter"
 _STREAM: Final = b"trex stream"
@@ -83,7 +84,7 @@ _SNAPSHOT: Final = struct.Struct(">HQQ")
 
 
 class Key(msgspec.Struct, frozen=True):
-    """A secret of KEY_BYTES bytes that a group shares; ``epoch`` names it in each frame."""
+    """A shared secret of KEY_BYTES bytes. ``epoch`` identifies it in each frame."""
 
     epoch: Annotated[int, msgspec.Meta(ge=1, le=EPOCH_MAX)]
     secret: Annotated[bytes, msgspec.Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
@@ -95,8 +96,8 @@ class Key(msgspec.Struct, frozen=True):
 
 
 class KeyRing(msgspec.Struct, frozen=True):
-    """The keys of one group: the first seals, each opens. To rotate: add the new one last on every
-    node, then put it first on every node, then take the old one away."""
+    """The keys of one group. The first encrypts; all can decrypt. To rotate, append the new key on
+    every node, then move it to the front on every node, then remove the old one."""
 
     keys: tuple[Key, ...]
 
@@ -109,7 +110,7 @@ class KeyRing(msgspec.Struct, frozen=True):
 
     @property
     def first(self) -> Key:
-        """The key that seals."""
+        """The key used for encryption."""
         return self.keys[0]
 
     def secret(self, epoch: int) -> bytes | None:
@@ -121,8 +122,8 @@ class KeyRing(msgspec.Struct, frozen=True):
 
 
 def _sub_key(purpose: bytes, secret: bytes, cluster_id: bytes, run: Frame, salt: bytes) -> AESGCM:
-    """The cipher of one sender during one run: nobody else's, and nothing of another run's.
-    ``purpose`` has at most 16 bytes."""
+    """Derive the cipher that is unique to one sender and one run of its process. ``purpose`` has at
+    most 16 bytes."""
     digest = hashlib.blake2b(digest_size=KEY_BYTES, key=secret, person=purpose)
     digest.update(cluster_id)
     digest.update(_RUN.pack(run.sender, run.incarnation, run.boot))
@@ -142,11 +143,12 @@ def _opened(data: bytes, head: Frame, cipher: AESGCM) -> Frame:
 
 
 class Sealer:
-    """What one sender says on one channel: each datagram under the next number.
+    """Encrypts and numbers the datagrams of one sender on one channel.
 
-    ``salt`` are 4 bytes for the stream, and for voters the KEY_BYTES that :meth:`PeerOpener.told`
-    is told; either is drawn at random at each start of a process. ``marks``, of the stream only,
-    says under which address mark to speak."""
+    ``salt`` is chosen at random at each process start. For the stream it has 4 bytes. Between
+    voters it is the secret of KEY_BYTES bytes that peers pass to :meth:`PeerOpener.told`. ``marks``
+    provides the address mark to send, on the stream only.
+    """
 
     _salt: bytes
 
@@ -161,8 +163,8 @@ class Sealer:
         self.use(key, salt)
 
     def use(self, key: Key, salt: bytes | None = None) -> None:
-        """Seal with ``key`` from now on, and with ``salt`` if it is drawn anew. The numbers go
-        on."""
+        """Encrypt with ``key`` from now on, and with ``salt`` if a new one is given. The sequence
+        numbers continue."""
         if salt is not None:
             self._salt = salt
         purpose = _PEER if self._channel == Channel.PEER else _STREAM
@@ -173,8 +175,8 @@ class Sealer:
         self._prefix = sealed_prefix(self._identity, self._channel, key.epoch, word)
 
     def datagrams(self, body: bytes, receiver: int = 0) -> list[bytes]:
-        """``body`` sealed as datagrams of at most DATAGRAM_BYTES_MAX bytes, for voter ``receiver``
-        (0: for whoever hears it). Requires that it needs at most 255 of them."""
+        """Encrypt ``body`` as datagrams of at most DATAGRAM_BYTES_MAX bytes, for voter ``receiver``
+        (0: any receiver). The body must fit in 255 datagrams."""
         size = DATAGRAM_BODY_BYTES_MAX
         if len(body) <= size:
             return [self._seal(body, 0, 1, receiver)]
@@ -192,8 +194,8 @@ class Sealer:
 
 
 class StreamOpener:
-    """Opens what holders of the stream key say: repairs, requests, reports and the stream. With
-    ``marks`` not what a copy of the cluster says."""
+    """Decrypts datagrams sealed with the stream key: the stream, repairs, requests and reports. If
+    ``marks`` is given, it rejects datagrams from a copy of the cluster."""
 
     def __init__(self, cluster_id: bytes, ring: KeyRing, marks: Marks | None = None) -> None:
         self._cluster_id = cluster_id
@@ -202,12 +204,12 @@ class StreamOpener:
         self._ring = ring
 
     def use(self, ring: KeyRing) -> None:
-        """Open with the keys of ``ring`` from now on."""
+        """Decrypt with the keys of ``ring`` from now on."""
         self._ring = ring
         self._ciphers.clear()
 
     def open(self, data: bytes) -> Frame:
-        """The frame that ``data`` is. Raises :class:`FrameError` and nothing else."""
+        """Decrypt and authenticate ``data``. Raises only :class:`FrameError`."""
         frame = self._open(data)
         if self._marks is not None and not self._marks.hears(frame.sender, frame.mark):
             raise FrameError("copy")
@@ -225,7 +227,7 @@ class StreamOpener:
         salt = head.salt.to_bytes(4, "big")
         cipher = _sub_key(_STREAM, secret, self._cluster_id, head, salt)
         frame = _opened(data, head, cipher)
-        # Only now: what a stranger makes up must not push out what is in use.
+        # Cache only after authentication, so that forged headers cannot evict sub-keys in use.
         if len(self._ciphers) >= SUB_KEYS_MAX:
             del self._ciphers[next(iter(self._ciphers))]
         self._ciphers[run] = cipher
@@ -233,8 +235,8 @@ class StreamOpener:
 
 
 class ReplayWindow:
-    """Which numbers of one sender were taken: none twice, none below ``floor``, none more than
-    WINDOW_DATAGRAMS behind the highest."""
+    """Replay protection for one sender. Rejects a sequence number that was already used, is below
+    ``floor``, or is more than WINDOW_DATAGRAMS behind the highest."""
 
     __slots__ = ("_floor", "_taken", "_top")
 
@@ -242,10 +244,10 @@ class ReplayWindow:
         self._floor = floor
         self._top = floor - 1
         self._taken = 0
-        """Bit n: number ``top - n`` was taken."""
+        """Bit n is set if number ``top - n`` was used."""
 
     def fresh(self, number: int) -> bool:
-        """May ``number`` still be taken?"""
+        """Whether ``number`` is still acceptable."""
         behind = self._top - number
         if behind < 0:
             return True
@@ -254,7 +256,7 @@ class ReplayWindow:
         )
 
     def take(self, number: int) -> None:
-        """``number`` was taken. Requires that it is fresh."""
+        """Mark ``number`` as used. It must be :meth:`fresh`."""
         ahead = number - self._top
         if ahead <= 0:
             self._taken |= 1 << -ahead
@@ -267,7 +269,7 @@ class ReplayWindow:
 
 
 class _Told:
-    """One run of one voter, as it told us itself; ``serial`` is of the certificate it showed."""
+    """The sub-key that a voter announced for one run. ``serial`` identifies its certificate."""
 
     __slots__ = ("boot", "cipher", "secret", "serial", "window")
 
@@ -282,20 +284,20 @@ class _Told:
 
 
 class PeerOpener:
-    """Opens what other voters say by datagram, once they told their secrets over TLS."""
+    """Decrypts datagrams from other voters, once they have sent their secrets over TLS."""
 
     def __init__(self, cluster_id: bytes, ring: KeyRing) -> None:
         self._cluster_id = cluster_id
         self._ring = ring
         self._told: dict[int, dict[tuple[int, int], _Told]] = {}
-        """Of each voter, by incarnation and epoch."""
+        """The sub-keys of each voter, by (incarnation, epoch)."""
         self._windows: dict[int, dict[tuple[int, int, int, bytes], ReplayWindow]] = {}
-        """Of each voter (epoch, incarnation, boot, secret): what was taken stays taken, whatever
-        is told in between."""
+        """The replay windows of each voter, by (epoch, incarnation, boot, secret). They outlive the
+        sub-keys, so a used number stays used whatever is announced in between."""
 
     def use(self, ring: KeyRing) -> None:
-        """Know the keys of ``ring`` from now on. What is open stays open as long as its epoch is
-        in the ring; voters tell of new epochs themselves."""
+        """Use the keys of ``ring`` from now on. A sub-key stays valid while its epoch is in the
+        ring. Voters announce sub-keys for new epochs themselves."""
         self._ring = ring
         for told in self._told.values():
             for run in [each for each in told if ring.secret(each[1]) is None]:
@@ -304,13 +306,17 @@ class PeerOpener:
     def told(
         self, identity: Identity, epoch: int, secret: bytes, counter: int, serial: str = ""
     ) -> bool:
-        """The voter ``identity`` says (over a channel that proves it, with the certificate
-        ``serial``) that it seals with the key of ``epoch`` and ``secret`` (KEY_BYTES), and that
-        its next datagram has number ``counter``. Told again of the same run, its window goes on.
-        Returns whether what was told of another run of the same disk ended by it. Raises
-        :class:`FrameError` "epoch" when that key is not held here, "body" when the secret is none,
-        "replay" when a later boot told before: bytes held back on the way must not bring an earlier
-        one back."""
+        """Register a voter's announcement of its sub-key.
+
+        The voter ``identity``, authenticated by the certificate ``serial``, encrypts with the key
+        of ``epoch`` and with ``secret`` (KEY_BYTES). Its next datagram has number ``counter``. A
+        repeated announcement for the same run keeps the replay window.
+
+        Returns whether this replaced the sub-keys of another run of the same disk. Raises
+        :class:`FrameError` with "epoch" if the key is unknown here, "body" if the secret or counter
+        is invalid, and "replay" if a later boot was already announced: delayed bytes must not bring
+        an earlier boot back.
+        """
         if len(secret) != KEY_BYTES or counter < 1:
             raise FrameError("body")
         key = self._ring.secret(epoch)
@@ -345,13 +351,14 @@ class PeerOpener:
         return bool(others)
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """Forget what was told under these certificates. Told again under another, it opens."""
+        """Drop the sub-keys announced with these certificates. A voter can announce its sub-key
+        again with another certificate."""
         for known in self._told.values():
             for run in [each for each, told in known.items() if told.serial in serials]:
                 del known[run]
 
     def open(self, data: bytes) -> Frame:
-        """The frame that ``data`` is, taken once. Raises :class:`FrameError` and nothing else."""
+        """Decrypt and authenticate ``data``, rejecting replays. Raises only :class:`FrameError`."""
         head = sealed_head(data, self._cluster_id, Channel.PEER)
         told = self._told.get(head.sender, {}).get((head.incarnation, head.epoch))
         if told is None:
@@ -389,23 +396,23 @@ def _snapshot_words(cluster_id: bytes, voter: int, offer: SnapshotOffer) -> byte
 
 
 class Signer:
-    """Signs as one voter. ``private`` are the KEY_BYTES of its Ed25519 key, ``mark`` is the address
-    mark of its cluster file (0: it signs under none, as older versions do)."""
+    """Signs on behalf of one voter. ``private`` is its Ed25519 key (KEY_BYTES). ``mark`` is the
+    address mark of its cluster file; with 0 it signs without a mark, like older versions."""
 
     def __init__(self, private: bytes, cluster_id: bytes, voter: int, mark: int = 0) -> None:
         self.mark: Final = mark
         self.public, self._key = crypto_sign_seed_keypair(private)
-        """``public`` are the KEY_BYTES by which others know it."""
+        """``public`` is the public key (KEY_BYTES)."""
         self._cluster_id = cluster_id
         self._voter = voter
 
     def tip(self, ballot: Ballot, slot: int, chain: bytes) -> bytes:
-        """The signature of "``slot`` is fixed and its chain is ``chain``"; ``ballot`` names the
-        leader, or the mark (``marks.marked``)."""
+        """Sign the statement "``slot`` is fixed and its chain is ``chain``". ``ballot`` is the
+        leader's ballot or an encoded mark (``address_marks.marked``)."""
         return self._sign(_tip_words(self._cluster_id, self._voter, ballot, slot, chain))
 
     def signed_tip(self, slot: int, chain: bytes) -> SignedTip:
-        """The same tip, signed under the mark."""
+        """The tip (``slot``, ``chain``), signed with this voter's address mark."""
         ballot = marked(self.mark)
         return SignedTip(slot, chain, ballot, self._voter, self.tip(ballot, slot, chain))
 
@@ -415,7 +422,7 @@ class Signer:
         return replace(offer, signer=self._voter, signature=self._sign(words))
 
     def words(self, data: bytes) -> bytes:
-        """The signature of anything else that a voter says of itself."""
+        """Sign any other data that a voter reports about itself."""
         return self._sign(_words(self._cluster_id, self._voter, data))
 
     def _sign(self, words: bytes) -> bytes:
@@ -427,16 +434,16 @@ def _words(cluster_id: bytes, voter: int, data: bytes) -> bytes:
 
 
 class Verifier:
-    """Knows the voters' public keys. The newest tip of each voter that was found good is not
-    verified again: all datagrams of one flush carry the same."""
+    """Verifies signatures with the voters' public keys. It caches each voter's newest valid tip,
+    because all datagrams of one flush carry the same tip."""
 
     def __init__(self, public: Mapping[int, bytes], cluster_id: bytes) -> None:
         self._cluster_id = cluster_id
         self.use(public.items())
 
     def use(self, keys: Iterable[tuple[int, bytes]]) -> None:
-        """Know voters by these public keys only, from now on: (voter, key). A voter whose disk is
-        being replaced has two, and either is good."""
+        """Replace the known public keys with these (voter, key) pairs. A voter whose disk is being
+        replaced has two keys, and both are valid."""
         known: dict[int, tuple[bytes, ...]] = {}
         for voter, key in keys:
             if len(key) != KEY_BYTES:
@@ -467,7 +474,7 @@ class Verifier:
         return bool(words) and self._verify(offer.signer, offer.signature, words)
 
     def words(self, voter: int, data: bytes, signature: bytes) -> bool:
-        """Did ``voter`` say ``data``?"""
+        """Did ``voter`` sign ``data``?"""
         return self._verify(voter, signature, _words(self._cluster_id, voter, data))
 
     def _verify(self, voter: int, signature: bytes, words: bytes) -> bool:

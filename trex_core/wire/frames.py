@@ -1,7 +1,7 @@
-"""Bytes to values and back: the one frame of UDP, TCP and journal.
+"""Framing: the frame format shared by UDP, TCP and the journal.
 
-This module alone knows the frame.  Decoding is total: from any bytes it returns a frame or raises
-:class:`FrameError` with a reason that is counted; nothing else ever escapes.
+Decoding is total: for any bytes it returns a frame or raises :class:`FrameError`, with a reason
+that callers count. It raises no other exception. *Sealed* means encrypted and authenticated.
 
 Frame, big endian (HEADER_BYTES = 80 bytes, then the body)::
 
@@ -14,15 +14,15 @@ Frame, big endian (HEADER_BYTES = 80 bytes, then the body)::
     22     2    key epoch (of sealed datagrams; 0: the frame is not sealed)
     24     8    incarnation of the sender
     32     8    boot number of the sender
-    40     4    salt     (journal: segment number; sealed datagrams: drawn at each start)
+    40     4    salt     (journal: segment number; sealed datagrams: random, new at each start)
     44     8    counter  (journal: offset of the frame in its segment; datagrams: number of the
                           datagram, so that part p of a message is number n + p)
     52     1    part     (0 ..)
     53     1    parts    (1 ..; above 1 only in datagrams)
-    54     2    receiver (of sealed datagrams: the voter it is for, 0: whoever hears it)
+    54     2    receiver (of sealed datagrams: the voter it is for, 0: any receiver)
     56     4    length of the body in bytes
     60     4    CRC-32 of the header with this field 0, then the body; in sealed frames of the
-                stream the sender's address mark, see ``address_marks`` (0: it names none)
+                stream the sender's address mark, see ``address_marks`` (0: none)
     64     16   tag      (of sealed datagrams, see ``crypto``: it covers bytes 0 to 63 and the body)
 """
 
@@ -52,8 +52,8 @@ FORMAT_VERSION: Final = 1
 _HEADER: Final = struct.Struct(">2sBB16sHHQQIQBBHII16s")
 _PREFIX: Final = struct.Struct(">2sBB16sHHQQI")
 _NUMBERS: Final = struct.Struct(">QBBHII")
-"""The two parts of the header, without the tag, which covers them: the first is the same in all
-that one sender seals under one key."""
+"""The two parts of the header that the tag authenticates. The first part is the same in all frames
+of one sender and key."""
 HEADER_BYTES: Final = _HEADER.size
 CLUSTER_ID_BYTES: Final = 16
 DATAGRAM_BODY_BYTES_MAX: Final = DATAGRAM_BYTES_MAX - HEADER_BYTES
@@ -62,17 +62,17 @@ _REST: Final = struct.Struct(">II16x")
 """The end of a header without a tag: length and checksum."""
 _LENGTH_AT: Final = HEADER_BYTES - _REST.size
 _FOLLOWING: Final = struct.Struct(f">{_LENGTH_AT}sII16s")
-"""A header as: what all frames of one connection share, length, checksum, tag."""
+"""A header split into the part that is constant on a connection, length, checksum and tag."""
 _NO_TAG: Final = bytes(16)
 _ZERO_CRC: Final = bytes(4)
 TAG_BYTES: Final = 16
 NONCE_BYTES: Final = 12
-"""96 bits, the number of the datagram: never twice under one sub-key."""
+"""Length of the nonce, which is the datagram's number. It is never reused with one sub-key."""
 _TAG_AT: Final = HEADER_BYTES - TAG_BYTES
 
 Cipher: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
-"""(nonce of NONCE_BYTES, data, associated data) to data, with its tag of TAG_BYTES appended when it
-is sealed: AES-GCM, as ``seal`` has it."""
+"""An AES-GCM function, as ``crypto`` provides it: (nonce of NONCE_BYTES, data, associated data) to
+data. Encrypted data ends with its tag of TAG_BYTES."""
 
 assert HEADER_BYTES == 80, "the frame's layout is documented above"
 
@@ -88,10 +88,10 @@ class Channel:
 
 
 class FrameError(ValueError):
-    """Bytes that are not a frame for us. ``reason`` is one of: short, magic, version, cluster,
-    channel, length, checksum, body, sender, part; of sealed frames: sealed (or not, where the other
-    is due), epoch (no key of that epoch here), tag, replay, receiver (it is for another), copy (a
-    copy of this cluster sent it)."""
+    """The bytes are not a valid frame for this receiver. ``reason`` is one of: short, magic,
+    version, cluster, channel, length, checksum, body, sender, part. For encrypted frames also:
+    sealed (encrypted where plain was expected, or the reverse), epoch (unknown key), tag, replay,
+    receiver (addressed to another voter), copy (sent by a copy of this cluster)."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -99,7 +99,7 @@ class FrameError(ValueError):
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):
-    """A frame whose checksum or tag was right. ``body`` is still encoded."""
+    """A frame with a verified checksum or tag. ``body`` is still encoded."""
 
     channel: int
     sender: int
@@ -116,7 +116,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who frames: cluster id (16 bytes), voter id (0 for others), incarnation, boot number."""
+    """The sender of frames: cluster id (16 bytes), voter id (0 if no voter), incarnation, boot."""
 
     cluster_id: bytes
     sender: int = 0
@@ -163,8 +163,8 @@ def frame(
 
 
 class Framer:
-    """Encodes and frames the messages of one sender on one channel of TCP, as :func:`frame` does.
-    Their headers differ in length and checksum only, so the rest is made once."""
+    """Encodes and frames the messages of one sender on one TCP channel, like :func:`frame`. The
+    headers differ only in length and checksum, so the rest is computed once."""
 
     def __init__(self, identity: Identity, channel: int) -> None:
         self._start = frame(identity, channel, b"")[:_LENGTH_AT]
@@ -187,8 +187,7 @@ def body_bytes(header: bytes, cluster_id: bytes, bytes_max: int = TCP_BODY_BYTES
 def _fields(
     data: bytes | bytearray, cluster_id: bytes, bytes_max: int, at: int = 0
 ) -> tuple[Any, ...]:
-    """All fields of the header that is ``at`` this byte of ``data``. Raises as
-    :func:`body_bytes`."""
+    """Unpack the header at offset ``at`` of ``data``. Raises like :func:`body_bytes`."""
     if len(data) - at < HEADER_BYTES:
         raise FrameError("short")
     fields = _HEADER.unpack_from(data, at)
@@ -212,7 +211,7 @@ def unframe(data: bytes, cluster_id: bytes, channel: int) -> Frame:
 
 
 def _unframed(data: bytes, fields: tuple[Any, ...], channel: int) -> Frame:
-    """The frame that is ``data``, whose header has these ``fields``."""
+    """Check and return the frame in ``data``, given its unpacked header ``fields``."""
     body = data[HEADER_BYTES:]
     crc = zlib.crc32(data[64:], zlib.crc32(data[:60] + _ZERO_CRC))
     if crc != fields[14]:
@@ -228,7 +227,7 @@ def _unframed(data: bytes, fields: tuple[Any, ...], channel: int) -> Frame:
 
 
 def sealed_prefix(identity: Identity, channel: int, epoch: int, salt: int) -> bytes:
-    """What all sealed frames of one sender under one key begin with; ``epoch`` is 1 to 65,535."""
+    """The header prefix of all encrypted frames of one sender and key. ``epoch`` is 1 to 65,535."""
     return _PREFIX.pack(
         MAGIC, FORMAT_VERSION, channel, identity.cluster_id, identity.sender, epoch,
         identity.incarnation, identity.boot, salt,
@@ -245,15 +244,15 @@ def sealed_frame(
     encrypt: Cipher,
     mark: int = 0,
 ) -> bytes:
-    """Frame ``body`` sealed by ``encrypt``; ``prefix`` is of :func:`sealed_prefix`."""
+    """Encrypt and frame ``body``. ``prefix`` comes from :func:`sealed_prefix`."""
     head = prefix + _NUMBERS.pack(counter, part, parts, receiver, len(body), mark)
     sealed = encrypt(counter.to_bytes(NONCE_BYTES, "big"), body, head)
     return b"".join((head, sealed[-TAG_BYTES:], sealed[:-TAG_BYTES]))
 
 
 def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
-    """What a sealed frame says of itself, with its body still sealed, then its tag: *nothing of it
-    is known to be true* before :func:`unsealed`. Raises :class:`FrameError` and nothing else."""
+    """Parse an encrypted frame without decrypting it. ``body`` holds the ciphertext and the tag.
+    *No field is authenticated* before :func:`unsealed`. Raises only :class:`FrameError`."""
     (
         _, _, of, _, sender, epoch, incarnation, boot, salt, counter, part, parts, receiver, length,
         mark, tag,
@@ -284,8 +283,8 @@ def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
 
 
 def unsealed(data: bytes, head: Frame, decrypt: Cipher) -> Frame:
-    """The sealed frame ``data`` whose :func:`sealed_head` is ``head``. Raises what ``decrypt``
-    raises when header, body or tag are not what was sealed."""
+    """Decrypt the frame ``data``, given its :func:`sealed_head`. If header, body or tag were
+    altered, the exception of ``decrypt`` propagates."""
     counter = head.counter
     body = decrypt(counter.to_bytes(NONCE_BYTES, "big"), head.body, data[:_TAG_AT])
     return Frame(
@@ -307,7 +306,7 @@ def decode_peer(body: bytes) -> PeerMessage:
 
 
 def decode_link(body: bytes) -> PeerMessage | SealTold:
-    """Decode what comes over a voter's TLS link. Raises :class:`FrameError` ("body")."""
+    """Decode a message from a TLS link between voters. Raises :class:`FrameError` ("body")."""
     return _decoded(_link, body)
 
 
@@ -352,15 +351,16 @@ def fragments(identity: Identity, channel: int, body: bytes, counter: int) -> li
 
 
 class Reassembler:
-    """Puts the parts of datagram messages together again. Bounded: at most ``messages_max``
-    unfinished messages are kept, the oldest goes first. A lost part loses its message."""
+    """Reassembles messages that were split into several datagrams. It keeps at most
+    ``messages_max`` incomplete messages and evicts the oldest. If one part is lost, the message is
+    lost."""
 
     def __init__(self, messages_max: int = 64) -> None:
         self._messages_max = messages_max
         self._open: dict[tuple[int, int, int, int, int], dict[int, bytes]] = {}
 
     def add(self, part: Frame) -> bytes | None:
-        """Take one frame; return the whole body when it was the last part missing."""
+        """Add one frame. Return the whole body if this was the last missing part."""
         if part.parts == 1:
             return part.body
         if part.parts > PEER_DATAGRAMS_MAX:
@@ -378,10 +378,11 @@ class Reassembler:
 
 
 class FrameBuffer:
-    """Cuts a TCP byte stream into frames, without I/O: ``feed`` bytes, get whole frames.
+    """Splits a TCP byte stream into frames, without I/O: ``feed`` it bytes, get whole frames.
 
-    Holds at most one unfinished frame; a header that is wrong raises :class:`FrameError` at once,
-    so a stranger cannot make it buffer."""
+    It holds at most one incomplete frame. An invalid header raises :class:`FrameError` at once, so
+    a peer from outside the cluster cannot make it buffer data.
+    """
 
     def __init__(
         self, cluster_id: bytes, channel: int, body_bytes_max: int = TCP_BODY_BYTES_MAX
@@ -391,15 +392,15 @@ class FrameBuffer:
         self._body_bytes_max = body_bytes_max
         self._data = bytearray()
         self.unfinished = 0
-        """Bytes held of a frame that is not whole yet."""
+        """The number of buffered bytes of an incomplete frame."""
         self._start, self._crc = b"", 0
         self._checked: Frame
-        """The start of the newest header that was checked in full, its checksum, and its fields.
-        Mostly the next header starts the same way, so only length and checksum are left."""
+        """The prefix, checksum and fields of the last header that was fully checked. The next
+        header usually has the same prefix, and then only its length and checksum need checking."""
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Take bytes; return the frames completed by them. Raises :class:`FrameError`: the
-        connection is to be closed, since the stream cannot be cut any more."""
+        """Add bytes and return the frames that they complete. After a :class:`FrameError` the
+        caller must close the connection, because the frame boundaries are lost."""
         held = self._data
         if held:
             held += data

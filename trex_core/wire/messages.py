@@ -1,16 +1,16 @@
-"""The vocabulary of TRex: every value that crosses a wire or a disk, and every limit.
+"""Message types and limits: the values that TRex sends over the network or writes to disk.
 
-This module alone says what may be sent. It holds no rule of the protocol (``paxos.algorithm``), no
-bytes (``frames``) and no state (``paxos.state``).  All types are frozen ``msgspec.Struct``s encoded
-as MessagePack arrays; a type evolves only by appending fields with defaults.
+The protocol rules are in ``paxos.algorithm``, framing is in ``frames``, and a voter's state is in
+``paxos.state``. All types are frozen ``msgspec.Struct``s, encoded as MessagePack arrays. A type may
+change only by appending fields with defaults.
 
 Message tree::
 
     PeerMessage      voter  -> voter      UDP, TCP when larger than PEER_DATAGRAMS_MAX datagrams
-    StreamMessage    voter  -> listeners  multicast; repairs also by listeners that help
-    RepairRequest    listener -> helpers  multicast: voters, and listeners that help
-    ListenerReport   listener -> all      multicast; more listeners are not more reports a second
-    CatchupMessage   anybody <-> archive  TCP; and listener <-> listener that helps
+    StreamMessage    voter  -> listeners  multicast; helping listeners also send repairs
+    RepairRequest    listener -> helpers  multicast to voters and helping listeners
+    ListenerReport   listener -> all      multicast; the total rate does not grow with listeners
+    CatchupMessage   any node <-> archive TCP; also listener <-> helping listener
     ClientRequest    client -> voter      TCP
     ClientReply      voter  -> client     TCP
 """
@@ -34,32 +34,32 @@ DATAGRAM_BYTES_MAX: Final = 1400
 PEER_DATAGRAMS_MAX: Final = 8
 """A voter-to-voter message that needs more datagrams than this travels over TCP."""
 RUN_SLOTS_MAX: Final = 512
-"""Most slots in one Accept, journal record or catch-up chunk."""
+"""Maximum number of slots in one Accept, journal record or catch-up chunk."""
 RUN_BYTES_MAX: Final = 1 << 20
-"""A run is closed when its values reach this many bytes (one larger value may stand alone)."""
+"""Maximum bytes of values in one run. A single larger value forms a run of its own."""
 WINDOW_SLOTS_MAX: Final = 1024
-"""Most slots a leader may have proposed and not yet fixed. It may shrink, but never pass
-``eras.ERA_SLOTS``."""
+"""Maximum number of slots that a leader has proposed but not yet fixed. It may be lowered, but must
+never exceed ``eras.ERA_SLOTS``."""
 WINDOW_BYTES_MAX: Final = 8 << 20
-"""Most bytes of values a leader may have proposed and not yet fixed."""
+"""Maximum bytes of values that a leader has proposed but not yet fixed."""
 PROMISE_PAIRS_MAX: Final = 40
-"""Most (first, last, ballot) runs named by one part of a promise: a part fits one datagram."""
+"""Maximum number of (first, last, ballot) runs in one part of a promise, to fit one datagram."""
 CHAIN_BYTES: Final = 32
 """Bytes of a chain value: BLAKE2b-256."""
 CHAIN_CHECK_SLOTS: Final = 1024
 """Voters compare their chains at multiples of this many slots."""
 VOTERS_MAX: Final = 7
-"""Most voters of a cluster."""
+"""Maximum number of voters in a cluster."""
 SNAPSHOT_SLOTS: Final = 16384
 """Default distance between snapshots, in slots."""
 SESSIONS_MAX: Final = 10_000
-"""Most open sessions; opening one more expires the one unused for the most slots."""
+"""Maximum number of open sessions. Opening one more expires the least recently used."""
 SESSION_RESULTS_MAX: Final = 1024
-"""Most unanswered commands of one session whose results are kept."""
+"""Maximum number of results kept for the unacknowledged commands of one session."""
 RENEW_LEASES_MAX: Final = 1024
-"""Most leases of one :class:`Renew`; the client asks for more of them in several."""
+"""Maximum number of leases in one :class:`Renew`. The client splits larger sets."""
 APPLIED_NAMES_MAX: Final = 4096
-"""Most names in one :class:`AppliedWait`: as many listeners as a voter remembers."""
+"""Maximum number of names in one :class:`AppliedWait`: as many listeners as a voter tracks."""
 TCP_BODY_BYTES_MAX: Final = 8 << 20
 """Largest frame body accepted over TCP, in bytes."""
 
@@ -68,17 +68,18 @@ assert VALUE_BYTES_MAX <= WINDOW_BYTES_MAX, "one value must fit the window"
 assert RUN_SLOTS_MAX <= WINDOW_SLOTS_MAX, "one run must fit the window"
 
 Number: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=(1 << 63) - 1)]
-"""A slot, a count, an age: decoding refuses what eight bytes of a store could not hold. Negative
-only where the field says that -1 means none."""
+"""A slot, count or age. Decoding rejects values that do not fit a signed 64-bit column. It is
+negative only in fields that document -1 as "none"."""
 
 
 # --- values ---------------------------------------------------------------------------------
 
 
 class Ballot(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """A ballot: era, round, voter; ordered so. It is used in slots of that era only (``eras``).
+    """A Paxos ballot, ordered by (era, round, voter). It is used only in slots of its era
+    (``eras``).
 
-    Source: PMS §2.2 (proposal numbers); uniqueness from the voter id.
+    Source: PMS §2.2 (proposal numbers). The voter id makes it unique.
     """
 
     era: Number = 0
@@ -90,38 +91,38 @@ class Ballot(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False)
 
 
 NO_BALLOT: Final = Ballot()
-"""Below every ballot a voter can stand under; promised by a voter that promised nothing."""
+"""A ballot below all real ones. It is the promise of a voter that has promised nothing yet."""
 
 
 class Kind:
-    """What a slot holds. The engine itself handles all kinds but ``COMMAND``."""
+    """The kinds of value in a slot. The engine itself handles all kinds except ``COMMAND``."""
 
     NOOP: Final = 0
     """Fills a hole; never delivered to a state machine."""
     COMMAND: Final = 1
     """A command of a session for the state machine."""
     OPEN: Final = 2
-    """Opens a session; its slot becomes the session's name."""
+    """Opens a session. Its slot number becomes the session id."""
     CLOSE: Final = 3
     """Closes the session ``Value.session``."""
     GENESIS: Final = 4
     """The first slot: the incarnations of all voters (``command`` = encoded :class:`Genesis`)."""
     SKIP: Final = 5
-    """Uses up a sequence of a session whose command was surely never proposed."""
+    """Consumes a session's sequence number whose command is known not to have been proposed."""
     ENGINE: Final = 6
-    """A command for the state machine by the leader itself (lease expiry). ``session`` is the
-    leader's own (``sessions.LEADER``), without which it has no effect; 0 for none."""
+    """A state machine command issued by the leader itself (lease expiry). ``session`` is 0, or the
+    leader's own session (``sessions.LEADER``); the command has no effect if that is not open."""
     ERA: Final = 7
-    """Changes who votes (``command`` = encoded :class:`EraChange`)."""
+    """Changes the set of voters (``command`` = encoded :class:`EraChange`)."""
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one slot holds; re-proposals repeat it byte for byte.
+    """The content of one slot. A later leader that proposes it again repeats it byte for byte.
 
-    ``ballot`` is the ballot first proposed under (its voter is the proposer), ``time_ms`` that
-    proposer's wall clock in milliseconds since 1970 (informational only: nothing may be decided
-    by it), ``session``/``sequence``/``unanswered`` name the command for exactly-once, ``command``
-    is at most COMMAND_BYTES_MAX bytes.
+    ``ballot`` is the ballot of the first proposal; its voter is the proposer. ``time_ms`` is the
+    proposer's wall clock in milliseconds since 1970 (informational: no decision may depend on it).
+    ``session``, ``sequence`` and ``unanswered`` identify the command for exactly-once execution.
+    ``command`` has at most COMMAND_BYTES_MAX bytes.
     """
 
     kind: int
@@ -142,8 +143,9 @@ class Genesis(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Seat(msgspec.Struct, frozen=True, array_like=True):
-    """One voter with one disk: its id, the incarnation of its journal, the public key it signs
-    with, and where it is reached. Key and address are empty in era 0: they stand in the files."""
+    """A voter's place in an era, tied to one disk: its id, its journal's incarnation, its public
+    signing key and its address. In era 0, key and address are empty and come from the configuration
+    files."""
 
     id: Number
     incarnation: int
@@ -155,16 +157,16 @@ class Seat(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EraChange(msgspec.Struct, frozen=True, array_like=True):
-    """All seats as they are to be. ``after`` is the slot of the newest change that had effect (0:
-    none): whoever proposes on other grounds changes nothing."""
+    """A change of voters: the complete new set of seats. ``after`` must be the slot of the last
+    effective change (0: none). Otherwise this change has no effect."""
 
     after: Number
     seats: tuple[Seat, ...]
 
 
 class Era(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """Who votes on the slots from ``first``: ``seats``, ascending by id, as the change in ``slot``
-    said (0: the first slot, :class:`Genesis`)."""
+    """A range of slots, starting at ``first``, with one set of voters. ``seats`` are ascending by
+    id. ``slot`` holds the change that defined them (0: the first slot, :class:`Genesis`)."""
 
     number: Number
     first: Number
@@ -187,7 +189,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
 
 class Eras(msgspec.Struct, frozen=True, array_like=True):
-    """The era of the next slot to be fixed, and the one that a fixed change lets follow it."""
+    """The era of the next slot to be fixed, and the following era if a change is already fixed."""
 
     now: Era
     coming: Era | None = None
@@ -208,19 +210,19 @@ def decode_value(data: bytes) -> Value:
 
 
 def decode_values(values: Iterable[bytes]) -> Iterator[Value]:
-    """:func:`decode_value` of each, when it is asked for."""
+    """Apply :func:`decode_value` lazily to each value."""
     return map(_value_decoder.decode, values)
 
 
 def value_kind(data: bytes) -> int:
-    """Kind of an encoded value without decoding it (array header, then a small integer). -1 if it
-    is none."""
+    """The kind of an encoded value, read without decoding (it follows the array header). -1 if the
+    data is too short."""
     return data[1] if len(data) > 1 else -1
 
 
 def message_tag(body: bytes) -> int:
-    """Tag of an encoded message without decoding it (its first 4 bytes are enough): an array
-    header of one or three bytes, then a small integer. -1 if it is none."""
+    """The tag of an encoded message, read without decoding. The first 4 bytes are enough: an array
+    header of one or three bytes, then a small integer. -1 if there is no tag."""
     at = 3 if body[:1] == b"\xdc" else 1
     return body[at] if len(body) > at and body[at] < 0x80 else -1
 
@@ -234,8 +236,9 @@ class Pairs(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Tip(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a leader announces: all slots up to ``fixed`` are fixed, the chain there is ``chain``,
-    and it counted ``counted``..``fixed`` at its own ballot (empty if counted > fixed)."""
+    """A leader's announcement: all slots up to ``fixed`` are fixed, and the chain there is
+    ``chain``. The leader counted the votes for ``counted``..``fixed`` at its own ballot (for none
+    if counted > fixed)."""
 
     fixed: Number
     chain: bytes
@@ -246,14 +249,16 @@ class Tip(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Poll(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Pre-vote: "do you hear a leader?" ``attempt`` is echoed. Changes nothing durable."""
+    """Pre-vote request: does the receiver have a live leader? The reply echoes ``attempt``. It
+    changes no durable state."""
 
     attempt: Number
     fixed: Number
 
 
 class PollAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Answer to a :class:`Poll`: whether a leader is heard, highest promise, fixed slot."""
+    """Reply to a :class:`Poll`: whether the sender has a live leader, its promise and fixed
+    slot."""
 
     attempt: Number
     hears: bool
@@ -262,9 +267,9 @@ class PollAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Phase 1(a) for all slots from ``first``. In a first election ``chain`` is the sender's chain
-    before that slot: voters that were formatted with different data form no cluster. Source: PMS
-    §2.2, §3."""
+    """Phase 1(a) for all slots from ``first``. In a cluster's first election, ``chain`` is the
+    sender's chain before that slot, so that voters formatted with different data cannot form a
+    cluster. Source: PMS §2.2, §3."""
 
     ballot: Ballot
     first: Number
@@ -272,8 +277,9 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """Phase 1(b): one part. It covers slots ``first``..``last``, or all from ``first`` if
-    ``last`` is 0; ``accepted`` names what is held there, in order, without values."""
+    """Phase 1(b), possibly one of several parts. It covers slots ``first``..``last``, or all from
+    ``first`` if ``last`` is 0. ``accepted`` lists what the sender has accepted there, in order,
+    without values."""
 
     ballot: Ballot
     first: Number
@@ -299,8 +305,8 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """No to a Prepare, Accept or Fetch of ``ballot``: the sender promised ``promised`` and has
-    fixed up to ``fixed``; the reader sees from the two which of them was the reason."""
+    """Rejection of a Prepare, Accept or Fetch with ``ballot``. The sender has promised ``promised``
+    and fixed all slots up to ``fixed``. The receiver infers the reason from these two."""
 
     ballot: Ballot
     promised: Ballot
@@ -308,8 +314,8 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
 
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """The leader lives. ``beat`` counts heartbeat rounds of this ballot; ``quorum_age_ticks`` is
-    the age of the last answer of an accept quorum, in ticks."""
+    """The leader's heartbeat. ``beat`` numbers the heartbeat rounds of this ballot.
+    ``quorum_age_ticks`` is the time since an accept quorum last replied."""
 
     ballot: Ballot
     beat: Number
@@ -318,7 +324,7 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class HeartbeatAck(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """Answer to a heartbeat: fixed slot, highest accepted slot, whether the disk has room."""
+    """Reply to a heartbeat: fixed slot, highest accepted slot, whether the disk has free space."""
 
     ballot: Ballot
     beat: Number
@@ -326,7 +332,7 @@ class HeartbeatAck(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False
     last_accepted: Number
     has_room: bool = True
     knows_eras: bool = False
-    """Whether the sender's program knows how voters are changed."""
+    """Whether the sender's version supports changing the voters."""
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
@@ -359,10 +365,12 @@ class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False
 
 
 class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """The receiver of this must stop: its journal is older than one the cluster has heard of.
-    ``reason``: 2 boot number below ``expected``, the one known (a rolled-back disk); 1 foreign
-    incarnation, which only older versions send. ``incarnation`` is the journal that is meant (0:
-    an older version did not say)."""
+    """An order to stop: the receiver's journal is older than one that the cluster has seen.
+
+    ``reason`` 2: its boot number is below ``expected``, the highest known (a rolled-back disk).
+    ``reason`` 1: unknown incarnation; only older versions send this. ``incarnation`` identifies the
+    journal concerned (0 from older versions).
+    """
 
     reason: Number
     expected: Number
@@ -370,12 +378,14 @@ class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=Fals
 
 
 class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """What a voter tells another first on each of their TLS links: its datagrams are sealed with
-    the voter key of ``epoch`` and ``secret`` (``trex_core.wire.crypto``), the next of them is
-    number ``counter``. ``seat`` is how it sees itself: its incarnation, key and addresses.
-    ``level_known`` is the highest feature level that it knows (0: an older version). ``others`` are
-    the seats of other voters as these told them. It is for the other's shell; ``step`` never sees
-    it."""
+    """The first message on each TLS link between voters: it announces the sender's sub-key.
+
+    The sender encrypts its datagrams with the voter key of ``epoch`` and with ``secret``
+    (``crypto``). Its next datagram has number ``counter``. ``seat`` is its own incarnation, key and
+    addresses. ``level_known`` is the highest feature level that it supports (0: an older version).
+    ``others`` are the seats that other voters announced to it. The receiver's shell handles this
+    message; ``step`` never sees it.
+    """
 
     epoch: Number
     secret: bytes
@@ -421,13 +431,13 @@ VOTES: Final = (Prepare, Promise, Accepted)
 # --- stream ---------------------------------------------------------------------------------
 
 VOTER_ID_MAX: Final = 0xFFFF
-"""Largest id of a voter. Where a *helper* is named, larger numbers are instances of listeners."""
+"""The largest voter id. In fields that name a *helper*, larger numbers are listener instances."""
 
 
 class SignedTip(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Voter ``voter`` says, with ``signature``, that ``slot`` is fixed and that the chain there is
-    ``chain``. ``ballot`` holds the address mark that is signed with it (``marks.marked``); of older
-    versions the leader's ballot, or NO_BALLOT."""
+    """A statement, signed by ``voter``, that ``slot`` is fixed and the chain there is ``chain``.
+    ``ballot`` encodes the address mark signed with it (``address_marks.marked``). Older versions
+    put the leader's ballot or NO_BALLOT there."""
 
     slot: Number
     chain: bytes
@@ -437,10 +447,10 @@ class SignedTip(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamRun(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
-    """Fixed slots from ``first``; ``chain_before`` is the chain at ``first - 1``; ``tip_slot`` and
-    ``tip_chain`` are a newest fixed slot, which voter ``signer`` signed with ``signature``;
-    ``ballot`` as in :class:`SignedTip`. ``repair`` marks an answer to a request, which a listener
-    may send too."""
+    """Fixed slots from ``first``, sent on the stream. ``chain_before`` is the chain at ``first -
+    1``. ``tip_slot`` and ``tip_chain`` are a tip that voter ``signer`` signed with ``signature``;
+    ``ballot`` is as in :class:`SignedTip`. ``repair`` marks a reply to a repair request, which a
+    listener may also send."""
 
     ballot: Ballot
     first: Number
@@ -459,16 +469,17 @@ LISTENER_REPORT_TAG: Final = 43
 class ListenerReport(
     msgspec.Struct, frozen=True, array_like=True, tag=LISTENER_REPORT_TAG, gc=False
 ):
-    """What a listener says of itself on the repair group, now and then (``roster`` says when).
+    """A listener's periodic status report on the repair group (``roster`` sets the interval).
 
-    ``instance`` (0 to 2**63 - 1) is drawn at each start, so that two listeners of one name are
-    told apart; one that helps others (``helps``: the ``address:port`` where it serves catch-up)
-    draws it above VOTER_ID_MAX;
-    ``stored`` is -1 without a store; ``behind_ms`` is for how long it has not been at its tip
-    (0: it is there).  ``gaps``, ``repairs`` (requests sent), ``catchups`` and ``resets`` count
-    since its start; ``leaving`` marks the last report of one that stops in order. ``level_known``
-    is the highest feature level that it knows (older versions know 1). ``helps_ipv6`` stands for
-    ``helps`` on the way (``roster.outgoing``).
+    ``instance`` (0 to 2**63 - 1) is chosen at random at each start, to distinguish listeners with
+    the same name. A listener that helps others chooses it above VOTER_ID_MAX, and ``helps`` is the
+    ``address:port`` where it serves catch-up. ``helps_ipv6`` replaces ``helps`` on the wire for an
+    IPv6 address (``roster.outgoing``).
+
+    ``stored`` is -1 without a store. ``behind_ms`` is how long it has been behind its tip (0: up to
+    date). ``gaps``, ``repairs`` (requests sent), ``catchups`` and ``resets`` count since its start.
+    ``leaving`` marks the last report before a clean shutdown. ``level_known`` is the highest
+    feature level that it supports (1 for older versions).
     """
 
     name: str
@@ -491,15 +502,15 @@ class ListenerReport(
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A report as a voter remembers it: heard ``age_ms`` milliseconds before the digest."""
+    """A listener's report that a voter received ``age_ms`` milliseconds before its digest."""
 
     age_ms: Number
     report: ListenerReport
 
 
 class ListenerDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The listeners as one voter knows them: how many, how many of them are behind or silent, the
-    largest lag in slots, and a few rows; successive digests show all of them in turn."""
+    """One voter's summary of the listeners: how many are known, behind and silent, the largest lag
+    in slots, and a few reports. Successive digests rotate through all reports."""
 
     known: Number = 0
     behind: Number = 0
@@ -510,8 +521,8 @@ class ListenerDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One change of a voter's role: the ``number``-th since its boot, ``age_ms`` before the digest
-    that tells it.  ``ballot`` is the one stood or led under, or followed; ``leader`` is the voter
-    followed then (0: none), ``why`` says the reason in words."""
+    that contains it. ``ballot`` is its own as candidate or leader, otherwise its leader's.
+    ``leader`` is the voter that it followed then (0: none). ``why`` is the reason as text."""
 
     number: Number
     age_ms: Number
@@ -523,20 +534,23 @@ class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a voter says of itself in its stream heartbeat. ``role`` is one of "follower",
-    "polling", "candidate", "leader", and "learner" if its disk has no seat; slots are numbers,
-    ``fsync_us`` the last sync time.
+    """A voter's status, sent in its stream heartbeat.
 
-    ``time_ms`` is its wall clock (informational), ``proposed`` the highest slot a leader proposed
-    (0 at others), ``quorum_age_ms`` the age of the newest answer of an accept quorum at a leader,
-    of the newest word of its leader at others (-1: none), ``commit_*_us`` the time from proposal
-    to fixed over the leader's newest slots (0: unknown).  ``heard_ms`` says how long ago each
-    voter, ascending by id, was heard (0 for itself, -1 never).  ``transitions`` are its newest
-    changes of role, oldest first.  ``mark`` is its address mark (0: none), ``tip_signature`` its
-    signature of the heartbeat's tip under that mark.  ``certificate_until_s`` is when its
-    certificate ends, in seconds since 1970 (0: it did not say).  ``greets``: it sends every other
-    voter a message each second, so a voter that has not heard from it for longer is cut off from
-    it.  ``voters`` are the ids that ``heard_ms`` speaks of (empty: those of the cluster file).
+    - ``role``: "follower", "polling", "candidate", "leader", or "learner" if its disk has no seat.
+    - ``fsync_us``: the duration of the last sync.
+    - ``time_ms``: its wall clock (informational).
+    - ``proposed``: the highest slot that it has proposed as leader; 0 in other roles.
+    - ``quorum_age_ms``: at a leader, the time since an accept quorum last replied. In other roles,
+      the time since the last message from the leader. -1: never.
+    - ``commit_*_us``: the time from proposal to fixed, over the leader's newest slots; 0: unknown.
+    - ``heard_ms``: the time since each voter was last heard from, ascending by id. 0 for itself, -1
+      for never.
+    - ``voters``: the ids that ``heard_ms`` refers to. Empty: those of the cluster file.
+    - ``transitions``: its newest role changes, oldest first.
+    - ``mark``: its address mark (0: none). ``tip_signature`` signs the heartbeat's tip with it.
+    - ``certificate_until_s``: when its certificate expires, in seconds since 1970; 0: not reported.
+    - ``greets``: it sends every other voter a message each second. A voter that has not heard from
+      it for longer is therefore disconnected from it.
     """
 
     role: str
@@ -570,11 +584,14 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
-    """Heartbeat of the stream, at least each 100 ms from the leader (``leading``) and each second
-    from any other voter. ``ballot`` names the leader's ballot (NO_BALLOT when none is known).
-    ``signature`` is voter ``signer``'s of the tip under ``ballot``, for older versions; newer ones
-    read ``digest.tip_signature``. ``words`` is its signature of all that stands before it in the
-    encoded message, so it is to stay the last field."""
+    """The stream's heartbeat. The leader (``leading``) sends it at least every 100 ms, other voters
+    every second.
+
+    ``ballot`` is the leader's ballot (NO_BALLOT if unknown). ``signature`` is voter ``signer``'s
+    signature of the tip with ``ballot``, for older versions; newer ones read
+    ``digest.tip_signature``. ``words`` is its signature of all preceding bytes of the encoded
+    message, so it must remain the last field.
+    """
 
     ballot: Ballot
     leading: bool
@@ -587,12 +604,12 @@ class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
 
 
 WORDS_BYTES: Final = 66
-"""Length of an encoded ``StreamTip.words``: the end of the message, which it does not sign."""
+"""Length of the encoded ``StreamTip.words``: the end of the message, which is not signed."""
 
 
 class RepairRequest(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False):
-    """A listener lacks ``first``..``last``; helper ``responder`` (a voter, or above VOTER_ID_MAX a
-    listener) is asked to multicast them."""
+    """A listener's request that ``responder`` multicast the missing slots ``first``..``last``. The
+    responder is a voter, or a helping listener if its number is above VOTER_ID_MAX."""
 
     listener: str
     responder: Number
@@ -608,12 +625,15 @@ StreamMessage: TypeAlias = StreamRun | StreamTip | RepairRequest | ListenerRepor
 
 
 class CatchupRequest(msgspec.Struct, frozen=True, array_like=True, tag=60):
-    """Fixed entries from ``first`` please, at most ``bytes_max`` bytes of them (the answer holds
-    at least one). ``follower`` names who asks, for logs. Always answered: by CatchupEntries
-    (empty ``values`` = nothing newer here), SnapshotOffer or AskOther. With ``state`` the follower
-    wants the newest state first: a snapshot that skips entries is welcome. With ``past`` it fills
-    its history: it is answered after everybody else, with entries however far behind it is, and a
-    snapshot offered is the oldest one from ``first`` on, not the newest."""
+    """A request for fixed entries from slot ``first``: at most ``bytes_max`` bytes, but at least
+    one entry. ``follower`` names the requester, for logs.
+
+    The reply is always CatchupEntries (empty ``values``: nothing newer), SnapshotOffer or AskOther.
+    With ``state``, the requester wants the newest state first and accepts a snapshot that skips
+    entries. With ``past``, it is backfilling its history: it has the lowest priority, gets entries
+    however far behind it is, and is offered the oldest snapshot from ``first`` on instead of the
+    newest.
+    """
 
     follower: str
     first: int
@@ -623,9 +643,10 @@ class CatchupRequest(msgspec.Struct, frozen=True, array_like=True, tag=60):
 
 
 class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
-    """Fixed entries from ``first``; chain at ``first - 1``; ``end`` proves them: it is signed, and
-    its slot is that of the last of them. ``tip`` is the newest fixed slot known there, signed too.
-    Empty ``values``: nothing at or above ``first`` is known there yet, and ``end`` is the tip."""
+    """Fixed entries from slot ``first``, with the chain at ``first - 1``. ``end`` proves them: it
+    is a signed tip at the last of these slots. ``tip`` is the newest fixed slot that the sender
+    knows, also signed. If ``values`` is empty, the sender has nothing from ``first`` yet, and
+    ``end`` is the tip."""
 
     first: Number
     chain_before: bytes
@@ -635,9 +656,9 @@ class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):
-    """The log no longer reaches back to the slot asked for; this snapshot exists: state at
-    ``slot``, ``size_bytes`` bytes with BLAKE2b-256 ``digest``, chain at ``slot``. Voter ``signer``
-    says so with ``signature``."""
+    """An offer of a snapshot, because the log no longer contains the requested slot. The snapshot
+    holds the state at ``slot``, where the chain is ``chain``. It has ``size_bytes`` bytes and the
+    BLAKE2b-256 hash ``digest``. Voter ``signer`` signed the offer with ``signature``."""
 
     slot: Number
     chain: bytes
@@ -648,7 +669,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True, tag=63):
-    """Bytes of the snapshot at ``slot`` from ``offset``; resumes at any voter."""
+    """A request for the snapshot at ``slot`` from ``offset``. Any voter can continue a download."""
 
     slot: Number
     offset: Number
@@ -663,8 +684,8 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag=64):
 
 
 class AskOther(msgspec.Struct, frozen=True, array_like=True, tag=65):
-    """This archive cannot serve the request (``reason`` says why); ask ``voter`` (0: any other).
-    Who wants to follow may also ask at one of ``addresses``: listeners, as "host:port"."""
+    """A refusal: this archive cannot serve the request, for ``reason``. Ask ``voter`` (0: any
+    other). A subscriber may also try the listeners at ``addresses`` ("host:port")."""
 
     voter: int
     reason: str
@@ -672,10 +693,10 @@ class AskOther(msgspec.Struct, frozen=True, array_like=True, tag=65):
 
 
 class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
-    """Send me what is said on the stream, from now on and as long as I renew this. Answered by
-    Followed, then Carried again and again; or by AskOther. ``follower`` names who asks, for logs;
-    ``instance`` is that of its reports (of a voter: its id). ``own``: only what your own voter
-    says, between archives."""
+    """A subscription to the stream by unicast, valid for as long as it is renewed. The reply is
+    FollowAccepted and then a series of Carried, or AskOther. ``follower`` names the subscriber, for
+    logs. ``instance`` is the one in its reports, or a voter's id. Between archives, ``own`` asks
+    only for the datagrams of the receiver's own voter."""
 
     follower: str
     instance: Number
@@ -683,19 +704,21 @@ class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
 
 
 class FollowAccepted(msgspec.Struct, frozen=True, array_like=True, tag=67):
-    """You follow. ``path`` is who stands between you and the voters, the sender first: instances of
-    listeners, last the id of a voter. Sent again when it changes."""
+    """Confirmation of a :class:`Follow`. ``path`` lists the relays between the subscriber and the
+    voters, starting with the sender: listener instances, then a voter's id. It is sent again when
+    the path changes."""
 
     path: tuple[int, ...]
 
 
 CARRIED_MAX: Final = 32
-"""Most datagrams in one :class:`Carried`."""
+"""Maximum number of datagrams in one :class:`Carried`."""
 
 
 class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
-    """Datagrams of the stream, sealed as their senders multicast them: down to a follower what
-    voters say, up from it what listeners say. None of them: the sender is still there."""
+    """Stream datagrams relayed over TCP, encrypted exactly as they were multicast. Voters'
+    datagrams travel down to a subscriber, listeners' datagrams up from it. An empty message is a
+    keepalive."""
 
     datagrams: Annotated[
         tuple[Annotated[bytes, msgspec.Meta(max_length=DATAGRAM_BYTES_MAX)], ...],
@@ -704,12 +727,12 @@ class Carried(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
 
 
 class AcceptedRequest(msgspec.Struct, frozen=True, array_like=True, tag=69):
-    """Which is the highest slot that this voter has accepted or knows to be fixed? Every write that
-    was acknowledged before the request is at or below the highest answer of a promise quorum."""
+    """A request for the highest slot that a voter has accepted or knows to be fixed. Every write
+    acknowledged before the request is at or below the highest reply of a promise quorum."""
 
 
 class AcceptedSlot(msgspec.Struct, frozen=True, array_like=True, tag=70):
-    """The answer: ``slot``, as of some moment after the request came."""
+    """Reply to :class:`AcceptedRequest`: ``slot``, read at some time after the request arrived."""
 
     slot: Number
 
@@ -745,8 +768,9 @@ class Submit(msgspec.Struct, frozen=True, array_like=True, tag=80, gc=False):
 
 
 class Query(msgspec.Struct, frozen=True, array_like=True, tag=81):
-    """Ask the state machine (``query``: its own encoding). ``linearizable``: the leader confirms
-    itself with an accept quorum first; otherwise answered by any voter at its applied slot."""
+    """A read of the state machine; ``query`` is in the machine's own encoding. If ``linearizable``,
+    the leader first confirms its leadership with an accept quorum. Otherwise any voter answers at
+    its applied slot."""
 
     id: int
     query: bytes
@@ -754,23 +778,24 @@ class Query(msgspec.Struct, frozen=True, array_like=True, tag=81):
 
 
 class SessionQuery(msgspec.Struct, frozen=True, array_like=True, tag=82):
-    """Linearizable: which sequence does ``session`` expect next? Reply: Answer with an encoded
-    integer, 0 when the session is not open."""
+    """A linearizable read of the next sequence number that ``session`` expects. The reply is an
+    Answer with an encoded integer, 0 if the session is not open."""
 
     id: int
     session: int
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag=83):
-    """Renew these leases; answered once a heartbeat round begun later is acknowledged by an
-    accept quorum. The reply's body is the encoded tuple of the leases that are alive, each once."""
+    """Renew these leases. The leader replies once an accept quorum has acknowledged a heartbeat
+    round that started after the request. The body is the encoded tuple of the live leases, without
+    duplicates."""
 
     id: int
     leases: Annotated[tuple[int, ...], msgspec.Meta(max_length=RENEW_LEASES_MAX)]
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True, tag=84):
-    """What does this voter think? Answered by any voter at once with :class:`Status`."""
+    """A request for a voter's :class:`Status`. Any voter replies at once."""
 
     id: int
 
@@ -784,17 +809,19 @@ class HandOverRequest(msgspec.Struct, frozen=True, array_like=True, tag=85):
 
 
 class SnapshotNow(msgspec.Struct, frozen=True, array_like=True, tag=86):
-    """Cut a snapshot at the applied slot of this voter now. Answered when it is durable."""
+    """Take a snapshot at this voter's applied slot now. The reply is sent once it is durable."""
 
     id: int
 
 
 class VoterRequest(msgspec.Struct, frozen=True, array_like=True, tag=87):
-    """Change who votes, for an admin: the seats ``add`` come (each in the place of the seat with
-    its id, if there is one), the voters ``remove`` go. ``after`` is the slot of the newest change
-    that the asker knows (``Era.slot``); ``learned`` is the newest slot that each of ``add`` has
-    fixed.
-    Answered once the new voters have fixed a slot (body: the encoded :class:`Eras`), or refused."""
+    """An admin's request to change the voters: add the seats ``add`` (each replaces any seat with
+    the same id) and remove the voters ``remove``.
+
+    ``after`` is the slot of the newest change that the client knows (``Era.slot``). ``learned`` is
+    the newest slot that each of ``add`` has fixed. The request is refused, or answered once the new
+    voters have fixed a slot (body: the encoded :class:`Eras`).
+    """
 
     id: int
     after: Number
@@ -804,8 +831,8 @@ class VoterRequest(msgspec.Struct, frozen=True, array_like=True, tag=87):
 
 
 class LevelQuery(msgspec.Struct, frozen=True, array_like=True, tag=88):
-    """Which feature levels are known, and by whom? Answered by any voter at once (body: the encoded
-    :class:`Levels`)."""
+    """A request for the feature levels of the cluster and its listeners. Any voter replies at once
+    (body: the encoded :class:`Levels`)."""
 
     id: int
 
@@ -819,10 +846,10 @@ class LevelRequest(msgspec.Struct, frozen=True, array_like=True, tag=89):
 
 
 class Await(msgspec.Struct, frozen=True, array_like=True, tag=90):
-    """Wait until a row of the metadata service has another version than ``version``: the slot that
-    wrote it last, 0 if it is absent. ``table`` and ``key`` are those of its ``Change``. Answered
-    by the leader, at once if the version differs already (body: the encoded version); refused when
-    its leadership ends. Needs feature level 2."""
+    """A watch on one row of the metadata service: wait until its version differs from ``version``.
+    A row's version is the slot that last wrote it, or 0 if it is absent. ``table`` and ``key`` are
+    as in its ``Change``. The leader replies with the encoded version, at once if it already
+    differs. It refuses the request when its leadership ends. Needs feature level 2."""
 
     id: int
     table: str
@@ -831,16 +858,15 @@ class Await(msgspec.Struct, frozen=True, array_like=True, tag=90):
 
 
 class AwaitEnd(msgspec.Struct, frozen=True, array_like=True, tag=91):
-    """The :class:`Await` with this ``id`` on this connection need not be answered any more. Not
-    answered itself."""
+    """Cancel the :class:`Await` with this ``id`` on this connection. There is no reply."""
 
     id: int
 
 
 class AppliedWait(msgspec.Struct, frozen=True, array_like=True, tag=92):
-    """Which of the listeners ``names`` have not applied ``slot``, as far as this voter has heard?
-    Answered by any voter as soon as all have, or after ``wait_ms`` (body: the encoded tuple of the
-    names that are behind)."""
+    """Wait until the listeners ``names`` have reported to this voter that they have applied
+    ``slot``. Any voter replies, as soon as all have or after ``wait_ms`` (body: the encoded tuple
+    of the names that are behind)."""
 
     id: int
     slot: int
@@ -866,7 +892,7 @@ ClientRequest: TypeAlias = (
 
 
 class ListenerLevel(msgspec.Struct, frozen=True, array_like=True):
-    """The highest feature level that a listener knows, as its report said ``age_ms`` ago."""
+    """The highest feature level that a listener supports, as reported ``age_ms`` ago."""
 
     name: str
     level_known: Number
@@ -875,9 +901,9 @@ class ListenerLevel(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Levels(msgspec.Struct, frozen=True, array_like=True):
-    """Feature levels as one voter sees them: the cluster's ``level``, and of the listeners that it
-    knows those that know least, at most LISTENER_LEVELS_MAX; they are ``listeners_known`` in all.
-    """
+    """One voter's view of the feature levels. ``level`` is the cluster's. ``listeners`` are the
+    listeners with the lowest supported levels, at most LISTENER_LEVELS_MAX out of
+    ``listeners_known``."""
 
     level: Number
     listeners_known: Number
@@ -885,15 +911,18 @@ class Levels(msgspec.Struct, frozen=True, array_like=True):
 
 
 LISTENER_LEVELS_MAX: Final = 1000
-"""Most listeners in one :class:`Levels`."""
+"""Maximum number of listeners in one :class:`Levels`."""
 
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=100, gc=False):
-    """A submitted command is fixed in ``slot`` and applied; ``status`` says how:
-    0 applied (``body`` = result of the state machine), 1 failed (``body`` = name of the class the
-    state machine raised; state as before), 2 session expired (not applied), 3 gap: an earlier
-    sequence of the session is not applied yet (not applied; send again in order), 4 a duplicate
-    whose result was already acknowledged and dropped."""
+    """The result of a submitted command that was fixed in ``slot``. ``status`` is one of:
+
+    - 0: applied. ``body`` is the state machine's result.
+    - 1: failed, with the state unchanged. ``body`` is the class name of the exception.
+    - 2: not applied, because the session has expired.
+    - 3: not applied, because an earlier command of the session is missing. Resend in order.
+    - 4: a duplicate whose result was already acknowledged and dropped.
+    """
 
     id: int
     slot: int
@@ -910,10 +939,13 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag=101):
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=102, gc=False):
-    """Not done. ``reason``: 1 not the leader (``leader``: who is, 0 unknown; surely not proposed),
-    2 busy (window or inbox full; surely not proposed), 3 no quorum (surely not proposed),
-    4 too large (surely not proposed), 5 leadership lost after proposing: outcome unknown,
-    6 malformed or refused request, ``detail`` says why, 7 disks full (surely not proposed)."""
+    """A request was not carried out. ``reason`` is a :class:`RefusalReason`.
+
+    After NOT_LEADER (``leader`` is the leader, 0 if unknown), BUSY (window or inbox full),
+    NO_QUORUM, TOO_LARGE and DISK_FULL, the command was certainly not proposed. After
+    LEADERSHIP_LOST it was proposed and its outcome is unknown. MALFORMED is an invalid or rejected
+    request; ``detail`` explains it.
+    """
 
     id: int
     reason: int
@@ -922,7 +954,8 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=102, gc=False):
 
 
 class PeerView(msgspec.Struct, frozen=True, array_like=True):
-    """How a voter sees another: last heard (ms, -1 never), its fixed and accepted slots."""
+    """One voter's view of a peer: milliseconds since it was last heard from (-1: never), and its
+    fixed and accepted slots."""
 
     voter: int
     heard_ms: int
@@ -932,13 +965,16 @@ class PeerView(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
-    """One voter's own view, for ``trex status``. ``time_ms`` is its wall clock, in milliseconds
-    since 1970 (informational; 0: it did not say); ``certificate_until_s`` is when its certificate
-    expires, in seconds since then. ``greets`` as in :class:`VoterDigest`. ``eras`` say who votes
-    (None: the first slot is not fixed there, or the voter is older than such changes); ``seat`` is
-    how this voter sees itself. ``level`` is the feature level that its state has reached,
-    ``level_known`` the highest that it knows (0: an older version, which knows level 1).
-    ``others`` are the seats of other voters as these told them to this one."""
+    """One voter's own view, for ``trex status``.
+
+    ``time_ms`` is its wall clock in milliseconds since 1970 (informational; 0: not reported).
+    ``certificate_until_s`` is when its certificate expires, in seconds since 1970. ``greets`` is as
+    in :class:`VoterDigest`. ``eras`` are the current and coming voters; None if the voter has not
+    fixed the first slot, or is too old to support changes of voters. ``seat`` is its own seat, and
+    ``others`` are the seats that other voters announced to it. ``level`` is the feature level of
+    its state, and ``level_known`` the highest that it supports (0: an older version, which supports
+    level 1).
+    """
 
     id: int
     voter: int
@@ -1000,7 +1036,7 @@ REFUSALS: Final = {
     RefusalReason.DISK_FULL: "disk_full",
     RefusalReason.UNAUTHORIZED: "unauthorized",
 }
-"""Their names."""
+"""The name of each :class:`RefusalReason`."""
 
 
 class OutcomeStatus:

@@ -150,8 +150,8 @@ MUTANTS = (
         "strangers-push-out-sub-keys",
         "a sub-key is remembered once it opened something",
         CRYPTO,
-        "        frame = _opened(data, head, cipher)\n        # Only now:",
-        "        self._ciphers[run] = cipher\n        frame = _opened(data, head, cipher)\n        # Only now:",
+        "        frame = _opened(data, head, cipher)\n        # Cache only after",
+        "        self._ciphers[run] = cipher\n        frame = _opened(data, head, cipher)\n        # Cache only after",
         "core/wire/test_crypto.py::test_strangers_push_out_nothing_and_cost_no_memory",
     ),
     one(
