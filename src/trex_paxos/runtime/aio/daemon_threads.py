@@ -1,7 +1,7 @@
-"""Blocking calls that no program waits for when it ends.
+"""Blocking calls in daemon threads, which do not delay the program's exit.
 
-The threads of an event loop's executor are waited for at the end of the loop and of the program. A
-name service can keep them busy for minutes.
+An event loop and the interpreter both wait for the loop's executor threads when they end. A DNS
+lookup can keep those threads busy for minutes.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ T = TypeVar("T")
 
 
 async def call_aside(call: Callable[[], T]) -> T:
-    """What ``call`` returns or raises, in a thread of its own. Whoever stops waiting for it leaves
-    it behind. Raises ``RuntimeError`` if the program is ending."""
+    """Run ``call`` in a new daemon thread, and return its result or raise its exception. If the
+    caller is cancelled, the thread is abandoned. Raises ``RuntimeError`` if the program is
+    exiting."""
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[T] = loop.create_future()
 

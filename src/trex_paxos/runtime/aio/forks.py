@@ -1,7 +1,7 @@
-"""What a forked process must leave to its parent.
+"""Fork safety: keeping a child process away from its parent's connections.
 
-A fork shares the sockets of its parent, and also the list of those that an event loop waits for. If
-the child reads, writes or closes one of them, the parent loses messages or its whole connection.
+A forked child shares its parent's sockets, and the event loop's list of watched sockets. If the
+child reads, writes or closes one of them, the parent loses messages or the whole connection.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import Final
 
 _here = os.getpid()
-"""This process. Where system calls are filtered, each ``getpid`` costs a microsecond."""
+"""The cached id of this process. With a system call filter, each ``getpid`` costs a microsecond."""
 _sockets: Final[dict[int, tuple[int, int]]] = {}
-"""The file descriptors that :func:`keep_from_children` was given, and which file each was then: its
-number may since have gone to another."""
+"""The descriptors passed to :func:`keep_from_children`, each with the identity of its file at that
+time, because descriptor numbers are reused."""
 
 
 def why_not_here(what: str, process: int) -> str:
@@ -29,8 +29,8 @@ def why_not_here(what: str, process: int) -> str:
 
 
 def keep_from_children(descriptor: int) -> None:
-    """In each process that is forked from now on, put a closed connection in the place of the
-    socket ``descriptor``. This process goes on using it."""
+    """In every process forked from now on, replace the socket ``descriptor`` with a closed
+    connection. This process keeps using the socket."""
     _sockets[descriptor] = _file(descriptor)
 
 

@@ -1,7 +1,7 @@
-"""Programs in which gevent or eventlet has replaced Python's threads.
+"""Detection of gevent and eventlet, which can replace Python's threads with green threads.
 
-There, an event loop "in a thread of its own" runs in the thread of its caller, who then waits for
-ever.
+An event loop in a green thread really runs in its caller's thread, so the caller would wait
+forever.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import threading
 
 
 def check_threads() -> None:
-    """Raise ``RuntimeError``, which says what to do, if ``threading`` starts no real threads."""
+    """Raise ``RuntimeError``, with advice, if ``threading`` does not start real threads."""
     library = threading.get_ident.__module__.partition(".")[0]
     if library != "_thread":
         patch = "monkey_patch" if library == "eventlet" else "monkey.patch_all"

@@ -1,8 +1,8 @@
-"""An event loop in a thread of its own, for programs that use threads instead of asyncio.
+"""An event loop in a background thread, for programs that use threads instead of asyncio.
 
-The thread never keeps a program alive: what is open in it is closed when the interpreter exits. A
-process that was forked has no such thread. Whoever calls from there gets an error at once, and the
-connections and files that the parent process still uses are left alone.
+The thread never keeps a program alive: its resources are closed when the interpreter exits. A
+forked child does not have the thread. A call from the child fails at once, and leaves the parent's
+connections and files untouched.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import Any, Final, Generic, TypeVar
 from trex_paxos.runtime.aio.forks import why_not_here
 
 CALLS_S: Final = 1.0
-"""After the end of what they use, calls under way get this many seconds to end by themselves."""
+"""Seconds that calls in progress get to finish after the resource that they use was closed."""
 INTERRUPTED_S: Final = 0.5
 """An interrupted call gets this many seconds to end."""
 SIGNAL_S: Final = 0.5
-"""A signal that comes just before a thread begins to wait does not interrupt the wait. So a thread
-waits again after this many seconds."""
+"""The interval at which a waiting thread wakes up, in seconds. A signal that arrives just before a
+wait begins does not interrupt that wait."""
 CLOSE_S: Final = 30.0
 """The longest that :meth:`LoopThread.close` waits for the thread."""
 
@@ -34,7 +34,7 @@ R = TypeVar("R")
 
 
 class LoopEndedError(RuntimeError):
-    """The event loop does not run. ``begun``: whether the call may have had an effect."""
+    """The event loop is not running. ``begun`` is true if the call may have had an effect."""
 
     def __init__(self, message: str, *, begun: bool = False) -> None:
         super().__init__(message)
@@ -42,8 +42,11 @@ class LoopEndedError(RuntimeError):
 
 
 class LoopThread(Generic[T]):
-    """What ``opener()`` opens, as ``value``, on an event loop in a thread of its own. Raises what
-    ``opener()`` raises. Any thread may use it. ``what`` names it in messages."""
+    """A background event loop that holds the context manager ``opener()`` open.
+
+    ``value`` is the result of entering it; the constructor raises if that fails. Any thread may use
+    this object. ``what`` names the resource in messages.
+    """
 
     def __init__(self, what: str, opener: Callable[[], AbstractAsyncContextManager[T]]) -> None:
         self._what = what
@@ -54,12 +57,12 @@ class LoopThread(Generic[T]):
         self._calls: set[Future[Any]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._entered: list[AbstractAsyncContextManager[Any]] = []
-        """What :meth:`within` has entered and not left."""
+        """The context managers that :meth:`within` has entered and not yet exited."""
         self._loop = _new_loop()
         opened: Future[T] = Future()
         self._calls.add(opened)
-        # While a thread runs, its frames keep `self` and all that is open alive. They do so for
-        # ever in a forked process: nothing is finalized there, which would disturb the parent.
+        # The thread's frames keep `self` and all open resources alive. In a forked child they do so
+        # forever, so no finalizer runs there and disturbs the parent.
         self._thread = threading.Thread(
             target=self._work, args=(opener, opened), name=f"trex-{what}", daemon=True
         )
@@ -74,22 +77,22 @@ class LoopThread(Generic[T]):
 
     @property
     def inherited(self) -> bool:
-        """Whether this process is a fork of the one that opened it."""
+        """Whether this process is a fork of the one that created the loop."""
         return os.getpid() != self._process
 
     @property
     def running(self) -> bool:
-        """Whether its thread runs."""
+        """Whether the loop's thread is alive."""
         return self._thread.is_alive()
 
     def check(self) -> None:
-        """Raise :class:`LoopEndedError` in a fork of the process that opened it."""
+        """Raise :class:`LoopEndedError` if called in a forked child."""
         if why := why_not_here(self._what, self._process):
             raise LoopEndedError(why)
 
     def run(self, work: Callable[[], Awaitable[R]]) -> R:
-        """Run ``work`` on the loop and wait for it. Raises what it raises, what ended the loop, or
-        :class:`LoopEndedError`. When the wait is interrupted, the work is cancelled."""
+        """Run ``work`` on the loop and wait for its result. Raises its exception, the exception
+        that ended the loop, or :class:`LoopEndedError`. Interrupting the wait cancels the work."""
         self.check()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
@@ -129,12 +132,12 @@ class LoopThread(Generic[T]):
         return call.result()
 
     def within(self, manager: AbstractAsyncContextManager[R]) -> AbstractContextManager[R]:
-        """``manager``, entered and left on the loop. If the loop ends during the block, that leaves
-        ``manager`` with :class:`LoopEndedError`."""
+        """A blocking context manager that enters and exits ``manager`` on the loop. If the loop
+        ends during the block, it exits ``manager`` with :class:`LoopEndedError`."""
         return _Within(self, manager)
 
     async def enter(self, manager: AbstractAsyncContextManager[R]) -> R:
-        """Enter ``manager``, which is left when the loop ends."""
+        """Enter ``manager``. It is exited at the latest when the loop ends."""
         entered = await manager.__aenter__()
         self._entered.append(manager)
         return entered
@@ -142,7 +145,7 @@ class LoopThread(Generic[T]):
     async def leave(
         self, manager: AbstractAsyncContextManager[Any], error: BaseException | None
     ) -> None:
-        """Leave ``manager``, unless the end of the loop has done so."""
+        """Exit ``manager``, unless the loop's shutdown has already done so."""
         if manager in self._entered:
             self._entered.remove(manager)
             kind, traceback = (type(error), error.__traceback__) if error else (None, None)
@@ -156,8 +159,8 @@ class LoopThread(Generic[T]):
                 self._loop.call_soon_threadsafe(self._stop.set)
 
     def close(self) -> None:
-        """Close what is open, and end the thread. Raises what ended it before, once. Does nothing
-        when it is closed, or in a forked process."""
+        """Close the resources and end the thread. If an exception ended the loop, raise it, once.
+        Does nothing if already closed, or in a forked child."""
         if self.inherited or self._closed:
             return
         self.stop()
@@ -174,7 +177,7 @@ class LoopThread(Generic[T]):
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(self._serve(opener, opened))
-        except BaseException as error:  # noqa: BLE001 - raised by whoever uses or closes it
+        except BaseException as error:  # noqa: BLE001 - raised again by `run` or `close`
             self._failure = error
         self._ended = True
         for call in tuple(self._calls):
@@ -196,7 +199,7 @@ class LoopThread(Generic[T]):
                 opened.set_result(value)
                 await self._stop.wait()
                 for manager in reversed(self._entered.copy()):
-                    with suppress(Exception):  # nobody waits for it
+                    with suppress(Exception):  # no caller is left to receive it
                         await self.leave(manager, self._broken_off())
         finally:
             if self._tasks:
@@ -204,7 +207,7 @@ class LoopThread(Generic[T]):
 
 
 async def _settle(call: Future[R], work: Callable[[], Awaitable[R]]) -> None:
-    """Give ``call`` the result of ``work``. Nothing that it raises may end the loop."""
+    """Store the result or exception of ``work`` in ``call``. No exception may end the loop."""
     try:
         result = await work()
     except BaseException as error:  # noqa: BLE001 - raised by the thread that waits

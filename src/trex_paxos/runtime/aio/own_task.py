@@ -1,7 +1,7 @@
-"""Context managers that may be entered in one asyncio task and left in another.
+"""Context managers that may be entered in one asyncio task and exited in another.
 
-A task group must be left by the task that entered it. A notebook, a test fixture and the start-up
-hook of a web framework cannot promise that. So the group lives in a task of its own.
+A task group must be exited by the task that entered it. Notebooks, test fixtures and the start-up
+hooks of web frameworks cannot guarantee that. So the group runs in a separate task.
 """
 
 from __future__ import annotations
@@ -20,20 +20,21 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _tasks: Final[set[asyncio.Task[None]]] = set()
-"""The event loop itself holds only weak references to its tasks."""
+"""Strong references to the running tasks. The event loop holds only weak ones."""
 
 
 def in_own_task(
     function: Callable[P, AsyncIterator[T]],
 ) -> Callable[P, AbstractAsyncContextManager[T]]:
-    """Like ``contextlib.asynccontextmanager``, but ``function`` runs in an asyncio task of its own.
+    """Like ``contextlib.asynccontextmanager``, but ``function`` runs in a separate asyncio task.
 
-    What it returns may be entered again after the block. The block may begin in one task and end in
-    another. What the block raises leaves it unchanged, never in an exception group. ``function``
-    goes on after its ``yield`` when the block ends, also with an exception; only if the block is
-    cancelled, ``function`` is cancelled at its ``yield``.
-    When ``function`` fails during the block, the task that entered the block is cancelled, and the
-    failure is raised where the block ends.
+    The context manager is reusable after its block. The block may begin in one task and end in
+    another. An exception from the block propagates unchanged, never in an exception group. When the
+    block ends, normally or with an exception, ``function`` continues after its ``yield``. Only if
+    the block is cancelled is ``function`` cancelled at its ``yield``.
+
+    If ``function`` fails during the block, the task that entered the block is cancelled, and the
+    failure is raised at the end of the block.
     """
     manager = asynccontextmanager(function)
 
@@ -120,7 +121,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
                 await self._leave.wait()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """The task has ended. If the block has not, it cannot go on."""
+        """Called when the task has ended. Cancels the block if that is still running."""
         if not self._leave.is_set() and not task.cancelled() and not self._owner.done():
             self._cancelled_owner = True
             self._owner.cancel()
@@ -132,7 +133,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         traceback: TracebackType | None,
     ) -> None:
         if os.getpid() != self._process:
-            return  # this process was forked in the block, which is its parent's to leave
+            return  # forked inside the block: only the parent may exit it
         if self._task.get_loop() is not asyncio.get_running_loop() and not self._task.done():
             raise RuntimeError("This block began in another event loop. End it there.")
         try:
@@ -172,7 +173,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
                     await asyncio.wait((self._task,))
                 except asyncio.CancelledError as error:
                     again = error
-        self._failure()  # whoever is cancelled hears of no other error, and neither does the log
+        self._failure()  # retrieve the error, so that it is neither raised nor logged
         if again is not None:
             raise again
 

@@ -1,9 +1,8 @@
-"""Threads that are there before they are needed.
+"""A thread pool that starts all its threads in advance.
 
-This module alone starts the threads a listener works with, all when it is opened. One started later
-would be started by the loop; and when memory is short, as a query can make it, a new thread may end
-before it could say that it began: ``threading.Thread.start`` waits for that word without any bound,
-and the loop with it.
+A listener starts all its worker threads when it is opened. A thread started later would be started
+by the event loop. If memory is short, for example because of a query, a new thread can die before
+it signals that it has started. ``threading.Thread.start`` would then block the loop forever.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ _Args = TypeVarTuple("_Args")
 
 
 class Workers:
-    """``count`` threads, begun here, which take the jobs given to them in order. They are daemons:
-    what cannot be interrupted holds no program open."""
+    """A pool of ``count`` threads, started at once, that take jobs in order. They are daemon
+    threads, so a job that cannot be interrupted does not delay the program's exit."""
 
     def __init__(self, name: str, count: int = 1) -> None:
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -37,8 +36,8 @@ class Workers:
             threading.Thread(target=self._work, name=f"{name}-{number}", daemon=True).start()
 
     def submit(self, job: Callable[[], None]) -> None:
-        """Have ``job`` run by the next free thread. It raises nothing. Any thread may call this;
-        RuntimeError once closed."""
+        """Queue ``job``, which must not raise, for the next free thread. Any thread may call this.
+        Raises ``RuntimeError`` after :meth:`close`."""
         if self._closed:
             raise RuntimeError("these threads were told to end")
         self._jobs.put(job)
@@ -49,9 +48,10 @@ class Workers:
         *args: *_Args,
         abandon_on_cancel: bool = False,
     ) -> _R:
-        """What ``function(*args)`` returns, or raises, in one of the threads; on asyncio.
+        """Run ``function(*args)`` in the pool, and return its result or raise its exception.
 
-        When cancelled it still waits for the end, unless it may ``abandon_on_cancel``.
+        Needs asyncio. If cancelled, it still waits for the call to end, unless
+        ``abandon_on_cancel``.
         """
         job = _Job(function, args)
         self.submit(job)
@@ -60,7 +60,7 @@ class Workers:
             while not job.done.is_set():
                 try:
                     await job.done.wait()
-                except asyncio.CancelledError as error:  # asyncio's own goes through the shield
+                except asyncio.CancelledError as error:  # asyncio's cancel ignores the shield
                     if abandon_on_cancel:
                         raise
                     cancelled = error
@@ -71,7 +71,7 @@ class Workers:
         return cast("_R", job.result)
 
     def close(self) -> None:
-        """Have each thread end after what was submitted before."""
+        """Let the threads end once they have finished the jobs already submitted."""
         if self._closed:
             return
         self._closed = True
@@ -80,13 +80,13 @@ class Workers:
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
-            with suppress(MemoryError):  # where it was short even for telling so
+            with suppress(MemoryError):  # not even enough memory to report the error
                 job()
-            del job  # it may hold much, and the next one may be long in coming
+            del job  # free its memory now: the next job may be a long time away
 
 
 class _Job(Generic[_R, *_Args]):
-    """A call and what came of it; ``done`` is set in the loop that made it."""
+    """A call and its outcome. ``done`` is set in the event loop that created the job."""
 
     def __init__(self, function: Callable[[*_Args], _R], args: tuple[*_Args]) -> None:
         self.done: Final = asyncio.Event()
@@ -106,8 +106,8 @@ class _Job(Generic[_R, *_Args]):
 
 
 def tell(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    """Have ``loop`` call ``callback`` soon; from another thread. Where memory is too short even for
-    that it is tried again, for some 20 s; a loop that is gone need not know."""
+    """Schedule ``callback`` on ``loop`` from another thread. After a ``MemoryError``, retry for
+    about 20 s. Does nothing if the loop is closed."""
     for _ in range(TELL_ATTEMPTS):
         try:
             loop.call_soon_threadsafe(callback)

@@ -1,4 +1,4 @@
-"""How one task of an event loop waits until something happens or a time has come."""
+"""A wake-up signal with a deadline, for one asyncio task."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import asyncio
 
 
 class Waker:
-    """Lets one task wait, and others end its wait. What came too early ends the next one."""
+    """A signal that one task waits for and others set. If it is set while no task waits, the next
+    wait ends at once."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -21,8 +22,8 @@ class Waker:
             self._waiter.set_result(None)
 
     async def wait(self, until_s: float | None, *, is_ready: bool = False) -> None:
-        """Wait for :meth:`wake`, or until the loop's clock shows ``until_s``. If there is work
-        already, only give way for one turn of the loop."""
+        """Wait for :meth:`wake`, or until ``until_s`` on the loop's clock. If already woken or
+        ``is_ready``, only yield for one iteration of the loop."""
         if self.woken or is_ready:
             await asyncio.sleep(0)
         else:

@@ -1,2 +1,4 @@
-"""What voters and listeners share to serve HTTP: sockets, connections, who may ask; and metrics and
-health. Only the processes that serve import it."""
+"""HTTP serving shared by voters and listeners: sockets, connections, access, metrics and health.
+
+Only the processes that serve HTTP import this package.
+"""

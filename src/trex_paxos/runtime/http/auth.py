@@ -1,15 +1,15 @@
-"""Who may ask an HTTP service, and how much at once.
+"""Access control and request limits for the HTTP services.
 
 =================  ============================================================================
-it listens on      who may ask
+listening on       allowed clients
 =================  ============================================================================
-a unix socket      whoever may open it: its owner
-a loopback address whoever is on this machine; no web page (``Host``, ``Origin``)
-any other address  holders of a certificate of the cluster, or of the token; by TLS only
+a unix socket      the socket's owner
+a loopback address any local process, but no web page (``Host`` and ``Origin`` are checked)
+any other address  holders of a cluster certificate or of a token, over TLS only
 =================  ============================================================================
 
-With a token file, everybody needs the token or a certificate. OPEN_PATHS show no keys and no
-values, so they need neither, and are answered however many ask.
+If there is a token file, every client needs a token or a certificate. OPEN_PATHS reveal no keys or
+values, so they need neither and are exempt from the request limits.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
 
 OPEN_PATHS: Final = ("/livez", "/readyz", "/metrics")
-"""What probes and Prometheus ask for."""
+"""The paths for health probes and Prometheus."""
 REQUESTS_MAX: Final = 256
-"""Most requests at once, streams and those that wait included."""
+"""Maximum number of concurrent requests, including streams and waiting requests."""
 CLIENT_REQUESTS_MAX: Final = 64
-"""The same of one address or certificate elsewhere: one client leaves room for others."""
+"""The same limit per remote address or certificate, so that one client cannot use them all."""
 AGAIN_S: Final = 10.0
-"""Whether a client may still ask is looked at again while it is sent something, after this time."""
+"""Seconds after which a client's access is checked again during a long response."""
 
 
 class Guard:
-    """Lets requests through to ``app``, which is served on ``host`` ("": a unix socket).
-    ``revoked`` are the serials of certificates that are no longer good. ``is_local``: only this
-    machine can ask."""
+    """ASGI middleware that authenticates and limits requests to ``app``. ``host`` is the address
+    served ("": a unix socket). ``revoked`` returns the serials of revoked certificates.
+    ``is_local``: only this machine can connect."""
 
     def __init__(
         self,
@@ -95,10 +95,10 @@ class Guard:
                 await self._app(scope, receive, sent)
             finally:
                 self._asking[client] -= 1
-                self._asking += Counter()  # forget who asks nothing
+                self._asking += Counter()  # drop clients without requests
 
     def _count(self, client: str) -> None:
-        """Take ``client`` in, if there is room. Raises :class:`RefusedError`."""
+        """Count a request of ``client``. Raises :class:`RefusedError` if a limit is reached."""
         if client and self._asking[client] >= CLIENT_REQUESTS_MAX:
             why = f"{CLIENT_REQUESTS_MAX} requests of yours are being answered"
             raise RefusedError(429, "too_many_requests", why)
@@ -107,7 +107,7 @@ class Guard:
         self._asking[client] += 1
 
     def _check_page(self, scope: Scope) -> None:
-        """Raise :class:`RefusedError` if a page of another site asks."""
+        """Raise :class:`RefusedError` if the request comes from a web page of another site."""
         headers = Headers(scope=scope)
         host, origin = headers.get("host", ""), headers.get("origin")
         if self._is_local and self._host and not self._is_own(host):
@@ -117,7 +117,8 @@ class Guard:
             raise RefusedError(403, "foreign_origin", "pages of other sites may not ask")
 
     async def _client(self, scope: Scope, connection: Connection) -> str:
-        """Who asks; "" for somebody on this machine. Raises :class:`RefusedError`."""
+        """Authenticate the client and return its name; "" if local. Raises
+        :class:`RefusedError`."""
         headers = Headers(scope=scope)
         session = connection.transport.get_extra_info("ssl_object")
         if session is not None and session.getpeercert(binary_form=True):
@@ -133,7 +134,7 @@ class Guard:
         return "" if self._is_local else scope["client"][0]
 
     async def _holder(self, session: ssl.SSLObject) -> str:
-        """Whose certificate it is. Any role may read."""
+        """The role and name in the client's certificate. Any role may read."""
         try:
             holder = other_end(session, self._cluster_id)
         except ConfigError as error:
@@ -143,8 +144,8 @@ class Guard:
         return f"{holder.grant.role} {holder.grant.name}"
 
     def _is_own(self, host: str) -> bool:
-        """Whether a ``Host`` header names this machine. A page of another site that has its name
-        point here sends its own name."""
+        """Whether a ``Host`` header names this machine. This stops DNS rebinding: a page whose
+        domain resolves to this machine still sends its own domain."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
             return name in ("localhost", self._host) or ipaddress.ip_address(name).is_loopback

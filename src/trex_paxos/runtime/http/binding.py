@@ -1,7 +1,7 @@
-"""Where HTTP is served, and by what its clients are known there.
+"""Listening sockets for HTTP, and the kind of authentication that each needs.
 
-The process that reports holds the sockets, and a child of it serves on them. So clients that come
-while the child starts again wait instead of being refused.
+The voter or listener process holds the sockets, and a child process serves on them. So clients that
+connect while the child restarts wait instead of being refused.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from trex_paxos.runtime.net.unix import private_socket, remove_own
 
 UNIX: Final = "unix:"
 BACKLOG: Final = 512
-"""Most connections that wait to be accepted."""
+"""Maximum number of connections waiting to be accepted."""
 
 
 class HttpOptions(msgspec.Struct, frozen=True):
-    """What ``--http``, ``--health``, ``--http-token`` and ``--http-certificate`` say."""
+    """The values of ``--http``, ``--health``, ``--http-token`` and ``--http-certificate``."""
 
     http: str = ""
     health: str = ""
@@ -36,8 +36,8 @@ class HttpOptions(msgspec.Struct, frozen=True):
 
 
 class Site(msgspec.Struct, frozen=True):
-    """The same for the child: its sockets, as file descriptors (-1: none), and on which ``host`` it
-    serves ("": on a unix socket)."""
+    """The HTTP settings passed to the child process: its sockets as file descriptors (-1: none),
+    and the ``host`` that it serves on ("": a unix socket)."""
 
     fd: int = -1
     host: str = ""
@@ -47,20 +47,20 @@ class Site(msgspec.Struct, frozen=True):
 
     @property
     def fds(self) -> tuple[int, ...]:
-        """Those that the child inherits."""
+        """The file descriptors that the child inherits."""
         return tuple(fd for fd in (self.fd, self.health) if fd >= 0)
 
 
 @contextmanager
 def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> Iterator[Site]:
-    """Sockets as ``options`` say, while the block runs. ``credentials`` is the folder of the node.
-    Raises :class:`ConfigError`."""
+    """Open the sockets of ``options`` for the duration of the block. ``credentials`` is the node's
+    credentials folder. Raises :class:`ConfigError`."""
     with ExitStack() as stack:
         site = Site(token=str(options.token or ""), certificate=str(options.certificate or ""))
         if options.http:
             sock, host = stack.enter_context(listening("--http", options.http))
             site = msgspec.structs.replace(site, fd=sock.fileno(), host=host)
-            proofs(site, sock, cluster, credentials)  # what is wrong is an error now, and only once
+            proofs(site, sock, cluster, credentials)  # fail now, and once, not in the child
         if options.health:
             sock, _ = stack.enter_context(listening("--health", options.health))
             site = msgspec.structs.replace(site, health=sock.fileno())
@@ -70,8 +70,8 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
 def proofs(
     site: Site, sock: socket.socket, cluster: ClusterConfig, credentials: Path
 ) -> tuple[Tokens | None, Tls | None]:
-    """What clients of ``site`` must show, which serves on ``sock``; TLS only if others than this
-    machine reach it. Raises :class:`ConfigError`."""
+    """The tokens and TLS settings for serving ``site`` on ``sock``. TLS is used only if other
+    machines can reach the socket. Raises :class:`ConfigError`."""
     tokens = Tokens(Path(site.token)) if site.token else None
     if sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0]):
         if site.certificate:
@@ -95,8 +95,8 @@ def _parsed(option: str, address: str) -> Path | tuple[str, int]:
 
 @contextmanager
 def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
-    """A socket that listens on ``address``, which ``option`` says, and its host ("": a unix
-    socket). Raises :class:`ConfigError`."""
+    """Listen on ``address``, the value of the command-line ``option``. Yields the socket and its
+    host ("": a unix socket). Raises :class:`ConfigError`."""
     where, inode = _parsed(option, address), 0
     try:
         if isinstance(where, Path):

@@ -1,7 +1,7 @@
-"""One HTTP connection: in time, or hung up on.
+"""HTTP connections with limits and timeouts.
 
-uvicorn speaks HTTP. What it does not bound is bounded here: how many connections there are, how
-long a client may take to ask, and how long to take what it is sent.
+uvicorn implements HTTP. This module adds the limits that it lacks: the number of connections, the
+time that a client may take to send a request, and the time that it may take to read a response.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from uvicorn.server import ServerState
 from trex_paxos.runtime.http.errors import Failure
 
 CONNECTIONS_MAX: Final = 512
-"""Most connections. For one more, the one that has been without a request for longest is closed."""
+"""Maximum number of connections. A further one evicts the connection that has been idle longest."""
 IDLE_S: Final = 65.0
 """A connection that has sent no whole request for this many seconds is closed."""
 WRITE_S: Final = 30.0
-"""A client that takes nothing of what it is sent for this many seconds is hung up on."""
+"""A client that reads none of its response for this many seconds is disconnected."""
 CONNECTION: Final = "trex_connection"
-"""In the state of an ASGI scope: the :class:`Connection`."""
+"""The key of the :class:`Connection` in the state of an ASGI scope."""
 
 
 class Connection(H11Protocol):
@@ -41,15 +41,15 @@ class Connection(H11Protocol):
     ) -> None:
         super().__init__(config, server_state, {**app_state, CONNECTION: self}, _loop)
         self.idle_since_s: float | None = None
-        """Since when it has been without a request, on the loop's clock; None: it has one."""
+        """When the connection became idle, on the loop's clock; None during a request."""
         self._requests: set[anyio.CancelScope] = set()  # the next may come before one has ended
         self._late: asyncio.TimerHandle | None = None
         self._stuck: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """A client came: make room."""
+        """Start the idle timer, and evict an idle connection if there are too many."""
         super().connection_made(transport)
-        transport.set_write_buffer_limits(high=1, low=0)  # `resume_writing`: it took all
+        transport.set_write_buffer_limits(high=1, low=0)  # resume only when the buffer is empty
         self._wait()
         if len(self.connections) > CONNECTIONS_MAX:
             idle = {
@@ -60,27 +60,27 @@ class Connection(H11Protocol):
             idle[min(idle)].abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is over."""
+        """Cancel the connection's timers and requests."""
         for timer in (self._late, self._stuck):
             if timer is not None:
                 timer.cancel()
         super().connection_lost(exc)
-        for request in self._requests:  # it may wait for minutes, and nobody wants its answer
+        for request in self._requests:  # a request could otherwise wait for minutes
             request.cancel()
 
     def pause_writing(self) -> None:
-        """Something is on its way."""
+        """Start the write timeout, because data is waiting to be sent."""
         super().pause_writing()
         self._stuck = self.loop.call_later(WRITE_S, self.abort)
 
     def resume_writing(self) -> None:
-        """The client took it."""
+        """Stop the write timeout, because the buffer has drained."""
         if self._stuck is not None:
             self._stuck.cancel()
         super().resume_writing()
 
     def send_400_response(self, msg: str) -> None:
-        """Answer what is no HTTP."""
+        """Reply to malformed HTTP with a JSON error."""
         if self._requests:  # it is in the middle of another answer
             self.abort()
             return
@@ -91,13 +91,13 @@ class Connection(H11Protocol):
         self.transport.close()
 
     def abort(self) -> None:
-        """Hang up at once."""
-        self.connections.discard(self)  # or it would make room for several new ones
+        """Close the connection at once."""
+        self.connections.discard(self)  # or several new ones would all evict this one
         self.transport.abort()
 
     @contextmanager
     def answering(self) -> Iterator[None]:
-        """It has a request while the block runs. The block is cancelled if the client goes."""
+        """Mark the connection as busy during the block. A disconnect cancels the block."""
         if self._late is not None:
             self._late.cancel()
         self.idle_since_s = None

@@ -1,4 +1,4 @@
-"""By what the HTTP service knows its clients, and they it: a file of tokens, and TLS."""
+"""Credentials of the HTTP service: a file of bearer tokens, and TLS."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ TOKEN_CHARS_MIN: Final = 16
 
 
 class Tokens:
-    """The tokens in ``file``, one a line; it is read for each request, so they can be changed."""
+    """The tokens in ``file``, one per line. It is read for each request, so edits apply at once."""
 
     def __init__(self, file: Path) -> None:
-        """Raises :class:`ConfigError` if it is not secret, or has no good token."""
+        """Raises :class:`ConfigError` if the file is not private or has no valid tokens."""
         self._file = file
         try:
             status = file.stat()
@@ -38,7 +38,7 @@ class Tokens:
         return [line.strip() for line in self._file.read_bytes().splitlines() if line.strip()]
 
     def have(self, authorization: str) -> bool:
-        """Whether the header ``authorization`` has one of them. It takes as long if not."""
+        """Whether the ``authorization`` header has a valid token. Compares in constant time."""
         scheme, _, token = authorization.partition(" ")
         given = token.strip().encode("latin-1")  # the bytes that were sent
         try:
@@ -49,9 +49,9 @@ class Tokens:
 
 
 class Tls:
-    """TLS of the service: with ``certificate``, a file with its key, or else (None) with that of
-    the node. Clients may show a certificate of the cluster. Who shows none is let in, to be told
-    what is missing."""
+    """The TLS settings of the service. It presents ``certificate``, a file that includes the key,
+    or the node's certificate if that is None. Clients may present a cluster certificate. A client
+    without one can still connect, so that it gets an HTTP error that explains what is missing."""
 
     def __init__(self, credentials: Credentials, certificate: Path | None) -> None:
         """Raises :class:`ConfigError`."""
@@ -78,9 +78,9 @@ class Tls:
         return context
 
     def refresh(self) -> None:
-        """Take up what was renewed. Raises :class:`ConfigError`, and then all is as before."""
+        """Load renewed certificates. Raises :class:`ConfigError`, and then keeps the old ones."""
         self._credentials.refresh()
         file = self._certificate
         if file is not None and file.exists() and file.stat().st_mtime_ns != self._stamp:
-            self._own(file)  # in one thrown away: a context in use drops its key for a bad one
+            self._own(file)  # test it first: a failed load would drop the live context's key
             self.context.load_cert_chain(file)

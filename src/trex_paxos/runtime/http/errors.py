@@ -1,4 +1,4 @@
-"""Refusals of HTTP services: JSON with a reason that a program can match."""
+"""Error responses of the HTTP services: JSON with a reason that a program can match."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from starlette.responses import Response
 
 JSON: Final = "application/json"
 PLAIN: Final = {"x-content-type-options": "nosniff", "cache-control": "no-cache"}
-"""Headers of every answer: a browser takes none for a page, and asks again each time."""
+"""Headers of every response. They stop a browser from treating it as a page or caching it."""
 RETRY_AFTER_S: Final = 1
-"""When to try again what cannot be answered now, in seconds."""
+"""The ``Retry-After`` value for a request that cannot be served now, in seconds."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -23,8 +23,8 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class RefusedError(Exception):
-    """The request is answered with ``status`` and :class:`Failure`. Who gets 429 or 503 may try
-    again."""
+    """An error that is sent to the client as ``status`` and a :class:`Failure`. After 429 or 503
+    the client may retry."""
 
     def __init__(
         self, status: int, reason: str, message: str, headers: Mapping[str, str] | None = None
@@ -44,5 +44,5 @@ class RefusedError(Exception):
 
 
 def slot_headers(slot: int) -> dict[str, str]:
-    """The headers that name the slot of an answer."""
+    """The headers that give the slot of a response."""
     return {"x-trex-slot": str(slot), "etag": f'"{slot}"'}

@@ -1,10 +1,10 @@
-"""Metrics and health of a voter or listener over HTTP, as its newest report says.
+"""The metrics and health endpoints of a voter or listener, based on its newest report.
 
 ===================  ==========================================================================
-``/livez``           200 while it reports; 503 when only a new start can help
-``/readyz``          200 if it is ready, else 503 and why; with ``?verbose`` every check
+``/livez``           200 while the node reports; 503 when only a restart can help
+``/readyz``          200 if it is ready, else 503 with the reason; ``?verbose`` lists all checks
 ``/metrics``         for Prometheus
-``/status``          all of the report, as JSON
+``/status``          the whole report, as JSON
 ===================  ==========================================================================
 """
 
@@ -47,7 +47,7 @@ STATUS: Final = "/status"
 
 
 class Monitor(Collector):
-    """Answers from the newest report that it was given."""
+    """The handlers of these endpoints. The owner stores the newest report in ``vitals``."""
 
     def __init__(self) -> None:
         self.vitals: Vitals | None = None
@@ -57,7 +57,7 @@ class Monitor(Collector):
     # --- metrics ----------------------------------------------------------------------------
 
     def describe(self) -> list[Family]:
-        """None are made before the first report."""
+        """Describe no metrics, because there are none before the first report."""
         return []
 
     def collect(self) -> Iterator[Family]:
@@ -70,16 +70,16 @@ class Monitor(Collector):
                 if value is not None:
                     yield _family(metric, value)
 
-    # --- answers ----------------------------------------------------------------------------
+    # --- endpoints --------------------------------------------------------------------------
 
     async def livez(self, _request: Request) -> Response:
-        """Whether a new start can help."""
+        """Liveness: 503 if the node needs a restart."""
         if is_alive(self.vitals, time.monotonic()):
             return PlainTextResponse("ok\n", 200, PLAIN)
         return PlainTextResponse("it has not reported for too long\n", 503, PLAIN)
 
     async def readyz(self, request: Request) -> Response:
-        """Whether it is ready."""
+        """Readiness: 503 with the failed checks if the node is not ready."""
         found = checks(self.vitals, time.monotonic())
         failed = any(check.why for check in found)
         lines = [
@@ -113,7 +113,7 @@ class Monitor(Collector):
 
 
 def open_to_all(app: ASGIApp) -> ASGIApp:
-    """``app`` without a guard, on connections that are bounded in time as all are."""
+    """Serve ``app`` without access control. The usual connection timeouts still apply."""
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         with cast("Connection", scope["state"][CONNECTION]).answering():
@@ -136,7 +136,7 @@ def _family(metric: Metric, value: float | Mapping[str, float] | Durations) -> F
 
 
 def _plain(value: object) -> object:
-    """As what JSON has, by the names of the fields."""
+    """Convert ``value`` to JSON types. A struct becomes an object with its field names."""
     match value:
         case Ballot():
             return str(value)

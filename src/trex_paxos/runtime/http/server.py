@@ -1,4 +1,4 @@
-"""Serving an ASGI application on a socket, by uvicorn."""
+"""Serving an ASGI application on a socket with uvicorn."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
 
 REFRESH_S: Final = 1.0
-"""Whether certificates were renewed is looked at so often, in seconds."""
+"""Interval between checks for renewed certificates, in seconds."""
 STOP_S: Final = 1.0
-"""How long answers under way may take at the end, in seconds."""
+"""Seconds that responses in progress get to finish at shutdown."""
 LOG: Final = logging.getLogger("trex.http")
 
 
 async def _refresh(state: ServerState, tls: Tls | None) -> None:
-    """Once a second: the date that answers name, and renewed certificates."""
+    """Once a second, update the ``Date`` header and load renewed certificates."""
     while True:
         state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
         try:
@@ -42,7 +42,7 @@ async def _refresh(state: ServerState, tls: Tls | None) -> None:
 
 @asynccontextmanager
 async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> AsyncIterator[None]:
-    """Have ``app`` answer on ``sock`` until the block ends."""
+    """Serve ``app`` on ``sock`` until the block ends."""
     config = Config(
         app,
         http=Connection,
