@@ -1,4 +1,4 @@
-"""Decoding journal records by themselves, which only tests do."""
+"""Decoders for single journal batches and single metadata rows, which only tests need."""
 
 from __future__ import annotations
 

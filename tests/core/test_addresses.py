@@ -1,4 +1,4 @@
-"""Names and addresses: what is one, how it is kept, and what people are told of one that is not."""
+"""Host names and addresses: validation, normalisation, and the messages for invalid ones."""
 
 from __future__ import annotations
 

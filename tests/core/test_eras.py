@@ -1,7 +1,7 @@
-"""E1 and E2 alone: who votes on a slot, against a simple model over logs drawn at random.
+"""Rules E1 and E2: the voters of each slot, compared with a simple model on random logs.
 
-The model reads the log from its first slot for each answer and keeps all eras there ever were. The
-product carries two of them from run to run, however the log is cut into runs.
+The model reads the whole log for each answer and keeps all eras. The product keeps only two, and
+must agree however the log is split into runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The persistent map: both classes against a dict, and the core on the one that is in Python."""
+"""The persistent map: both implementations against a dict, and the core on the Python one."""
 
 from __future__ import annotations
 

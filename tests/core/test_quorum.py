@@ -1,4 +1,4 @@
-"""Quorum systems: the table, and a dumb twin that tries every subset."""
+"""Quorum systems: a table of cases, and a naive reference that tries every subset."""
 
 from __future__ import annotations
 

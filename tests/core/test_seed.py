@@ -1,6 +1,6 @@
-"""Seeds: every damaged byte is noticed, and several of them together know what was promised.
+"""Seeds: every damaged byte is detected, and merged seeds contain the acknowledged writes.
 
-The rules of the merge are compared with a model of voters that vote as Paxos says.
+The merge rules are compared with a model of voters that follow Paxos.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The quick ways of applying a log give what the definitions give, also at every limit."""
+"""The fast paths for applying a log agree with the reference functions, also at every limit."""
 
 from __future__ import annotations
 

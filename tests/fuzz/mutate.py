@@ -1,9 +1,9 @@
-"""Hostile bytes: this module alone makes them, from valid encodings and from types.
+"""Generators of hostile input, based on valid encodings and on types.
 
-:func:`message` draws what a msgspec decoder of a type is fed: valid encodings of it, encodings in
-which one part is of another type or out of all bounds, and valid ones whose bytes were changed.
-:func:`spoilt` changes bytes of any kind.  All is drawn from the ``Random`` given, so that a case is
-found again by its number.
+:func:`message` generates input for a msgspec decoder: valid encodings, encodings in which one part
+has the wrong type or an extreme value, and valid encodings with altered bytes. :func:`spoilt`
+alters any bytes. All randomness comes from the given ``Random``, so a case can be reproduced from
+its number.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Search all states of small clusters from a shell.
+"""Search all states of small clusters, from the command line.
 
-``python -m tests.search --ballots 3 --slots 2`` walks, one after the other, every order in which
-three voters may own three ballots. ``--order AB --next BD --lag none`` puts a fourth voter in the
-place of the third on the way. Exit code 0: nothing was violated. 1: something was; its
-shortest schedule is printed.
+``python -m tests.search --ballots 3 --slots 2`` searches every order in which three voters can own
+three ballots. ``--order AB --next BD --lag none`` also replaces the third voter with a fourth. The
+exit code is 0 if no rule was violated. Otherwise it is 1, and the shortest failing schedule is
+printed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Walk all states of a model, breadth first, so that what is found wrong is found in fewest steps.
+"""Breadth-first search of all states of a model, so that a violation has the shortest schedule.
 
-This module alone keeps what was visited (16-byte digests of states), the way back from each
-state, and the figures; what a state is and what may happen in it is ``model``'s.
+This module keeps the visited states (as 16-byte digests), each state's predecessor, and the
+statistics. ``model`` defines the states and actions.
 """
 
 from __future__ import annotations

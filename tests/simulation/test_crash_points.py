@@ -1,6 +1,8 @@
-"""A voter crashes at each boundary by enumeration, not by chance, and restarts at once from its
-journal: at every point of a small run on a calm network, at the first points of runs on one that
-loses 40 %. Random crashes do not find what this finds."""
+"""Crashes at enumerated points, which find faults that random crashes miss.
+
+A voter crashes and restarts at once from its journal: at every point of a short run on a reliable
+network, and at the first points of runs on a network with 40 % loss.
+"""
 
 from __future__ import annotations
 

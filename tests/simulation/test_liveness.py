@@ -1,4 +1,4 @@
-"""After the faults end it must go on, within a bounded time."""
+"""Liveness: after the faults end, the cluster makes progress within a bounded time."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Locks, elections and transactions in hundreds of worlds: the product's own clients take them
-while processes are killed or stand still past their leases, clocks run at other speeds, renewals
-are lost and leaders change. What must hold is in ``tests/simulator/judge.py``. Thousands of worlds
-are ``just soak``."""
+"""Locks, elections and transactions in hundreds of simulated worlds.
+
+Real clients use them while processes are killed or paused beyond their leases, clocks drift,
+renewals are lost and leaders change. The checks are in ``tests/simulator/judge.py``. ``just soak``
+runs thousands of worlds.
+"""
 
 from __future__ import annotations
 

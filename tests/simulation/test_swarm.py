@@ -1,5 +1,8 @@
-"""Hundreds of worlds, each with its own faults: nothing is ever violated, and they did go through
-what they were made for. Ten thousand of them are ``just soak``."""
+"""Swarm testing: hundreds of simulated worlds, each with its own faults.
+
+No rule may be violated, and the intended situations must really occur. ``just soak`` runs ten
+thousand worlds.
+"""
 
 from __future__ import annotations
 

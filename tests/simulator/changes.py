@@ -1,7 +1,7 @@
-"""Named schedules of voters that come and go: what must hold before, at and after the border.
+"""Named schedules for changes of voters: what must hold before, at and after the end of an era.
 
-As those of ``schedules``, each takes a ``core`` and plays its history around a table; an era begins
-``eras.ERA_SLOTS`` after the change that asks for it.
+As in ``schedules``, each takes a ``core`` and runs its history with ``table``. An era starts
+``eras.ERA_SLOTS`` slots after its change.
 """
 
 from __future__ import annotations

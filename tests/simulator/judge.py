@@ -1,7 +1,7 @@
-"""Locks, elections and transactions: what must hold of them in the order of the log, and in time.
+"""Checkers for locks, elections and transactions, both in log order and in time.
 
-This module alone judges them, by the rows that the commands leave behind and by what clients
-believe. It asks the queues that ``claims`` keeps nothing.
+They use the rows that commands leave behind and what clients believe. They do not use the queues of
+``claims``.
 """
 
 from __future__ import annotations

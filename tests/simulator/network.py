@@ -1,8 +1,7 @@
-"""The simulated network: datagrams that are lost, repeated, reordered, damaged; connections that
-break; links that are cut, also one way.
+"""The simulated network, which decides whether and when bytes arrive.
 
-This module alone decides whether and when bytes arrive. It carries real bytes: what it damages the
-real frame check must refuse.
+It loses, duplicates, reorders and damages datagrams, breaks connections, and cuts links in one or
+both directions. It carries real bytes, so the real frame check must reject what it damages.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Operators who change who votes, while faults go on: one command each, again until it is done.
+"""Simulated operators that change the voters during faults. Each retries one command until done.
 
-This module alone decides which changes are asked for. None may leave the cluster without a majority
-of whole disks; whether these voters can be reached just then is up to chance.
+No requested change may leave the cluster without a majority of intact disks. Whether those voters
+are reachable at the time is left to chance.
 """
 
 from __future__ import annotations

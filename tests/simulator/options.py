@@ -1,7 +1,7 @@
-"""What one simulated world is like: sizes, clocks, faults and their rates.
+"""The options of one simulated world: sizes, clocks, faults and their rates.
 
-This module alone draws the options of a seed (swarm testing: each seed switches on its own subset
-of faults, so that one fault cannot mask another). Times are in simulated microseconds.
+They are derived from the seed. Each seed enables its own subset of faults (swarm testing), so that
+one fault cannot mask another. Times are in simulated microseconds.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""A client process in a simulated world: an event loop whose time, network and chance are the
-world's, so that the product's own client runs on it as it is.
+"""A simulated client process: an event loop on which the real client runs unchanged.
 
-This module alone knows what a program asks of its machine. A turn of the loop takes no time. A
-process that is killed leaves its connections to its kernel, which closes them.
+The loop's time, network and randomness come from the simulated world. A loop iteration takes no
+time. When a process is killed, its kernel closes its connections.
 """
 
 from __future__ import annotations

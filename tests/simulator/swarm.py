@@ -1,4 +1,4 @@
-"""Many worlds in several processes, and what they went through in sum."""
+"""Runs many simulated worlds in several processes, and sums their statistics."""
 
 from __future__ import annotations
 

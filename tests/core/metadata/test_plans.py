@@ -1,4 +1,4 @@
-"""Plans of the ring: what each would move, which of them are in each other's way, their bytes."""
+"""Ring plans: what each would move, which plans conflict, and their encoding."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ring against a twin that is too dumb to be wrong: built whole, walked entry by entry."""
+"""The ring, compared with a naive reference that is built whole and walked entry by entry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What voters and listeners report: when they are ready, and their metrics."""
+"""The health reports of voters and listeners: readiness checks and metrics."""
 
 from __future__ import annotations
 

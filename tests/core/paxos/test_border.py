@@ -1,8 +1,9 @@
-"""Every message where voters change: before, at and after the border of an era, with a seat and
-without, from disks that count and disks that don't. Compared with the twin, as in
-``test_exhaustive``, whose roles and journals these are; eras and windows are a few slots long.
+"""Every message during a change of voters: before, at and after the border between two eras, with
+and without a seat, and from disks with and without a vote.
 
-The walk plays whole clusters at random, so that states are compared that nobody thought of.
+Each step is compared with the reference implementation, using the roles and journals of
+``test_exhaustive``. Eras and windows are a few slots long. A random walk over whole clusters also
+compares states that no test lists.
 """
 
 from __future__ import annotations

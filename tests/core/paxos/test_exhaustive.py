@@ -1,14 +1,13 @@
-"""Every message, against every role: the full product of the relations that decide what follows.
+"""Every message against every role, in all combinations of the conditions that affect the result.
 
-Each test is one message (or event). Its dimensions are the relations that matter: the ballot to the
-promise (era, round, voter), the slot to ``fixed`` and to ``first_slot``, the sender, the
-incarnation and boot, what the journal holds, the kind of value, the quorum system. Each case is one
-``paxos.step``, compared with the dumb twin (``tests/core/twin.py``) in every field of the state and
-every effect, with the invariants checked. A test also says which effects its product must have
-produced, so that no product is about nothing.
+Each test covers one message or event. Its dimensions are: the ballot relative to the promise (era,
+round, voter), the slot relative to ``fixed`` and ``first_slot``, the sender, the incarnation and
+boot, the journal's content, the kind of value, and the quorum system. Each case is one ``step``,
+with the invariants checked. Every field of the state and every effect is compared with the
+reference implementation (``tests/core/twin.py``). Each test also lists effects that its cases must
+produce, so that it cannot pass vacuously.
 
-``TREX_WIDE=1`` makes the products several times larger (``just soak``). ``pytest -s`` prints how
-many cases there were.
+``TREX_WIDE=1`` runs several times as many cases (``just soak``). ``pytest -s`` prints their number.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Each invariant fires: a good step, spoiled in one way at a time, is refused in its own words."""
+"""Each invariant fires: a valid step, corrupted in one way at a time, raises the right message."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""The rules of Paxos Made Simple that the code claims to follow, and the plan's own: one test each.
+"""One test for each rule of Paxos Made Simple that the code follows, and for TRex's own rules.
 
-A test is a state, one or a few steps, and what must follow; its docstring says the rule and ends
-with where it is written. A voter's single step is in the notation of ``tests/core/scenarios.py``
-(voter 2 of 1, 2, 3, fixed up to slot 10, promised 5.1, unless it says otherwise); a history is
-played around the table of ``tests/simulator``.
+A test gives a state, one or a few steps, and the expected result. Its docstring states the rule and
+its source. Single steps use the notation of ``tests/core/scenarios.py`` (by default voter 2 of 1,
+2, 3, fixed up to slot 10, promised 5.1). Longer histories use ``tests/simulator/table.py``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Each case of ``tests/scenarios/*.json``: one step, and exactly what follows from it."""
+"""Runs each case of ``tests/scenarios/*.json``: one step and its exact result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a voter remembers: runs of accepted slots against a dictionary, and journal replay."""
+"""A voter's state: runs of accepted slots compared with a dictionary, and journal replay."""
 
 from __future__ import annotations
 

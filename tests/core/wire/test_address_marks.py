@@ -1,4 +1,4 @@
-"""Address marks: what tells a cluster from a copy of it, and which of them are known."""
+"""Address marks: distinguishing a cluster from a copy, and which marks count as known."""
 
 from __future__ import annotations
 

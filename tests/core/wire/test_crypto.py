@@ -1,4 +1,4 @@
-"""Seals and signatures: what was not sealed or signed so is not taken, and never twice."""
+"""Encryption and signatures: forged, altered and replayed data is rejected."""
 
 from __future__ import annotations
 
