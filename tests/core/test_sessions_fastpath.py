@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tests.core.metadata.test_metadata import check
 from trex_paxos.core import sessions, sessions_fastpath
-from trex_paxos.core.metadata import commands, ordered, state
+from trex_paxos.core.metadata import commands, encoding, ordered, state, transitions
 from trex_paxos.core.metadata.commands import (
     BytesPut,
     ConfigDelete,
@@ -21,6 +21,7 @@ from trex_paxos.core.metadata.commands import (
     LeaseRevoke,
     encode_command,
 )
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos import algorithm
 from trex_paxos.core.sessions import NO_SESSIONS, deliver, next_sequence, why_not_owner
 from trex_paxos.core.sessions_fastpath import Delivery
@@ -105,11 +106,11 @@ def test_sessions_at_a_limit(monkeypatch, limit, most):
 )
 def test_metadata_at_a_limit(monkeypatch, limit, most):
     monkeypatch.setattr(commands, limit, most)
-    monkeypatch.setattr(state, "WRITTEN_MAX", 4)
+    monkeypatch.setattr("trex_paxos.core.metadata.machine.WRITTEN_MAX", 4)
     keys = ["", "ring/replication_factor", "é", "éa", "éé", *"abcdefg"]
     for seed in range(20):
         draw, expected, seen = random.Random(seed), replace(state.EMPTY, level=commands.LEVEL), []
-        machine = state.MetadataMachine(expected)
+        machine = MetadataMachine(expected)
         for slot in range(1, 300):
             key, value = draw.choice(keys), draw.choice("2é") * draw.randrange(8)
             put, lease = encode_command(ConfigPut(key, value)), min(expected.leases, default=1)
@@ -122,18 +123,18 @@ def test_metadata_at_a_limit(monkeypatch, limit, most):
             )
             long_form = put[:4] + b"\xd9\x01a\xa0"
             command = draw.choice((*[put] * 20, put[:-1], long_form, *map(encode_command, others)))
-            expected, result, changes = state.apply(expected, slot, command)
+            expected, result, changes = transitions.apply(expected, slot, command)
             assert (machine.apply(slot, command), machine.changes) == (result, changes)
             assert machine.leases == expected.leases and len(machine._written) <= 4
             if draw.random() < 0.1:
                 seen.append((machine.snapshot(), machine.state, expected))
         for snapshot, held, expected in seen:
-            assert list(snapshot) == list(state.state_chunks(expected)), seed
+            assert list(snapshot) == list(encoding.state_chunks(expected)), seed
             check(held)
 
 
 def test_a_restore_forgets_what_was_collected():
-    machine = state.MetadataMachine()
+    machine = MetadataMachine()
     empty = b"".join(machine.snapshot())
     machine.apply(1, encode_command(ConfigPut("a", "b")))
     machine.restore(empty)

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.commands import Claim, Lease
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 
 Place = tuple[str, str]
 """The kind and the name of what is claimed."""

@@ -37,7 +37,8 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.metadata.ring import Effect, Move, Ring, key_token
-from trex_paxos.core.metadata.state import MetadataState, apply, state_of
+from trex_paxos.core.metadata.state import MetadataState, state_of
+from trex_paxos.core.metadata.transitions import apply
 
 PLAN_PREFIX: Final = "ring-plans/"
 """The prefix of the keys of plans. The member id follows it."""

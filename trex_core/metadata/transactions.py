@@ -7,7 +7,7 @@ write does, both on its own and inside a transaction.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import msgspec
 
@@ -54,11 +54,9 @@ from trex_paxos.core.metadata.commands import (
     encode_row,
 )
 from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.state import MetadataState
 
-if TYPE_CHECKING:
-    from trex_paxos.core.metadata.state import MetadataState
-
-CarryOut: TypeAlias = "Callable[[MetadataState, Write], tuple[MetadataState, tuple[Change, ...]]]"
+CarryOut: TypeAlias = Callable[[MetadataState, Write], tuple[MetadataState, tuple[Change, ...]]]
 """Applies one write. Raises :class:`Rejection`."""
 _T = TypeVar("_T")
 _Read = TypeVar("_Read", ConfigEntry, Member, Lease)

@@ -44,7 +44,9 @@ from trex_paxos.core.metadata.commands import (
     encode_row,
     what_changes,
 )
-from trex_paxos.core.metadata.state import MetadataMachine, StateError, state_of, version_of
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.queries import version_of
+from trex_paxos.core.metadata.state import StateError, state_of
 from trex_paxos.core.wire.messages import Kind, Submit
 
 

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from trex_paxos.core.machine import TooOld
-from trex_paxos.core.metadata import commands, state
+from trex_paxos.core.metadata import commands, encoding, queries
 from trex_paxos.core.metadata.commands import (
     LEVEL,
     Change,
@@ -55,18 +55,12 @@ from trex_paxos.core.metadata.commands import (
     row_bytes,
     why_inadmissible,
 )
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.queries import answer, ring_of
 from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_KEY, Ring, key_token
-from trex_paxos.core.metadata.state import (
-    EMPTY,
-    MetadataMachine,
-    StateError,
-    answer,
-    apply,
-    ring_of,
-    state_chunks,
-    state_from,
-    state_of,
-)
+from trex_paxos.core.metadata.state import EMPTY, StateError, state_of
+from trex_paxos.core.metadata.transitions import apply
 
 
 class Log:
@@ -543,7 +537,7 @@ def test_the_state_of_many_rows_survives_its_bytes_in_small_pieces():
         log.do(ConfigPut(f"k{n}", "v" * 300))
     log.do(ConfigPut("large", "x" * 500_000))
     pieces = list(state_chunks(log.state))
-    assert len(pieces) > 5 and sorted(map(len, pieces))[-2] < state.CHUNK_BYTES + 500
+    assert len(pieces) > 5 and sorted(map(len, pieces))[-2] < encoding.CHUNK_BYTES + 500
     check(log.state)
 
 
@@ -656,8 +650,8 @@ def test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore():
 def test_no_change_and_no_way_to_ask_derives_a_ring_that_need_not_be(monkeypatch):
     """A voter's loop applies and answers: of a large ring each derivation would stall it."""
     derived = []
-    real_of, real_changes = state.ring_of, Ring.with_changes
-    monkeypatch.setattr(state, "ring_of", lambda of: derived.append("whole") or real_of(of))
+    real_of, real_changes = queries.ring_of, Ring.with_changes
+    monkeypatch.setattr(queries, "ring_of", lambda of: derived.append("whole") or real_of(of))
     monkeypatch.setattr(
         Ring,
         "with_changes",
@@ -681,7 +675,7 @@ def test_no_change_and_no_way_to_ask_derives_a_ring_that_need_not_be(monkeypatch
     machine.apply(12, encode_command(ConfigPut("app/key", "again")))
     machine.query(ask)
     assert derived == ["whole", "changes"], "it is as it was"
-    for slot in range(12, 14 + state.RING_CHANGES_MAX):
+    for slot in range(12, 14 + queries.RING_CHANGES_MAX):
         machine.apply(slot, encode_command(MemberUpdate("m", weight=slot % 3 + 1)))
     assert list(machine.ring.ranges()) == list(real_of(machine.state).ranges())
     assert derived == ["whole", "changes", "whole"]

@@ -19,7 +19,8 @@ from trex_paxos.core.metadata.plans import (
     writers,
 )
 from trex_paxos.core.metadata.ring import TOKEN_MAX, Move, Ring, key_token, moves
-from trex_paxos.core.metadata.state import EMPTY, apply
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.metadata.transitions import apply
 
 LEAVES = Plan("leave", "prepared", (), member="a")
 

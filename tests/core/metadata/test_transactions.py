@@ -72,14 +72,11 @@ from trex_paxos.core.metadata.commands import (
     range_of,
     what_changes,
 )
-from trex_paxos.core.metadata.state import (
-    EMPTY,
-    MetadataMachine,
-    apply,
-    ring_of,
-    state_chunks,
-    state_from,
-)
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.queries import ring_of
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.wire.messages import Kind, Submit
 
 RAISED = msgspec.structs.replace(EMPTY, level=2)

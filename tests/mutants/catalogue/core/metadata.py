@@ -4,10 +4,13 @@ from tests.mutants.tree import Mutant, one
 
 CLAIMS = "trex_core/metadata/claims.py"
 COMMANDS = "trex_core/metadata/commands.py"
+ENCODING = "trex_core/metadata/encoding.py"
+MACHINE = "trex_core/metadata/machine.py"
 PLANS = "trex_core/metadata/plans.py"
+QUERIES = "trex_core/metadata/queries.py"
 RING = "trex_core/metadata/ring.py"
-STATE = "trex_core/metadata/state.py"
 TRANSACTIONS = "trex_core/metadata/transactions.py"
+TRANSITIONS = "trex_core/metadata/transitions.py"
 
 MUTANTS = (
     one(
@@ -157,7 +160,7 @@ MUTANTS = (
     one(
         "cas-without-comparing",
         "compare-and-set writes only what was written by the slot expected",
-        STATE,
+        TRANSITIONS,
         "    if found != command.expected_slot:\n",
         "    if found < 0:\n",
         "core/metadata/test_metadata.py::test_compare_and_set",
@@ -165,7 +168,7 @@ MUTANTS = (
     one(
         "lease-leaves-its-members",
         "a lease that ends takes its members along in one slot",
-        STATE,
+        TRANSITIONS,
         "    gone = tuple(state.members[name] for name in state.held.get(lease, ()))\n",
         "    gone: tuple[Member, ...] = ()\n",
         "core/metadata/test_metadata.py::test_a_lease_takes_its_members_along_in_one_slot",
@@ -173,7 +176,7 @@ MUTANTS = (
     one(
         "member-on-no-lease",
         "a member hangs on a lease that exists",
-        STATE,
+        TRANSITIONS,
         "            _check_lease(state, new.lease)\n",
         "",
         "core/metadata/test_metadata.py::test_members_are_refused_with_a_reason",
@@ -181,15 +184,15 @@ MUTANTS = (
     one(
         "old-lease-takes-a-moved-member",
         "a member that moved to another lease is not taken along by the old one",
-        STATE,
-        "        held = _let_go(held, old_lease, new.id)\n",
-        "        held = _let_go(held, 0, new.id)\n",
+        TRANSITIONS,
+        "        held = _detached(held, old_lease, new.id)\n",
+        "        held = _detached(held, 0, new.id)\n",
         "core/metadata/test_metadata.py::test_a_member_moves_between_leases",
     ),
     Mutant(
         "join-over-a-member",
         "a member that is there is not joined again",
-        STATE,
+        TRANSITIONS,
         (
             (
                 "    if old is not None:\n        raise Rejection(Reason.EXISTS",
@@ -205,7 +208,7 @@ MUTANTS = (
     one(
         "state-without-a-quota",
         "the bytes of the state are limited",
-        STATE,
+        TRANSITIONS,
         "    if grown > 0 and state.row_bytes + grown > limits.STATE_BYTES_MAX:\n",
         "    if grown > limits.STATE_BYTES_MAX:\n",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
@@ -213,7 +216,7 @@ MUTANTS = (
     one(
         "what-shrinks-is-refused",
         "what shrinks the state always passes",
-        STATE,
+        TRANSITIONS,
         "    if grown > 0 and state.row_bytes",
         "    if state.row_bytes",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
@@ -221,15 +224,16 @@ MUTANTS = (
     one(
         "rejected-but-changed",
         "a rejected command changes nothing",
-        STATE,
+        TRANSITIONS,
         "        return before, encode_result(rejection.result), ()\n",
-        "        return EMPTY, encode_result(rejection.result), ()\n",
+        "        emptied = msgspec.structs.replace(before, config=Map())\n"
+        "        return emptied, encode_result(rejection.result), ()\n",
         "core/metadata/test_metadata.py::test_compare_and_set",
     ),
     one(
         "ring-is-not-kept-up",
         "the ring is that of the newest state",
-        STATE,
+        MACHINE,
         "        self._ring.note(self.changes)\n",
         "",
         "core/metadata/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
@@ -237,7 +241,7 @@ MUTANTS = (
     one(
         "ring-survives-a-restore",
         "a restore drops the ring of the state before",
-        STATE,
+        MACHINE,
         "        self.changes = ()\n        self._ring.forget()\n",
         "        self.changes = ()\n",
         "core/metadata/test_metadata.py::test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore",
@@ -245,7 +249,7 @@ MUTANTS = (
     one(
         "level-is-not-asked",
         "a command waits until the cluster was raised to its level",
-        STATE,
+        TRANSITIONS,
         "    if needed > state.level:\n",
         "    if needed > limits.LEVEL:\n",
         "core/metadata/test_transactions.py::test_a_cluster_is_raised_once_and_never_lowered",
@@ -253,7 +257,7 @@ MUTANTS = (
     one(
         "cluster-is-lowered",
         "a level that was reached stays",
-        STATE,
+        TRANSITIONS,
         "level=max(state.level, command.level))",
         "level=command.level)",
         "core/metadata/test_transactions.py::test_a_cluster_is_raised_once_and_never_lowered",
@@ -261,7 +265,7 @@ MUTANTS = (
     one(
         "state-forgets-its-level",
         "the level is in the state's bytes once it was raised",
-        STATE,
+        ENCODING,
         "_encoder.encode((state.level, state.slot))",
         "_encoder.encode((1, state.slot))",
         "core/metadata/test_transactions.py::test_the_state_has_its_level_in_its_bytes_once_it_is_raised",
@@ -269,7 +273,7 @@ MUTANTS = (
     one(
         "text-held-as-bytes",
         "a value that is text is held as text, however it came",
-        STATE,
+        TRANSITIONS,
         "    value = text_or_bytes(given)\n",
         "    value = given\n",
         "core/metadata/test_bytes.py::test_what_is_text_is_held_as_text",
@@ -277,7 +281,7 @@ MUTANTS = (
     one(
         "bytes-where-voters-read-text",
         "the settings of the ring and the list of revoked certificates are text",
-        STATE,
+        TRANSITIONS,
         "        if key.startswith(limits.TEXT_PREFIXES):\n",
         "        if key.startswith(SETTING_PREFIX):\n",
         "core/metadata/test_bytes.py::test_what_the_cluster_itself_reads_is_text",
@@ -285,7 +289,7 @@ MUTANTS = (
     one(
         "lock-outlives-its-lease",
         "claims end with their lease",
-        STATE,
+        TRANSITIONS,
         "    if lease in state.claims.on_lease:\n",
         "    if lease in state.held:\n",
         "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
@@ -293,7 +297,7 @@ MUTANTS = (
     one(
         "claim-ended-by-another-name",
         "who may end the claims of one name ends no others",
-        STATE,
+        TRANSITIONS,
         "    if claim is None or claim.name != command.name:\n",
         "    if claim is None:\n",
         "core/metadata/test_claims.py::test_bad_claims_are_refused",
@@ -301,7 +305,7 @@ MUTANTS = (
     one(
         "key-stays-on-its-lease",
         "a key that is written again leaves its lease",
-        STATE,
+        TRANSITIONS,
         "        if old.lease:\n            leased = ungrouped(leased, old.lease, (key,))\n",
         "",
         "core/metadata/test_claims.py::test_a_key_that_is_written_again_leaves_its_lease",
@@ -309,7 +313,7 @@ MUTANTS = (
     one(
         "rewritten-value-is-not-counted",
         "the quota of bytes counts what a value has grown by",
-        STATE,
+        TRANSITIONS,
         "        grown = size - text_bytes(",
         "        grown = 0 * text_bytes(",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
@@ -317,7 +321,7 @@ MUTANTS = (
     one(
         "setting-on-a-lease",
         "the end of a lease is never refused, so no setting of the ring is on one",
-        STATE,
+        TRANSITIONS,
         "    if command.key.startswith(SETTING_PREFIX):",
         "    if not command.key:",
         "core/metadata/test_claims.py::test_a_key_goes_with_its_lease",
@@ -325,7 +329,7 @@ MUTANTS = (
     one(
         "grant-is-no-news",
         "the version of a claim changes when it is granted, which wakes who waits",
-        STATE,
+        QUERIES,
         "    return claim.token or claim.id if",
         "    return claim.id if",
         "core/metadata/test_claims.py::test_the_version_of_a_row_is_the_slot_that_wrote_it_last",
@@ -333,7 +337,7 @@ MUTANTS = (
     one(
         "quick-letters-for-bytes",
         "values are measured in bytes",
-        STATE,
+        MACHINE,
         "if old.value.isascii()",
         "if True",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",
@@ -341,7 +345,7 @@ MUTANTS = (
     one(
         "quick-keys-not-counted",
         "collected keys count",
-        STATE,
+        MACHINE,
         "len(config) + len(self._added)",
         "len(config)",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",
@@ -349,7 +353,7 @@ MUTANTS = (
     one(
         "quick-bytes-not-counted",
         "collected bytes count",
-        STATE,
+        MACHINE,
         "self._row_bytes + grown >",
         "self._state.row_bytes + grown >",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",
@@ -357,7 +361,7 @@ MUTANTS = (
     one(
         "quick-key-stays-on-its-lease",
         "a plain write ends a key's lease",
-        STATE,
+        MACHINE,
         "elif type(old) is ConfigEntry:",
         "elif old.value is not None:",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",
@@ -365,7 +369,7 @@ MUTANTS = (
     one(
         "quick-setting-unchecked",
         "settings of the ring are checked",
-        STATE,
+        MACHINE,
         "_MAX or key.startswith(SETTING_PREFIX):",
         "_MAX:",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",

@@ -1,0 +1,93 @@
+"""The encoding of a whole metadata state, as it is stored in snapshots.
+
+It is a series of chunks, each a 4-byte big-endian length and a MessagePack array. The first chunk
+is (feature level, slot). The others hold rows: leases by id, then configuration by key, then
+members and claims by id.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.machine import TooOld
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.commands import (
+    Row,
+    decode_rows,
+)
+from trex_paxos.core.metadata.state import MetadataState, StateError, state_of
+
+CHUNK_BYTES: Final = 64 << 10
+"""A chunk of the encoded state ends when its rows reach this many bytes."""
+CHUNK_ROWS: Final = 256
+"""Maximum number of rows in a chunk."""
+
+_PIECE: Final = struct.Struct(">I")
+_ARRAY: Final = struct.Struct(">BI")
+_ARRAY_32: Final = 0xDD
+_encoder: Final = msgspec.msgpack.Encoder()
+_head: Final = msgspec.msgpack.Decoder(tuple[int, int])
+
+
+def state_chunks(state: MetadataState) -> Iterator[bytes]:
+    """Encode a state as chunks. Equal states give equal bytes. Each chunk takes under 1 ms to
+    produce. A single row may be larger than CHUNK_BYTES."""
+    yield _piece(_encoder.encode((state.level, state.slot)))
+    yield from _pieces(state.leases[name] for name in sorted(state.leases))
+    yield from _pieces(map(state.config.__getitem__, chain.from_iterable(state.keys.chunks)))
+    yield from _pieces(state.members[name] for name in state.ids)
+    yield from _pieces(state.claims.rows[id_] for id_ in sorted(state.claims.rows))
+
+
+def _pieces(rows: Iterator[Row]) -> Iterator[bytes]:
+    held: list[bytes] = []
+    size = 0
+    for body in map(_encoder.encode, rows):
+        held.append(body)
+        size += len(body)
+        if len(held) == CHUNK_ROWS or size >= CHUNK_BYTES:
+            yield _piece(_ARRAY.pack(_ARRAY_32, len(held)), *held)
+            held, size = [], 0
+    if held:
+        yield _piece(_ARRAY.pack(_ARRAY_32, len(held)), *held)
+
+
+def _piece(*parts: bytes) -> bytes:
+    body = b"".join(parts)
+    return _PIECE.pack(len(body)) + body
+
+
+def state_from(data: bytes) -> MetadataState:
+    """Decode a state from its concatenated chunks. Raises :class:`StateError`, or :class:`TooOld`
+    if this program does not support its feature level."""
+    try:
+        bodies = _bodies(data)
+        level, slot = _head.decode(next(bodies, b""))
+        if level < 1:
+            raise StateError(f"no metadata state has feature level {level}")
+        if level > limits.LEVEL:
+            raise TooOld(f"a state of feature level {level}, known are 1..{limits.LEVEL}")
+        return state_of(slot, (row for body in bodies for row in decode_rows(body)), level)
+    except StateError:
+        raise
+    except (ValueError, RecursionError, OverflowError) as error:
+        raise StateError(f"no metadata state: {error}") from error
+
+
+def _bodies(data: bytes) -> Iterator[memoryview]:
+    view = memoryview(data)
+    at = 0
+    while at < len(view):
+        if at + _PIECE.size > len(view):
+            raise StateError(f"cut off at byte {at}")
+        (length,) = _PIECE.unpack_from(view, at)
+        at += _PIECE.size
+        if at + length > len(view):
+            raise StateError(f"cut off at byte {at}")
+        yield view[at : at + length]
+        at += length

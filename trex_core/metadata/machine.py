@@ -1,0 +1,142 @@
+"""The metadata service as a replicated ``Machine``, with a fast path for plain writes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.maps import Map
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.commands import (
+    Change,
+    ConfigEntry,
+    Done,
+    Lease,
+    LevelRaise,
+    encode_command,
+    plain_put,
+)
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.queries import KeptRing, answer
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.core.metadata.transitions import apply
+
+WRITTEN_MAX: Final = 1024
+"""Maximum number of buffered key writes. Merging that many takes a few milliseconds."""
+
+_encoder: Final = msgspec.msgpack.Encoder()
+
+
+class MetadataMachine:
+    """The metadata service as a ``Machine``. It is total, so its guard needs no rollback data.
+
+    ``state`` is the newest state, and ``changes`` are those of the last ``apply``. Both are
+    immutable values, and must be read in the thread that applies.
+
+    Most commands write one ordinary key, and the state is rarely read between them. Such writes are
+    buffered in a dict and merged into the state when it is read. :func:`apply` defines the
+    behaviour and handles all other commands. tests/core/test_sessions_fastpath.py compares the two
+    paths.
+    """
+
+    level_known: Final = limits.LEVEL
+    """The highest feature level that this machine supports."""
+
+    def __init__(self, state: MetadataState = EMPTY) -> None:
+        self.state = state
+        self.changes: tuple[Change, ...] = ()
+        self._ring = KeptRing()
+
+    @property
+    def state(self) -> MetadataState:
+        """The newest state."""
+        if self._written:
+            before = self._state
+            self.state = msgspec.structs.replace(
+                before,
+                slot=self._slot,
+                config=before.config.update(self._written),
+                keys=before.keys.merged(sorted(self._added)) if self._added else before.keys,
+                row_bytes=self._row_bytes,
+            )
+        return self._state
+
+    @state.setter
+    def state(self, state: MetadataState) -> None:
+        self._state, self._slot, self._row_bytes = state, state.slot, state.row_bytes
+        self._written: dict[str, ConfigEntry] = {}
+        self._added: list[str] = []
+
+    @property
+    def leases(self) -> Map[int, Lease]:
+        """The leases of ``state``, without the cost of merging the buffered writes."""
+        return self._state.leases
+
+    def _collect(self, slot: int, key: str, value: str) -> bool:
+        """Buffer the write of a key and return True, unless it involves a lease, a binary value,
+        the ring or a limit."""
+        written, config = self._written, self._state.config
+        grown = len(value) if value.isascii() else len(value.encode())
+        if grown > limits.CONFIG_VALUE_BYTES_MAX or key.startswith(SETTING_PREFIX):
+            return False
+        old = written.get(key) or config.get(key)
+        if old is None:
+            key_bytes = len(key.encode())
+            is_full = len(config) + len(self._added) >= limits.CONFIG_KEYS_MAX
+            if is_full or not 0 < key_bytes <= limits.KEY_BYTES_MAX:
+                return False
+            grown += limits.ROW_BYTES + key_bytes
+        elif type(old) is ConfigEntry:
+            key = old.key  # one copy of it in memory
+            grown -= len(old.value) if old.value.isascii() else len(old.value.encode())
+        else:
+            return False
+        if self._row_bytes + grown > limits.STATE_BYTES_MAX or len(written) >= WRITTEN_MAX:
+            return False
+        if old is None:
+            self._added.append(key)
+        written[key] = new = ConfigEntry(key, value, slot)
+        self._slot = slot
+        self._row_bytes += grown
+        self.changes = (Change("config", key, old, new),)
+        return True
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        """Apply; raises only ``TooOld``."""
+        put = plain_put(command)
+        if put is not None and self._collect(slot, put.key, put.value):
+            return _encoder.encode(Done(slot))
+        self.state, result, self.changes = apply(self.state, slot, command)
+        self._ring.note(self.changes)
+        return result
+
+    @property
+    def level(self) -> int:
+        """The current feature level."""
+        return self._state.level
+
+    def level_command(self, level: int) -> bytes:
+        """The command that raises the feature level to ``level``."""
+        return encode_command(LevelRaise(level))
+
+    @property
+    def ring(self) -> Ring:
+        """The ring at the newest state."""
+        return self._ring.of(self.state)
+
+    def query(self, query: bytes) -> bytes:
+        """Answer an encoded question; total."""
+        return answer(self.state, query, self._ring)
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Capture the current state. The chunks may be read later."""
+        return state_chunks(self.state)
+
+    def restore(self, data: bytes) -> None:
+        """Replace the state. Raises :class:`StateError`, and then leaves the state unchanged."""
+        self.state = state_from(data)
+        self.changes = ()
+        self._ring.forget()

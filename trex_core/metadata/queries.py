@@ -1,0 +1,181 @@
+"""Reads of the metadata state: replies to queries, row versions, and the cached ring."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, TypeVar
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.claims import listed
+from trex_paxos.core.metadata.commands import (
+    Change,
+    Claim,
+    ClaimGet,
+    ClaimList,
+    ClaimPage,
+    CommandError,
+    ConfigEntry,
+    ConfigGet,
+    ConfigList,
+    ConfigPage,
+    Lease,
+    LeaseGet,
+    LeaseList,
+    LeasePage,
+    Member,
+    MemberGet,
+    MemberList,
+    MemberPage,
+    Placement,
+    Question,
+    Reply,
+    RingOwner,
+    Unreadable,
+    decode_question,
+    encode_reply,
+    row_bytes,
+)
+from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.ring import (
+    SETTING_PREFIX,
+    Ring,
+    key_token,
+    settings_of,
+)
+from trex_paxos.core.metadata.state import MetadataState
+
+RING_CHANGES_MAX: Final = 4096
+"""If more changes than this accumulate between two reads of the ring, it is rebuilt instead."""
+
+
+def version_of(state: MetadataState, kind: str, key: str) -> int:
+    """The slot that last wrote a row; 0 if the row is absent. ``kind`` and ``key`` are as in its
+    :class:`Change`. A claim is written when it is created and when it is granted."""
+    if kind == "config":
+        entry = state.config.get(key)
+        return entry.slot if entry is not None else 0
+    if kind == "member":
+        member = state.members.get(key)
+        return member.updated_slot if member is not None else 0
+    number = int(key) if key.isdecimal() and len(key) < 20 else 0
+    if kind == "lease":
+        return number if number in state.leases else 0
+    claim = state.claims.rows.get(number) if kind == "claim" else None
+    return claim.token or claim.id if claim is not None else 0
+
+
+def ring_of(state: MetadataState) -> Ring:
+    """Build the ring of a state from scratch (about 1 µs per token)."""
+    settings = settings_of(state.config)
+    return Ring.of(
+        state.members.values(),
+        settings.replication_factor,
+        settings.spread,
+        settings.tokens_per_weight,
+    )
+
+
+class KeptRing:
+    """A cache of the ring of a changing state, because a large ring is slow to build.
+
+    The ring is built on first use. Each later use applies the changes since the previous one (about
+    10 µs each), or rebuilds the ring if that is cheaper. Changes cost almost nothing while the ring
+    is not used.
+    """
+
+    def __init__(self) -> None:
+        self._ring: Ring | None = None
+        self._changes: list[Change] = []
+
+    def note(self, changes: Iterable[Change]) -> None:
+        """Record changes of the state."""
+        if self._ring is None:
+            return
+        for change in changes:
+            if change.kind == "member" or (
+                change.kind == "config" and change.key.startswith(SETTING_PREFIX)
+            ):
+                self._changes.append(change)
+        if len(self._changes) > RING_CHANGES_MAX:
+            self.forget()
+
+    def forget(self) -> None:
+        """Discard the cache, because the state was replaced."""
+        self._ring = None
+        self._changes = []
+
+    def of(self, state: MetadataState) -> Ring:
+        """The ring of ``state``. All changes up to it must have been passed to :meth:`note`."""
+        if self._ring is None:
+            self._ring = ring_of(state)
+        elif self._changes:
+            self._ring = self._ring.with_changes(self._changes)
+        self._changes = []
+        return self._ring
+
+
+def answer(state: MetadataState, question: bytes, ring: KeptRing | None = None) -> bytes:
+    """The encoded reply to an encoded query; :class:`Unreadable` for invalid bytes. ``ring`` is the
+    caller's ring cache for this state, if it has one."""
+    try:
+        decoded = decode_question(question)
+    except CommandError as error:
+        return encode_reply(Unreadable(str(error)))
+    return encode_reply(_reply(state, decoded, ring))
+
+
+def _reply(state: MetadataState, question: Question, ring: KeptRing | None) -> Reply:
+    match question:
+        case ConfigGet(key=key):
+            return state.config.get(key)
+        case ConfigList(prefix=prefix, after=after, limit=limit):
+            keys = _after(state.keys, max(prefix, after), after)
+            entries, more = _page(_prefixed(state, keys, prefix), limit)
+            return ConfigPage(entries, more)
+        case MemberGet(id=name):
+            return state.members.get(name)
+        case MemberList(after=after, limit=limit):
+            ids = _after(state.ids, after, after)
+            members, more = _page((state.members[name] for name in ids), limit)
+            return MemberPage(members, more)
+        case LeaseGet(lease=lease):
+            return state.leases.get(lease)
+        case LeaseList(after=after_lease, limit=limit):
+            names = sorted(name for name in state.leases if name > after_lease)
+            leases, more = _page((state.leases[name] for name in names), limit)
+            return LeasePage(leases, more)
+        case ClaimGet(id=id_):
+            return state.claims.rows.get(id_)
+        case ClaimList(limit=limit):
+            claims, more = _page(listed(state.claims, question), limit)
+            return ClaimPage(claims, more)
+        case RingOwner(key=key):  # pragma: no branch - there is no other question
+            replicas = (ring or KeptRing()).of(state).replicas(key)
+            return Placement(key, key_token(key), replicas)
+
+
+def _after(names: Ordered[str], first: str, after: str) -> Iterator[str]:
+    return (name for name in names.since(first) if name != after or not after)
+
+
+def _prefixed(state: MetadataState, keys: Iterator[str], prefix: str) -> Iterator[ConfigEntry]:
+    for key in keys:
+        if not key.startswith(prefix):
+            return
+        yield state.config[key]
+
+
+_R = TypeVar("_R", ConfigEntry, Member, Lease, Claim)
+
+
+def _page(rows: Iterator[_R], limit: int) -> tuple[tuple[_R, ...], bool]:
+    """At most ``limit`` of ``rows`` (1 .. PAGE_ROWS_MAX), and whether there are more."""
+    limit = max(1, min(limit, limits.PAGE_ROWS_MAX))
+    page: list[_R] = []
+    size = 0
+    for row in rows:
+        size += row_bytes(row)
+        if page and (len(page) == limit or size > limits.PAGE_BYTES_MAX):
+            return tuple(page), True
+        page.append(row)
+    return tuple(page), False
