@@ -72,13 +72,4 @@ class Majority(Weighted):
         super().__init__(dict.fromkeys(voters, 1), needed, needed)
 
 
-class EvenFlexible(Weighted):
-    """The even-node rule of FPaxos: of N voters N/2 + 1 promise, and N/2 accept when N is even
-    (a majority when it is odd)."""
-
-    def __init__(self, voters: Collection[int]) -> None:
-        n = len(voters)
-        super().__init__(dict.fromkeys(voters, 1), n // 2 + 1, (n + 1) // 2)
-
-
 QuorumSystem: TypeAlias = Weighted

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.core.paxos.quorums import EvenFlexible
 from trex_paxos.core.paxos.state import Config
-from trex_paxos.core.quorum import EvenFlexible, Majority, Tally, Weighted
+from trex_paxos.core.quorum import Majority, Tally, Weighted
 
 PATH = Path(__file__).parent.parent / "scenarios" / "quorum.json"
 CASES = json.loads(PATH.read_text())["quorums"]

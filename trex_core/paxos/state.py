@@ -8,7 +8,7 @@ key, so that states can be compared and hashed.
 from __future__ import annotations
 
 import functools
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
@@ -410,9 +410,6 @@ class Effects(msgspec.Struct, frozen=True, gc=False):
     records: tuple[Record, ...] = ()
     sends: tuple[Send, ...] = ()
     fixed: tuple[FixedRun, ...] = ()
-
-
-NO_EFFECTS: Final = Effects()
 
 
 # --- accepted runs --------------------------------------------------------------------------

@@ -330,26 +330,6 @@ def decode_catchup(body: bytes) -> CatchupMessage:
     return _decoded(_catchup, body)
 
 
-def fragments(identity: Identity, channel: int, body: bytes, counter: int) -> list[bytes]:
-    """Frame ``body`` as datagrams of at most DATAGRAM_BYTES_MAX bytes, numbered from ``counter``.
-    Requires that it needs at most 255 of them."""
-    if len(body) <= DATAGRAM_BODY_BYTES_MAX:
-        return [frame(identity, channel, body, counter=counter)]
-    size = DATAGRAM_BODY_BYTES_MAX
-    parts = (len(body) + size - 1) // size
-    return [
-        frame(
-            identity,
-            channel,
-            body[part * size : (part + 1) * size],
-            counter=counter + part,
-            part=part,
-            parts=parts,
-        )
-        for part in range(parts)
-    ]
-
-
 class Reassembler:
     """Reassembles messages that were split into several datagrams. It keeps at most
     ``messages_max`` incomplete messages and evicts the oldest. If one part is lost, the message is

@@ -423,9 +423,8 @@ PeerMessage: TypeAlias = (
     | Catchup
 )
 
-Vote: TypeAlias = Prepare | Promise | Accepted
-"""The messages that wait for the sync of the records before them (PMS §2.5). No others do."""
 VOTES: Final = (Prepare, Promise, Accepted)
+"""The messages that wait for the sync of the records before them (PMS §2.5). No others do."""
 
 
 # --- stream ---------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from tests.core.metadata.test_metadata import Log, check
+from tests.core.records import decode_row
 from trex_paxos.core.access import RESERVED_PREFIX, Grant, why_denied
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import (
@@ -41,7 +42,6 @@ from trex_paxos.core.metadata.commands import (
     TxnDone,
     cas_of,
     decode_command,
-    decode_row,
     describe_command,
     encode_command,
     encode_row,

@@ -11,6 +11,7 @@ from hypothesis import strategies as some
 
 from tests.core.metadata.test_metadata import check
 from tests.core.metadata.test_transactions import RAISED, Raised
+from tests.core.records import decode_row
 from trex_paxos.core.access import Grant, why_denied
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import (
@@ -38,7 +39,6 @@ from trex_paxos.core.metadata.commands import (
     Reason,
     RejectedResult,
     Txn,
-    decode_row,
     describe_command,
     encode_command,
     encode_row,

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.core.records import decode_row
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata import commands, encoding, queries
 from trex_paxos.core.metadata.commands import (
@@ -47,7 +48,6 @@ from trex_paxos.core.metadata.commands import (
     decode_command,
     decode_reply,
     decode_result,
-    decode_row,
     describe_command,
     encode_command,
     encode_question,

@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as some
 
 from tests.core import records
+from tests.core.wire.fragments import fragments
 from trex_paxos.core.paxos.state import AcceptRecord, FixedRecord, PromiseRecord
 from trex_paxos.core.wire import frames as wire
 from trex_paxos.core.wire.messages import (
@@ -227,7 +228,7 @@ def test_deep_nesting_is_a_frame_error() -> None:
 @pytest.mark.parametrize("size", [0, 1, 1320, 1321, 5000, wire.PEER_UDP_BODY_BYTES_MAX])
 def test_fragments_fit_a_datagram_and_come_together_in_any_order(size: int) -> None:
     body = random.Random(size).randbytes(size)
-    datagrams = wire.fragments(IDENTITY, wire.Channel.PEER, body, counter=100)
+    datagrams = fragments(IDENTITY, wire.Channel.PEER, body, counter=100)
     assert all(len(d) <= DATAGRAM_BYTES_MAX for d in datagrams)
     assert len(datagrams) <= wire.PEER_DATAGRAMS_MAX
     random.Random(1).shuffle(datagrams)
@@ -239,7 +240,7 @@ def test_fragments_fit_a_datagram_and_come_together_in_any_order(size: int) -> N
 def test_unfinished_messages_are_bounded() -> None:
     together = wire.Reassembler(messages_max=4)
     for number in range(100):
-        datagrams = wire.fragments(IDENTITY, wire.Channel.PEER, bytes(3000), counter=number * 10)
+        datagrams = fragments(IDENTITY, wire.Channel.PEER, bytes(3000), counter=number * 10)
         assert together.add(wire.unframe(datagrams[0], CLUSTER, wire.Channel.PEER)) is None
     assert len(together._open) <= 4
 
