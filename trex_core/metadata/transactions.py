@@ -122,10 +122,10 @@ class _Work:
             case LeaseCompare(lease=lease, alive=alive):
                 return (lease in state.leases) == alive
             case ConfigCompare(key=key):
-                _check_asked(compare, 1)
+                _check_has_condition(compare, 1)
                 return _config_holds(compare, state.config.get(key))
             case MemberCompare(id=name):
-                _check_asked(compare, 1)
+                _check_has_condition(compare, 1)
                 return _member_holds(compare, state.members.get(name))
             case ConfigRangeCompare(start=start, end=end):
                 keys = between(state.keys, start, end)
@@ -137,7 +137,7 @@ class _Work:
     def _range_holds(
         self, compare: ConfigRangeCompare | MemberRangeCompare, slots: Iterator[int]
     ) -> bool:
-        _check_asked(compare, 2)
+        _check_has_condition(compare, 2)
         if compare.slot_max is None:
             return (next(slots, None) is not None) == compare.exists
         newest = max(self._touched(slots), default=None)
@@ -237,7 +237,7 @@ class _Work:
             )
 
 
-def _check_asked(compare: Compare, names: int) -> None:
+def _check_has_condition(compare: Compare, names: int) -> None:
     """Reject a comparison without a condition. Its first ``names`` fields only select the rows."""
     if all(field is None for field in msgspec.structs.astuple(compare)[names:]):
         raise Rejection(Reason.INVALID, "it does not say what to compare")

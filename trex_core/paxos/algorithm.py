@@ -282,7 +282,7 @@ class _Turn:
         """Whether this voter's own disk has a seat (E7)."""
         return self.has_seat(self.config.voter, self.config.incarnation)
 
-    def tell_peers(self, message: PeerMessage) -> None:
+    def send_to_peers(self, message: PeerMessage) -> None:
         for voter in self.voters:
             if voter != self.config.voter:
                 self.sends.append(Send(voter, message))
@@ -298,7 +298,7 @@ class _Turn:
             deadline=self.state.tick + backoff_ticks(self.config, attempt),
         )
 
-    def hear(self, ballot: Ballot, age_ticks: int) -> None:
+    def note_leader(self, ballot: Ballot, age_ticks: int) -> None:
         """Record that the leader of ``ballot`` is alive and had a quorum ``age_ticks`` ago."""
         state = self.state
         deadline = state.tick - age_ticks + backoff_ticks(self.config, 0)
@@ -331,7 +331,7 @@ class _Turn:
         self.set(promised=ballot)
         self.records.append(PromiseRecord(ballot))
 
-    def hears_leader(self) -> bool:
+    def has_live_leader(self) -> bool:
         state = self.state
         if isinstance(state.role, Leader):
             return True
@@ -383,7 +383,7 @@ class _Turn:
                     sender,
                     PollAnswer(
                         message.attempt,
-                        self.hears_leader(),
+                        self.has_live_leader(),
                         self.state.promised,
                         self.state.fixed,
                     ),
@@ -426,18 +426,18 @@ class _Turn:
     def on_tick(self, is_busy: bool) -> None:
         self.set(tick=self.state.tick + 1)
         if self.state.genesis is None and self.state.tick % self.config.election_ticks_max == 0:
-            self.learn_news()  # E7
+            self.ask_for_new_slots()  # E7
         state = self.state
         match state.role:
             case Follower():
                 if state.deadline == 0:  # just started: spread the first polls
                     spread = self.config.election_ticks_max - self.config.election_ticks_min
                     self.set(deadline=state.tick + draw(self.config, 0) % (spread + 1))
-                elif state.tick >= state.deadline + self.room_wait():
+                elif state.tick >= state.deadline + self.full_disk_wait():
                     self.poll()
             case Polling():
                 if state.tick >= state.deadline:
-                    self.learn_news()
+                    self.ask_for_new_slots()
                     self.poll()
             case Candidate():
                 self.tick_candidate(state.role)
@@ -486,7 +486,7 @@ class _Turn:
             self.on_beat()
         self.try_hand_over()
 
-    def room_wait(self) -> int:
+    def full_disk_wait(self) -> int:
         """Extra ticks before a pre-vote: a voter with a full disk lets the others go first. If all
         disks are full, one must still lead, because reads need a leader. The shell then refuses
         proposals."""
@@ -538,7 +538,7 @@ class _Turn:
 
     def poll(self) -> None:
         if not self.is_seated():  # E7
-            self.learn_news()
+            self.ask_for_new_slots()
             self.set(leader=NO_BALLOT)
             self.follow(0)
             return
@@ -549,7 +549,7 @@ class _Turn:
             deadline=state.tick + wait,
             leader=NO_BALLOT,
         )
-        self.tell_peers(Poll(state.tick, state.fixed))
+        self.send_to_peers(Poll(state.tick, state.fixed))
         self.count_poll()
 
     def on_poll_answer(self, sender: int, message: PollAnswer) -> None:
@@ -575,11 +575,11 @@ class _Turn:
         assert isinstance(role, Polling)
         silent = [voter for voter, hears in role.answers if not hears]
         if self.quorums.promise(silent) is Tally.WIN:
-            self.stand(role.highest)
+            self.start_election(role.highest)
 
     # --- phase 1 ----------------------------------------------------------------------------
 
-    def stand(self, highest: Ballot) -> None:
+    def start_election(self, highest: Ballot) -> None:
         """R1, E3: start an election. The new ballot is of the current era, above all known
         promises, and promised on disk before it is used."""
         state, config = self.state, self.config
@@ -840,8 +840,8 @@ class _Turn:
         """The incarnations of all voters, in id order, as reported with their promises."""
         role = self.state.role
         assert isinstance(role, Candidate)
-        told = {part.voter: part.incarnation for part in role.parts}
-        return tuple(told[voter] for voter in self.config.voters)
+        reported = {part.voter: part.incarnation for part in role.parts}
+        return tuple(reported[voter] for voter in self.config.voters)
 
     # --- phase 2 ----------------------------------------------------------------------------
 
@@ -865,7 +865,7 @@ class _Turn:
                 accepted=overlay(self.state.accepted, Run(first, role.ballot, run)),
                 role=_replace(role, next_slot=last + 1, flights=(*role.flights, flight)),
             )
-            self.tell_peers(Accept(role.ballot, first, run, self.tip()))
+            self.send_to_peers(Accept(role.ballot, first, run, self.tip()))
             self.send(self.config.voter, Accepted(role.ballot, first, last))
 
     def on_accept(self, sender: int, message: Accept) -> None:
@@ -877,7 +877,7 @@ class _Turn:
             self.refuse(sender, ballot)
             return
         self.yield_to(ballot)
-        self.hear(ballot, 0)
+        self.note_leader(ballot, 0)
         self.learn_tip(sender, ballot, message.tip)
         if not self.state.has_room or not self.is_seated():
             return
@@ -931,11 +931,11 @@ class _Turn:
         elif role.flights:
             return
         if role.ballot.era != self.era or (not role.flights and role.barrier >= role.next_slot):
-            self.stand_anew(seated)
+            self.restart_election(seated)
         else:
             self.fill_era()
 
-    def stand_anew(self, seated: tuple[int, ...]) -> None:
+    def restart_election(self, seated: tuple[int, ...]) -> None:
         """E6, and E3 for the rest of a recovered plan: announce what is fixed, also to the voters
         ``seated`` until now, and start an election with a new ballot. No pre-vote is needed,
         because there can be no other leader."""
@@ -943,7 +943,7 @@ class _Turn:
         self.set(leader=NO_BALLOT)
         self.follow(self.state.attempt)
         if self.state.has_room:
-            self.stand(self.state.promised)
+            self.start_election(self.state.promised)
 
     def fill_era(self) -> None:
         """E6: if an era is coming, fill the current one with no-ops. Propose a few at a time, so
@@ -972,7 +972,7 @@ class _Turn:
         while slot <= last:
             chain = chains[slot - first]
             marks = (*marks, (slot, chain))[-CHAIN_MARKS_MAX:]
-            self.tell_peers(ChainReport(slot, chain))
+            self.send_to_peers(ChainReport(slot, chain))
             slot += CHAIN_CHECK_SLOTS
         genesis = genesis_of(values, state.genesis)
         self.state = _replace(
@@ -1029,7 +1029,7 @@ class _Turn:
         )
         self.set(role=role)
         message = Heartbeat(role.ballot, role.beat, self.tip(), tick - role.quorum_tick)
-        self.tell_peers(message)
+        self.send_to_peers(message)
         eras = self.state.eras
         if eras is not None and eras.coming is not None:  # E6: let new voters catch up in time
             seated = eras.coming.voters
@@ -1061,7 +1061,7 @@ class _Turn:
             return
         self.yield_to(ballot)
         if message.quorum_age_ticks < self.config.election_ticks_min:
-            self.hear(ballot, message.quorum_age_ticks)
+            self.note_leader(ballot, message.quorum_age_ticks)
         self.learn_tip(sender, ballot, message.tip)
         if not self.is_seated():
             return
@@ -1133,7 +1133,7 @@ class _Turn:
             self.set(leader=NO_BALLOT)
             self.follow(self.state.attempt)
             if heard and settled and role.handover is None and self.state.has_room:
-                self.stand(message.promised)
+                self.start_election(message.promised)
         else:
             self.follow(self.state.attempt + 1)
 
@@ -1175,7 +1175,7 @@ class _Turn:
         if ballot.voter != sender or ballot < self.state.promised or not self.state.has_room:
             return
         if isinstance(self.state.role, Follower | Polling):
-            self.stand(ballot)
+            self.start_election(ballot)
 
     # --- catch-up (R8) ----------------------------------------------------------------------
 
@@ -1191,7 +1191,7 @@ class _Turn:
         elif goal > chase.goal:
             self.set(chase=_replace(chase, goal=goal))
 
-    def learn_news(self) -> None:
+    def ask_for_new_slots(self) -> None:
         """E7: ask an archive for newer slots."""
         if self.state.chase is None:
             self.set(chase=CatchupState(0, 0, self.state.fixed + 1, 0, self.state.tick))
@@ -1211,7 +1211,7 @@ class _Turn:
         known, eras = list(self.voters), self.state.eras
         if eras is not None and eras.coming is not None:  # the leader may be one of these
             known.extend(eras.coming.voters)
-        if not self.hears_leader():  # E9: all voters known from the log may be gone
+        if not self.has_live_leader():  # E9: all voters known from the log may be gone
             known.extend(self.config.voters)
         peers = [voter for voter in dict.fromkeys(known) if voter != self.config.voter]
         if not peers:
@@ -1331,11 +1331,11 @@ class _Turn:
         """Halt if the local chain differs from that of a majority at some slot. A difference from
         fewer voters is only an alarm."""
         for slot, chain in self.state.chain_marks:
-            told: dict[bytes, set[int]] = {}
+            reported: dict[bytes, set[int]] = {}
             for voter, at, other in self.state.chain_reports:
                 if at == slot and other != chain and voter in self.voters:  # E5
-                    told.setdefault(other, set()).add(voter)
-            for voters in told.values():
+                    reported.setdefault(other, set()).add(voter)
+            for voters in reported.values():
                 if len(voters) > len(self.voters) // 2:
                     self.set(
                         halted=f"the chain at slot {slot} differs from that of voters "

@@ -40,7 +40,7 @@ class Marks:
 
     def __init__(self, own: int, strange: Callable[[int, int], None] | None = None) -> None:
         self._own = own
-        self._strange = strange
+        self._on_unknown = strange
         self._given: dict[int, int] = {}
         """The mark that each voter reported over TLS."""
         self._signing: set[int] = set()
@@ -63,8 +63,8 @@ class Marks:
     def _known(self, voter: int, mark: int) -> bool:
         if self.knows(mark):
             return True
-        if self._strange is not None:
-            self._strange(voter, mark)
+        if self._on_unknown is not None:
+            self._on_unknown(voter, mark)
         return False
 
     def signed(self, voter: int, mark: int) -> None:

@@ -65,7 +65,7 @@ WINDOW_DATAGRAMS: Final = 4096
 SUB_KEYS_MAX: Final = 4096
 """Maximum number of cached stream sub-keys. The oldest is evicted, and derived again if needed."""
 SIGNATURE_BYTES: Final = 64
-TOLD_PER_DISK_MAX: Final = 2
+SUB_KEYS_PER_DISK_MAX: Final = 2
 """Sub-keys kept per disk of a peer: one for the current epoch, one for the previous or next."""
 DISKS_PER_SENDER_MAX: Final = 4
 """Disks per voter whose sub-keys are kept: the old and the new one during a replacement, and a few
@@ -76,7 +76,7 @@ _WINDOW_MASK: Final = (1 << WINDOW_DATAGRAMS) - 1
 _PEER: Final = b"trex voter"
 _STREAM: Final = b"trex stream"
 _TIP_PURPOSE: Final = b"trex tip 1"
-_WORDS_PURPOSE: Final = b"trex words 1"
+_DATA_PURPOSE: Final = b"trex words 1"
 _SNAPSHOT_PURPOSE: Final = b"trex snapshot 1"
 _RUN: Final = struct.Struct(">HQQ")
 _TIP: Final = struct.Struct(">HQQQQ")
@@ -268,7 +268,7 @@ class ReplayWindow:
             self._taken = ((self._taken << ahead) | 1) & _WINDOW_MASK
 
 
-class _Told:
+class _PeerKey:
     """The sub-key that a voter announced for one run. ``serial`` identifies its certificate."""
 
     __slots__ = ("boot", "cipher", "secret", "serial", "window")
@@ -289,7 +289,7 @@ class PeerOpener:
     def __init__(self, cluster_id: bytes, ring: KeyRing) -> None:
         self._cluster_id = cluster_id
         self._ring = ring
-        self._told: dict[int, dict[tuple[int, int], _Told]] = {}
+        self._told: dict[int, dict[tuple[int, int], _PeerKey]] = {}
         """The sub-keys of each voter, by (incarnation, epoch)."""
         self._windows: dict[int, dict[tuple[int, int, int, bytes], ReplayWindow]] = {}
         """The replay windows of each voter, by (epoch, incarnation, boot, secret). They outlive the
@@ -337,9 +337,9 @@ class PeerOpener:
             del known[other]
         known.pop((run.incarnation, epoch), None)
         same = [each for each in known if each[0] == run.incarnation]
-        if len(same) >= TOLD_PER_DISK_MAX:
+        if len(same) >= SUB_KEYS_PER_DISK_MAX:
             del known[same[0]]
-        while len(known) >= DISKS_PER_SENDER_MAX * TOLD_PER_DISK_MAX:
+        while len(known) >= DISKS_PER_SENDER_MAX * SUB_KEYS_PER_DISK_MAX:
             del known[next(iter(known))]
         name = (epoch, *mine)
         window = windows.pop(name, None) or ReplayWindow(counter)
@@ -347,7 +347,7 @@ class PeerOpener:
             del windows[next(iter(windows))]
         windows[name] = window
         cipher = _sub_key(_PEER, key, self._cluster_id, run, secret)
-        known[run.incarnation, epoch] = _Told(run, secret, cipher, window, serial)
+        known[run.incarnation, epoch] = _PeerKey(run, secret, cipher, window, serial)
         return bool(others)
 
     def revoke(self, serials: frozenset[str]) -> None:
@@ -375,7 +375,7 @@ class PeerOpener:
 # --- signatures -------------------------------------------------------------------------------
 
 
-def _tip_words(cluster_id: bytes, voter: int, ballot: Ballot, slot: int, chain: bytes) -> bytes:
+def _tip_payload(cluster_id: bytes, voter: int, ballot: Ballot, slot: int, chain: bytes) -> bytes:
     if len(chain) != CHAIN_BYTES:
         return b""
     try:
@@ -385,7 +385,7 @@ def _tip_words(cluster_id: bytes, voter: int, ballot: Ballot, slot: int, chain: 
     return b"".join((_TIP_PURPOSE, cluster_id, numbers, chain))
 
 
-def _snapshot_words(cluster_id: bytes, voter: int, offer: SnapshotOffer) -> bytes:
+def _snapshot_payload(cluster_id: bytes, voter: int, offer: SnapshotOffer) -> bytes:
     if len(offer.chain) != CHAIN_BYTES or len(offer.digest) != CHAIN_BYTES:
         return b""
     try:
@@ -409,7 +409,7 @@ class Signer:
     def tip(self, ballot: Ballot, slot: int, chain: bytes) -> bytes:
         """Sign the statement "``slot`` is fixed and its chain is ``chain``". ``ballot`` is the
         leader's ballot or an encoded mark (``address_marks.marked``)."""
-        return self._sign(_tip_words(self._cluster_id, self._voter, ballot, slot, chain))
+        return self._sign(_tip_payload(self._cluster_id, self._voter, ballot, slot, chain))
 
     def signed_tip(self, slot: int, chain: bytes) -> SignedTip:
         """The tip (``slot``, ``chain``), signed with this voter's address mark."""
@@ -418,19 +418,19 @@ class Signer:
 
     def offer(self, offer: SnapshotOffer) -> SnapshotOffer:
         """``offer``, signed."""
-        words = _snapshot_words(self._cluster_id, self._voter, offer)
+        words = _snapshot_payload(self._cluster_id, self._voter, offer)
         return replace(offer, signer=self._voter, signature=self._sign(words))
 
     def words(self, data: bytes) -> bytes:
         """Sign any other data that a voter reports about itself."""
-        return self._sign(_words(self._cluster_id, self._voter, data))
+        return self._sign(_data_payload(self._cluster_id, self._voter, data))
 
     def _sign(self, words: bytes) -> bytes:
         return crypto_sign(words, self._key)[:SIGNATURE_BYTES]
 
 
-def _words(cluster_id: bytes, voter: int, data: bytes) -> bytes:
-    return b"".join((_WORDS_PURPOSE, cluster_id, voter.to_bytes(2, "big"), data))
+def _data_payload(cluster_id: bytes, voter: int, data: bytes) -> bytes:
+    return b"".join((_DATA_PURPOSE, cluster_id, voter.to_bytes(2, "big"), data))
 
 
 class Verifier:
@@ -458,7 +458,7 @@ class Verifier:
 
     def tip(self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes) -> bool:
         """Did ``voter`` sign this tip?"""
-        words = _tip_words(self._cluster_id, voter, ballot, slot, chain)
+        words = _tip_payload(self._cluster_id, voter, ballot, slot, chain)
         if not words:
             return False
         if self._good.get(voter) == (words, signature):
@@ -470,12 +470,12 @@ class Verifier:
 
     def offer(self, offer: SnapshotOffer) -> bool:
         """Did a voter sign this offer of a snapshot?"""
-        words = _snapshot_words(self._cluster_id, offer.signer, offer)
+        words = _snapshot_payload(self._cluster_id, offer.signer, offer)
         return bool(words) and self._verify(offer.signer, offer.signature, words)
 
     def words(self, voter: int, data: bytes, signature: bytes) -> bool:
         """Did ``voter`` sign ``data``?"""
-        return self._verify(voter, signature, _words(self._cluster_id, voter, data))
+        return self._verify(voter, signature, _data_payload(self._cluster_id, voter, data))
 
     def _verify(self, voter: int, signature: bytes, words: bytes) -> bool:
         if len(signature) != SIGNATURE_BYTES:

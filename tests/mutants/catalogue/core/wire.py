@@ -134,8 +134,8 @@ MUTANTS = (
         "words-pass-as-a-tip",
         "what was signed for one purpose is nothing for another",
         CRYPTO,
-        '_WORDS_PURPOSE: Final = b"trex words 1"\n',
-        "_WORDS_PURPOSE: Final = _TIP_PURPOSE\n",
+        '_DATA_PURPOSE: Final = b"trex words 1"\n',
+        "_DATA_PURPOSE: Final = _TIP_PURPOSE\n",
         "core/wire/test_crypto.py::test_what_is_signed_for_one_purpose_is_nothing_for_another",
     ),
     one(
@@ -143,7 +143,7 @@ MUTANTS = (
         "nor is it an offer of a snapshot",
         CRYPTO,
         '_SNAPSHOT_PURPOSE: Final = b"trex snapshot 1"\n',
-        "_SNAPSHOT_PURPOSE: Final = _WORDS_PURPOSE\n",
+        "_SNAPSHOT_PURPOSE: Final = _DATA_PURPOSE\n",
         "core/wire/test_crypto.py::test_what_is_signed_for_one_purpose_is_nothing_for_another",
     ),
     one(
