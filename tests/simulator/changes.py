@@ -499,7 +499,7 @@ def window_ends_before_the_next_era(core: ModuleType, check_steps: bool = True) 
     table.join(4, 5, 6)
     table.change(1, 4, 5, 6)
     names: list[str] = []
-    while (slots := core.room(table.seats[1].state)[0]) and len(names) < 2 * eras.ERA_SLOTS:
+    while (slots := core.window_left(table.seats[1].state)[0]) and len(names) < 2 * eras.ERA_SLOTS:
         now = [f"c{len(names) + n}" for n in range(min(slots, core.RUN_SLOTS_MAX))]
         table.propose(1, *now)
         names += now
