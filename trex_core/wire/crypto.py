@@ -1,4 +1,4 @@
-"""Encryption and signatures: keys, sub-keys, replay windows, and the exact bytes that are signed.
+"""Encryption and signatures: sub-keys, replay windows, and the exact bytes that are signed.
 
 Datagrams are *sealed*: encrypted and authenticated with AES-256-GCM, with the first 64 bytes of the
 frame as associated data. Each sender uses its own *sub-key* for one run of its process. The sub-key
@@ -26,14 +26,14 @@ which is signed with each tip.
 The module is pure: the caller supplies random numbers and reads the key files.
 """
 
+# ruff: noqa: PLC0414  # MOVED
 from __future__ import annotations
 
 import hashlib
 import struct
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Final
+from typing import Final
 
-import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec.structs import replace
@@ -52,14 +52,15 @@ from trex_paxos.core.wire.frames import (
     sealed_prefix,
     unsealed,
 )
+from trex_paxos.core.wire.keys import EPOCH_MAX as EPOCH_MAX  # MOVED
+from trex_paxos.core.wire.keys import KEY_BYTES as KEY_BYTES  # MOVED
+from trex_paxos.core.wire.keys import KEYS_MAX as KEYS_MAX  # MOVED
+from trex_paxos.core.wire.keys import Key as Key  # MOVED
+from trex_paxos.core.wire.keys import KeyRing as KeyRing  # MOVED
 from trex_paxos.core.wire.messages import CHAIN_BYTES, Ballot, SignedTip, SnapshotOffer
 
-KEY_BYTES: Final = 32
 STREAM_SALT_BYTES: Final = 4
 """Length of the random salt that a stream sender chooses at each start, to avoid nonce reuse."""
-EPOCH_MAX: Final = 0xFFFF
-KEYS_MAX: Final = 4
-"""Maximum number of keys in a key ring: the current one, and those of a rotation in progress."""
 WINDOW_DATAGRAMS: Final = 4096
 """Size of the replay window. A datagram that is further out of order counts as a replay."""
 SUB_KEYS_MAX: Final = 4096
@@ -81,44 +82,6 @@ _SNAPSHOT_PURPOSE: Final = b"trex snapshot 1"
 _RUN: Final = struct.Struct(">HQQ")
 _TIP: Final = struct.Struct(">HQQQQ")
 _SNAPSHOT: Final = struct.Struct(">HQQ")
-
-
-class Key(msgspec.Struct, frozen=True):
-    """A shared secret of KEY_BYTES bytes. ``epoch`` identifies it in each frame."""
-
-    epoch: Annotated[int, msgspec.Meta(ge=1, le=EPOCH_MAX)]
-    secret: Annotated[bytes, msgspec.Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
-
-    def __repr__(self) -> str:
-        return f"Key(epoch={self.epoch}, secret=...)"
-
-    __str__ = __repr__
-
-
-class KeyRing(msgspec.Struct, frozen=True):
-    """The keys of one group. The first encrypts; all can decrypt. To rotate, append the new key on
-    every node, then move it to the front on every node, then remove the old one."""
-
-    keys: tuple[Key, ...]
-
-    def __post_init__(self) -> None:
-        epochs = [key.epoch for key in self.keys]
-        if not 1 <= len(epochs) <= KEYS_MAX:
-            raise ValueError(f"a key ring holds 1 to {KEYS_MAX} keys, not {len(epochs)}")
-        if len(set(epochs)) != len(epochs):
-            raise ValueError("a key ring holds each epoch once only")
-
-    @property
-    def first(self) -> Key:
-        """The key used for encryption."""
-        return self.keys[0]
-
-    def secret(self, epoch: int) -> bytes | None:
-        """The secret of ``epoch``; None if it is not held."""
-        for key in self.keys:
-            if key.epoch == epoch:
-                return key.secret
-        return None
 
 
 def _sub_key(purpose: bytes, secret: bytes, cluster_id: bytes, run: Frame, salt: bytes) -> AESGCM:
