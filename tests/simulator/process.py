@@ -62,7 +62,7 @@ def machines_of(world: World) -> Iterator[None]:
             (driver, "_random", Random(f"clients {world.seed}")),
             (driver, "Credentials", lambda *_: NoTls),
             (leases, "clock_s", clock_s),
-            (leadership, "room", world.core.room),
+            (leadership, "window_left", world.core.window_left),
             (leadership, "wall_ms", lambda: world.now // 1000),
             (link, "other_end", lambda session, _: session.other_end),
             (locks, "clock_s", clock_s),
