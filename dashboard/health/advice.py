@@ -9,33 +9,25 @@ unless it is known to be so now.
 from __future__ import annotations
 
 import functools
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from statistics import median
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
 import msgspec
 
-from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health import rules
+from trex_paxos.dashboard.health import rules, topics
 from trex_paxos.dashboard.health.rules import (
-    BOOTS_OFTEN,
-    CLOCK_APART_MS,
-    FREE_BYTES_LOW,
     GREETED_S,
-    LEADERS_OFTEN,
     LINK_MS,
-    OFTEN_MS,
     QUORUM_LATE_MS,
-    START_S,
-    SYNC_SLOW_US,
     Cause,
     Health,
     Known,
     listed,
 )
+from trex_paxos.dashboard.health.topics import LEVELS, Facts, Level
+from trex_paxos.dashboard.health.topics import Finding as Finding  # noqa: PLC0414  # MOVED
 from trex_paxos.dashboard.health.view import (
     PAST_WHY,
     ListenerView,
@@ -46,12 +38,6 @@ from trex_paxos.dashboard.health.view import (
     silent_after_ms,
 )
 
-Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
-LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
-"""Ascending. "note": worth knowing; "warn": less is left to lose; "bad": it does not work."""
-SIGNS: Final[dict[Level, str]] = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
-"""Beside each level's colour: no colour is needed for meaning."""
-
 HERE_SILENT_MS: Final = 1_500
 """If nobody was heard from for so long, this machine is disconnected or all voters are down: every
 voter sends a heartbeat each second."""
@@ -59,28 +45,16 @@ SPEAKS_MS: Final = 1_000
 """Every voter sends heartbeats to the stream more often than that."""
 STUCK_MS: Final = 1_000
 """Slots proposed for so long and not fixed: far more than any commit takes."""
-FSYNC_ODD_US: Final = 20_000
-"""A p99 from here on is slow if it is also FSYNC_ODD_TIMES slower than the median of the others."""
-FSYNC_ODD_TIMES: Final = 10
+BOOTS_MS: Final = 60_000
+"""The period over which restarts are counted."""
+BOOTS_OFTEN: Final = 3
+"""A voter that restarted this many times within BOOTS_MS is likely to restart again."""
 ASKS_MANY: Final = 20
 """A listener that sends so many repair requests a minute has a lossy network."""
 NAMED_MAX: Final = 5
 """If more listeners than this are in one state, only their number and the worst are named."""
 SAME_MAX: Final = 32
 """Of listeners of one name so many are looked at."""
-
-
-class Finding(msgspec.Struct, frozen=True):
-    """One thing that is so. ``code`` is a stable name ("voter_silent", "quorum_late", …),
-    ``subject`` whom it is about ("cluster", "voter 3", "listener cache-17", "here"), ``words`` what
-    is so, ``advice`` what to do ("" if nothing), ``short`` what the verdict says of it."""
-
-    level: Level
-    code: str
-    subject: str
-    words: str
-    advice: str = ""
-    short: str = ""
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -139,6 +113,33 @@ def known_from(view: View) -> tuple[Known, ...]:
     )
 
 
+def facts_from(view: View) -> Facts:
+    """The input for the rules of :mod:`~dashboard.health.topics`, taken from the heartbeats."""
+    reports: dict[int, VoterDigest] = {}
+    offsets_ms: dict[int, int] = {}
+    for each in view.voters:
+        if each.digest is not None and each.heard_ms is not None and heard_now(view, each):
+            reports[each.voter] = each.digest
+            if each.digest.time_ms:
+                offsets_ms[each.voter] = each.digest.time_ms - each.heard_ms
+    elected_ms: dict[Ballot, int] = {}
+    for span in view.spans:
+        if span.role == "leader" and span.why != PAST_WHY:
+            elected_ms.setdefault(span.ballot, span.from_ms)
+    versions = [(f"voter {each.voter}", each.digest.version) for each in view.voters if each.digest]
+    versions += (
+        (f"listener {each.report.name}", each.report.version) for each in view.listeners.values()
+    )
+    return Facts(
+        now_ms=view.now_ms,
+        free_bytes_min=view.free_bytes_min,
+        reports=reports,
+        offsets_ms=offsets_ms,
+        elected_ms=tuple(elected_ms.values()),
+        versions=versions,
+    )
+
+
 def _silent(view: View, voter: VoterView) -> Known:
     why = "has not been heard from yet"
     if voter.heard_ms is not None:
@@ -155,7 +156,7 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
     elif leader and not leads and (voter.heard_ms or 0) < led_since_ms(view, leader) + LINK_MS:
         hears.pop(leader.voter, None)  # said before this leader could be heard
         role = ""
-    just_started = digest.has_room and digest.free_bytes == 0 and digest.uptime_s <= START_S
+    just_started = digest.has_room and not rules.knows_free_space(digest)
     return Known(
         voter=voter.voter,
         role="leader" if leads else "follower" if role == "leader" else role,
@@ -205,7 +206,7 @@ def _seen_causes(view: View, voter: VoterView) -> Iterator[Cause]:
 
 
 def _boots(view: View, voter: VoterView) -> int:
-    return sum(view.now_ms - each < OFTEN_MS for each in voter.boots_ms)
+    return sum(view.now_ms - each < BOOTS_MS for each in voter.boots_ms)
 
 
 def led_since_ms(view: View, leader: VoterView) -> int:
@@ -347,7 +348,7 @@ class _ById:
 @functools.lru_cache(maxsize=2)
 def _cached(view: _ById) -> tuple[Health, tuple[Finding, ...]]:
     judged = rules.judge(known_from(view.view))
-    return judged, findings_of(view.view, judged)
+    return judged, findings_of(view.view, judged, facts_from(view.view))
 
 
 def health_of(view: View) -> Health:
@@ -360,9 +361,12 @@ def findings(view: View) -> tuple[Finding, ...]:
     return _cached(_ById(view))[1]
 
 
-def findings_of(view: View, judged: Health) -> tuple[Finding, ...]:
-    """The same of a cluster that was judged with more than the view knows."""
+def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]:
+    """Like :func:`findings`, for a caller that knows more than the view does."""
     found = [*_about_here(view), *_about_cluster(view, judged), *_about_voters(view, judged)]
+    # A full disk or an expired certificate may be listed already, as a cause in ``judged``.
+    causes = {(each.subject, each.code) for each in found}
+    found += (each for each in topics.findings(facts) if (each.subject, each.code) not in causes)
     found += _about_listeners(view)
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return tuple(found)
@@ -371,47 +375,43 @@ def findings_of(view: View, judged: Health) -> tuple[Finding, ...]:
 def _about_here(view: View) -> Iterator[Finding]:
     newest_ms = _newest_ms(view)
     if view.trouble:
-        yield Finding("bad", "feed", "here", view.trouble, "What is shown may be old.")
+        yield Finding(
+            "multicast stream", "bad", "here", view.trouble, "What is shown may be old.", "feed"
+        )
     silent_ms = view.now_ms - (view.since_ms if newest_ms is None else newest_ms)
     if _is_waking(view):
         yield Finding(
-            "note",
-            "paused",
-            "here",
+            "this machine", "note", "here",
             f"this machine was paused for {fmt.age(view.paused_ms)} and is waiting for the "
             "heartbeats of the voters",
             "This takes about a second. The voters did not notice it.",
-        )
+            "paused",
+        )  # fmt: skip
     elif silent_ms > HERE_SILENT_MS:
         yield Finding(
-            "bad",
-            "cut_off",
-            "here",
+            "multicast stream", "bad", "here",
             f"no voter has been heard from for {fmt.age(silent_ms)}. Either all are down or this "
             "machine is disconnected. The data shown is that old",
             "Ask the voters themselves: `trex status`. If they answer, multicast does not reach "
             "this machine, and `trex doctor` says what to check. If they do not, start them.",
-            "disconnected from the voters",
-        )
+            "cut_off", "disconnected from the voters",
+        )  # fmt: skip
     own = view.followed
     if own is not None and newest_ms is not None and silent_ms <= HERE_SILENT_MS:
         lag = own.tip - own.applied
         if lag > behind_slots(view):
             yield Finding(
-                "warn",
-                "here_behind",
-                "here",
+                "this machine", "warn", "here",
                 f"the listener of this dashboard is {fmt.plural(lag, 'slot')} behind",
                 "Members, ring and SQL here are that old. What is shown of the voters is current.",
-                "the listener of this dashboard is behind",
-            )
+                "here_behind", "the listener of this dashboard is behind",
+            )  # fmt: skip
         elif not own.ready:
             yield Finding(
-                "note",
-                "here_starting",
-                "here",
+                "this machine", "note", "here",
                 "the listener of this dashboard has not caught up yet",
-            )
+                code="here_starting",
+            )  # fmt: skip
 
 
 def _about_cluster(view: View, judged: Health) -> Iterator[Finding]:
@@ -420,88 +420,56 @@ def _about_cluster(view: View, judged: Health) -> Iterator[Finding]:
     if old and leader is not None:
         claims = "claims" if len(old) == 1 else "claim"
         yield Finding(
-            "warn",
-            "two_leaders",
-            "cluster",
+            "leader", "warn", "cluster",
             f"{listed(old)} still {claims} to lead, under a lower ballot than voter "
             f"{judged.leader}",
             "Nothing can be committed under the lower ballot. If this lasts for more than a "
             "second, that voter is cut off from the others: check its network.",
-        )
+            "two_leaders",
+        )  # fmt: skip
     if judged.state == "no leader":
         yield Finding(
-            "bad",
-            "no_leader",
-            "cluster",
+            "leader", "bad", "cluster",
             f"no voter has led for {fmt.age(_leaderless_ms(view))}{_doing(view)}",
             "An election takes about a second. If it lasts, too few voters hear each other: check "
             "the network between them.",
-            f"no leader for {fmt.age(_leaderless_ms(view))}{_doing(view)}",
-        )
+            "no_leader", f"no leader for {fmt.age(_leaderless_ms(view))}{_doing(view)}",
+        )  # fmt: skip
     elif judged.state == "no quorum" and judged.leader == 0:
         yield Finding(
-            "bad",
-            "no_quorum",
-            "cluster",
+            "quorum", "bad", "cluster",
             judged.why,
             f"{rules.NO_MAJORITY} Those that are started continue where they stopped.",
-        )
+            "no_quorum",
+        )  # fmt: skip
     elif judged.writes is False:
         yield Finding(
-            "bad",
-            "quorum_late",
-            "cluster",
+            "quorum", "bad", "cluster",
             judged.why,
             "Start the voters that are missing, free their disks, or repair the network between "
             "them: each voter below says what is wrong with it."
             + ("" if judged.has_majority else f" {rules.MAJORITY_LOST}"),
-        )
+            "quorum_late",
+        )  # fmt: skip
     elif leader is not None and judged.voter(judged.leader).is_silent:
         yield Finding(
-            "warn",
-            "leader_unheard",
-            "cluster",
+            "leader", "warn", "cluster",
             judged.why,
             "Its multicast does not reach this machine, but that of the others does. Check its "
             "[stream] interface and ttl, and the switches between.",
-        )
+            "leader_unheard",
+        )  # fmt: skip
     for cut in judged.cuts:
-        yield Finding("warn", "link_cut", "cluster", cut, rules.REPAIR_CUT)
+        yield Finding("voters", "warn", "cluster", cut, rules.REPAIR_CUT, "link_cut")
     if leader is not None and leader.stuck_ms is not None and heard_now(view, leader):
         stuck_ms = view.now_ms - leader.stuck_ms
         if stuck_ms > STUCK_MS:
             yield Finding(
-                "bad",
-                "stuck",
-                "cluster",
+                "leader", "bad", "cluster",
                 f"no slot has been committed for {fmt.age(stuck_ms)}, although some are proposed",
                 "A majority does not accept them. Check the disks and the network of the voters.",
-                "nothing is committed",
-            )
-    begun: dict[Ballot, int] = {}
-    for span in view.spans:
-        if span.role == "leader" and span.why != PAST_WHY:
-            begun.setdefault(span.ballot, span.from_ms)
-    changes = sum(view.now_ms - from_ms < OFTEN_MS for from_ms in begun.values())
-    if changes >= LEADERS_OFTEN:
-        yield Finding(
-            "warn",
-            "elections",
-            "cluster",
-            f"the leader changed {changes} times within a minute",
-            "The timeline says why. The usual cause is a pause longer than an election timeout: a "
-            "slow disk or an overloaded machine. [timing] election_ticks_min sets that timeout.",
-        )
-    versions = Counter(each.digest.version for each in view.voters if each.digest is not None)
-    if len(versions) > 1:
-        several = ", ".join(f"{version} ({number})" for version, number in versions.most_common())
-        yield Finding(
-            "note",
-            "versions",
-            "cluster",
-            f"voters run different versions: {several}",
-            "This is fine during an upgrade. Finish it.",
-        )
+                "stuck", "nothing is committed",
+            )  # fmt: skip
 
 
 def _doing(view: View) -> str:
@@ -525,7 +493,14 @@ _LEVELS_OF: Final[dict[str, Level]] = {
     "certificate_ended": "bad",
     "voter_starting": "note",
 }
-"""Of the causes that are no mere warning."""
+"""The level of each cause that is not a warning."""
+_CHECKS_OF: Final = {
+    "voter_behind": "lag of voters",
+    "disk_full": "disk room",
+    "certificate_ended": "certificates",
+    "certificate_revoked": "certificates",
+}
+"""The check of each cause that does not belong to "voters"."""
 
 
 def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
@@ -537,9 +512,17 @@ def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
                 continue
             level = _LEVELS_OF.get(cause.code, "warn")
             advice = f"{cause.advice} {left}" if level != "note" else cause.advice
-            yield Finding(level, cause.code, name, cause.words, advice, cause.short)
-        if voter.digest is not None and heard_now(view, voter):
-            yield from _about_voter(view, judged, voter, voter.digest)
+            check = _CHECKS_OF.get(cause.code, "voters")
+            yield Finding(check, level, name, cause.words, advice, cause.code, cause.short)
+        late_ms = view.now_ms - (voter.heard_ms or 0)
+        if judged.leader == voter.voter and heard_now(view, voter) and late_ms > QUORUM_LATE_MS:
+            yield Finding(
+                "voters", "warn", name,
+                f"leads, but has not been heard from for {fmt.age(late_ms)}",
+                "It sends ten heartbeats a second. Either it just died, or this machine loses "
+                "them.",
+                "leader_late", f"not heard from for {fmt.age(late_ms)}",
+            )  # fmt: skip
 
 
 def _is_new(view: View, voter: VoterView) -> bool:
@@ -554,75 +537,6 @@ def _what_is_left(judged: Health) -> str:
     if judged.can_lose:
         return f"Nothing is lost, and the cluster can lose {judged.can_lose} more."
     return "Nothing is lost, but the cluster can lose no more voters: repair this first."
-
-
-def _about_voter(
-    view: View, judged: Health, voter: VoterView, digest: VoterDigest
-) -> Iterator[Finding]:
-    name = f"voter {voter.voter}"
-    if digest.has_room and 0 < digest.free_bytes < FREE_BYTES_LOW:
-        yield Finding(
-            "note", "disk_low", name, f"has only {fmt.size(digest.free_bytes)} free on its disk"
-        )
-    left_s = rules.certificate_left_s(digest)
-    if left_s is not None and 0 < left_s < CERTIFICATE_WARN_S:
-        left = fmt.age(left_s * 1_000)
-        yield Finding(
-            "warn",
-            "certificate_ends",
-            name,
-            f"has a certificate that ends in {left}",
-            rules.RENEW,
-            f"certificate ends in {left}",
-        )
-    which, took_us = _sync_us(digest)
-    others = [
-        us
-        for each in view.voters
-        if each is not voter and each.digest is not None and (us := _sync_us(each.digest)[1])
-    ]
-    odd = bool(others) and took_us >= FSYNC_ODD_TIMES * median(others) and took_us >= FSYNC_ODD_US
-    if took_us >= SYNC_SLOW_US or odd:
-        usual = f"; the others need {fmt.micros(int(median(others)))}" if others else ""
-        yield Finding(
-            "warn",
-            "slow_disk",
-            name,
-            f"needs {fmt.micros(took_us)} ({which}) to sync its disk{usual}",
-            "Commits wait for it whenever it is needed for a majority. Check whether another "
-            "program writes to that disk. A disk of its own for the journal helps "
-            "(`journal_directory`).",
-            "slow disk",
-        )
-    late_ms = view.now_ms - (voter.heard_ms or 0)
-    if judged.leader == voter.voter and late_ms > QUORUM_LATE_MS:
-        yield Finding(
-            "warn",
-            "leader_late",
-            name,
-            f"leads, but has not been heard from for {fmt.age(late_ms)}",
-            "It sends ten heartbeats a second. Either it just died, or this machine loses them.",
-            f"not heard from for {fmt.age(late_ms)}",
-        )
-    if digest.time_ms and voter.heard_ms is not None:
-        apart_ms = digest.time_ms - voter.heard_ms
-        if abs(apart_ms) > CLOCK_APART_MS:
-            way = "ahead of" if apart_ms > 0 else "behind"
-            yield Finding(
-                "note",
-                "clock",
-                name,
-                f"has a clock that is {fmt.age(abs(apart_ms))} {way} the one here",
-                "No decision depends on it, but log and commit times do. Run a time service.",
-            )
-
-
-def _sync_us(digest: VoterDigest) -> tuple[str, int]:
-    """How long a voter's syncs take: the 99th percentile, which it reports if there were enough of
-    them lately, else the median. Of a disk that has just become slow the median says it first."""
-    if digest.fsync_p99_us > digest.fsync_p50_us:
-        return "p99", digest.fsync_p99_us
-    return "median", digest.fsync_p50_us
 
 
 def _about_listeners(view: View) -> Iterator[Finding]:
@@ -656,14 +570,12 @@ def _about_listeners(view: View) -> Iterator[Finding]:
     ]
     for each in sorted(lossy, key=lambda each: -each.asks_per_min)[:NAMED_MAX]:
         yield Finding(
-            "note",
-            "listener_lossy",
-            f"listener {each.report.name}",
+            "listeners", "note", f"listener {each.report.name}",
             f"loses packets: {fmt.count(each.asks_per_min)} repair requests a minute",
             "It keeps up by these repairs. Run `trex doctor` on its machine: either the network "
             "loses packets, or the machine drops them because net.core.rmem_max is too small.",
-            "loses packets",
-        )
+            "listener_lossy", "loses packets",
+        )  # fmt: skip
     names: dict[str, list[ListenerView]] = {}
     for (name, _), each in view.listeners.items():
         if not each.silent:
@@ -672,13 +584,11 @@ def _about_listeners(view: View) -> Iterator[Finding]:
         number = _at_once(names[name])
         if number > 1:
             yield Finding(
-                "warn",
-                "listener_twice",
-                f"listener {name}",
+                "listeners", "warn", f"listener {name}",
                 f"is the name of {number} listeners that run at the same time",
                 "Give each its own name. Otherwise nobody can tell their rows apart.",
-                "used by several listeners",
-            )
+                "listener_twice", "used by several listeners",
+            )  # fmt: skip
 
 
 def _at_once(same: Sequence[ListenerView]) -> int:
@@ -709,13 +619,13 @@ def _listeners(
     if len(which) > NAMED_MAX:
         worst = which[0]
         yield Finding(
-            "warn",
-            code,
-            "listeners",
+            "listeners", "warn", "listeners",
             f"{fmt.count(len(which))} are {state}; the worst, {worst.report.name}, {say(worst)}",
             advice,
-            f"{fmt.count(len(which))} {state}",
-        )
+            code, f"{fmt.count(len(which))} {state}",
+        )  # fmt: skip
         return
     for each in which:
-        yield Finding("warn", code, f"listener {each.report.name}", say(each), advice, state)
+        yield Finding(
+            "listeners", "warn", f"listener {each.report.name}", say(each), advice, code, state
+        )

@@ -8,7 +8,6 @@ versions.
 
 from __future__ import annotations
 
-import statistics
 import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -17,14 +16,13 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
-from trex_paxos.core.wire.messages import Status, VoterDigest
+from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, micros, plural, size
-from trex_paxos.dashboard.health import advice, feature_levels, rules, status_report
-from trex_paxos.dashboard.health.advice import LEVELS, SIGNS, Level
+from trex_paxos.dashboard.health import advice, feature_levels, rules, status_report, topics
 from trex_paxos.dashboard.health.rules import Health, listed
+from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Facts, Finding, Level
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.voters.server.snapshot_writer import SKIPPED_MAX
 
@@ -49,12 +47,8 @@ SNAPSHOT_STEPS: Final = 2 * (SKIPPED_MAX + 1)
 voter skips some, and may write one until the next is due."""
 JOURNAL_TIMES: Final = 3
 """A journal larger than so many times what is to be kept is too large."""
-ELECTIONS_MS: Final = 600_000
-ELECTIONS_MAX: Final = 3
-"""More changes of leader than that in ELECTIONS_MS are too many."""
 FRESH_MS: Final = 2_000
 """A voter that was not heard from for longer has stopped: each sends a heartbeat every second."""
-NAMES_SHOWN: Final = 5
 COPIES_DROPPED: Final = "repair.dropped.copy"
 """What voters count of the listeners of a copy of the cluster."""
 
@@ -116,8 +110,6 @@ class Evidence(msgspec.Struct, frozen=True):
     offsets_ms: Mapping[int, int]
     places: tuple[Place, ...]
     here: Here
-    now_s: int = 0
-    """The time here, in seconds since 1970."""
     certificate_until_s: int = 0
     """When the certificate used here expires; 0: not known."""
     revoked: frozenset[int] = frozenset()
@@ -158,56 +150,77 @@ class Evidence(msgspec.Struct, frozen=True):
         known = {each.voter: each for each in advice.known_from(self.view)}
         for reply in self.replies:
             voter, status = reply.voter, reply.status
-            told = None if status is None else rules.from_status(status, newest, least)
-            if voter not in self.heard or (told is not None and told.learns):
-                known[voter] = told or rules.from_error(voter, f"does not answer: {reply.why}")
+            answer = None if status is None else rules.from_status(status, newest, least)
+            if voter not in self.heard or (answer is not None and answer.learns):
+                known[voter] = answer or rules.from_error(voter, f"does not answer: {reply.why}")
         return rules.judge(rules.with_revoked(known.values(), self.revoked))
+
+    @property
+    def facts(self) -> Facts:
+        """The facts of the view, plus what was probed. A current heartbeat is newer than a reply
+        over TCP, so it takes precedence."""
+        heard = advice.facts_from(self.view)
+        last = {each.voter: each.digest for each in self.view.voters if each.digest is not None}
+        reports = dict(sorted({**last, **self.statuses, **heard.reports}.items()))
+        return msgspec.structs.replace(
+            heard,
+            free_bytes_min=self.cluster.journal.free_bytes_min,
+            reports=reports,
+            offsets_ms=self.offsets_ms,
+            versions=[
+                ("here", self.here.version),
+                *((f"voter {voter}", each.version) for voter, each in reports.items()),
+                *(each for each in heard.versions if each[0].startswith("listener ")),
+            ],
+        )
 
 
 # --- the list ---------------------------------------------------------------------------------
 
 
-class Check(msgspec.Struct, frozen=True):
-    """A line of the list. ``subject``: whom it is about; ``advice``: what to do ("": nothing)."""
-
-    check: str
-    level: Level
-    subject: str
-    words: str
-    advice: str = ""
+JSON_KEYS: Final = ("check", "level", "subject", "words", "advice")
+"""The fields of a finding that ``trex doctor --json`` prints."""
 
 
 class Diagnosis(msgspec.Struct, frozen=True):
-    """The list, in its fixed order, the verdict last; and the exit code."""
+    """The doctor's result: its findings in the fixed order of the checks, with the verdict last,
+    and the exit code."""
 
-    checks: tuple[Check, ...]
+    findings: tuple[Finding, ...]
     exit_code: int
 
+    def as_json(self) -> list[dict[str, object]]:
+        """One JSON object for each finding."""
+        return [{key: getattr(each, key) for key in JSON_KEYS} for each in self.findings]
 
-_Judge: TypeAlias = Callable[[Evidence], Iterable[Check]]
+    @property
+    def checks(self) -> list[msgspec.Struct]:  # MOVED: call as_json
+        """The objects of :meth:`as_json`, as structs."""
+        row = msgspec.defstruct("Row", JSON_KEYS)
+        return [row(**each) for each in self.as_json()]
+
+
+_Judge: TypeAlias = Callable[[Evidence], Iterable[Finding]]
 
 
 def examine(evidence: Evidence) -> Diagnosis:
     """Judge. Every check is in the list at least once, whatever is missing."""
     checks = [
-        Check(
+        Finding(
             "cluster file", "ok", "here",
             f"{evidence.source}: cluster {evidence.cluster.name}, "
             f"{plural(len(evidence.cluster.voters), 'voter')}",
         )
     ]  # fmt: skip
-    said: dict[str, list[Check]] = {}
-    for judge in _JUDGES:
-        for each in judge(evidence):
-            said.setdefault(each.check, []).append(each)
     judged = evidence.health
-    found = advice.findings_of(evidence.view, judged)
-    if (
-        evidence.statuses
-    ):  # it is not cut off, only its multicast is: the check of the stream says so
+    found = advice.findings_of(evidence.view, judged, evidence.facts)
+    if evidence.statuses:  # only multicast fails, not the machine: the stream check reports that
         found = tuple(each for each in found if each.code != "cut_off")
-    _with_findings(evidence, found, said)
-    for lines_of in said.values():
+    by_check: dict[str, list[Finding]] = {}
+    own = [each for judge in _JUDGES for each in judge(evidence)]
+    for each in (*own, *_unprobed(evidence, found)):
+        by_check.setdefault(each.check, []).append(each)
+    for lines_of in by_check.values():
         worse = [each for each in lines_of if each.level != "ok"]
         checks += sorted(worse, key=lambda each: -LEVELS.index(each.level)) or lines_of
     last, code = _verdict(advice.sum_up(judged, found), judged, checks)
@@ -218,15 +231,15 @@ def no_cluster(words: str, check: str = "cluster file") -> Diagnosis:
     """The diagnosis when the cluster file or the credentials cannot be read: ``words`` say why."""
     verdict = f"nothing can be checked: see {check}"
     return Diagnosis(
-        (Check(check, "bad", "here", words), Check("verdict", "bad", "here", verdict)), WRONG
+        (Finding(check, "bad", "here", words), Finding("verdict", "bad", "here", verdict)), WRONG
     )
 
 
-def _worst(checks: Iterable[Check]) -> Level:
+def _worst(checks: Iterable[Finding]) -> Level:
     return max((each.level for each in checks), key=LEVELS.index, default="ok")
 
 
-def _verdict(seen: advice.Verdict, judged: Health, checks: list[Check]) -> tuple[Check, int]:
+def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tuple[Finding, int]:
     """The last line: the dashboard's verdict, where to look, and which voter may be stopped."""
     level = max(_worst(checks), seen.level, key=LEVELS.index)
     words = seen.words
@@ -239,51 +252,26 @@ def _verdict(seen: advice.Verdict, judged: Health, checks: list[Check]) -> tuple
     code = NO_LEADER
     if judged.leader:
         code = WRONG if level in ("warn", "bad") else ALL_WELL
-    return Check("verdict", level, "cluster", words, judged.advice), code
+    return Finding("verdict", level, "cluster", words, judged.advice), code
 
 
-_TOPICS: Final = {
-    "feed": "multicast stream",
-    "cut_off": "multicast stream",
-    "no_quorum": "quorum",
-    "quorum_late": "quorum",
-    "link_cut": "voters",
-    "elections": "elections",
-    "voter_behind": "lag of voters",
-    "disk_full": "disk room",
-    "disk_low": "disk room",
-    "certificate_ended": "certificates",
-    "certificate_ends": "certificates",
-    "certificate_revoked": "certificates",
-    "slow_disk": "disk speed",
-    "versions": "versions",
-    "clock": "clock",
-}
-"""By the code of a finding: the check it belongs to."""
-_SUBJECTS: Final = {"voter": "voters", "cluster": "leader", "here": "this machine"}
-"""The same for all others, by the first word of whom they are about; the rest are of listeners."""
+def _unprobed(evidence: Evidence, found: Iterable[Finding]) -> Iterator[Finding]:
+    """Leave out the findings that the doctor's own checks report in more detail.
 
-
-def _with_findings(
-    evidence: Evidence, found: Iterable[advice.Finding], said: dict[str, list[Check]]
-) -> None:
-    """Add what was ``found`` to ``said``, the lines by check. Where a check has a line about the
-    same subject already, the worse of the two stays: the doctor's if they are equal, which also
-    knows what TCP says."""
-    unheard = {f"voter {voter}" for voter in evidence.cluster.voter_ids} - {
-        f"voter {voter}" for voter in evidence.heard
-    }
+    Those checks report a missing leader or quorum, and they use the replies over TCP to find out
+    whether a silent voter is down or only its heartbeats are lost.
+    """
+    fell_silent = {f"voter {voter}" for voter in evidence.heard if voter in evidence.statuses}
     for each in found:
-        if each.code == "voter_silent" and each.subject in unheard:
-            continue  # down, or its multicast does not come: the checks of both say which
-        kind = each.subject.partition(" ")[0]
-        check = _TOPICS.get(each.code) or _SUBJECTS.get(kind, "listeners")
-        line = Check(check, each.level, each.subject, each.words, each.advice)
-        lines = said.setdefault(check, [])
-        same = [known for known in lines if known.subject == line.subject and known.level != "ok"]
-        if any(LEVELS.index(known.level) >= LEVELS.index(line.level) for known in same):
-            continue
-        said[check] = [known for known in lines if known not in same] + [line]
+        match each.code:
+            case "no_leader" | "no_quorum" | "quorum_late":
+                pass
+            case "cut_off" if not evidence.heard:
+                pass
+            case "voter_silent" if each.subject not in fell_silent:
+                pass
+            case _:
+                yield each
 
 
 def _answer(voters: Collection[int]) -> str:
@@ -310,11 +298,11 @@ def _open(evidence: Evidence, reply: Reply) -> str:
         return _start(evidence, reply.voter)
     if "certificate has expired" not in reply.why:
         return "Check the firewall, and client_port in the cluster file."
-    reported = _known(evidence)[reply.voter].certificate_until_s
+    reported = evidence.facts.reports[reply.voter].certificate_until_s
     return "" if reported else rules.RENEW  # if reported, the check of certificates says it
 
 
-def _voters(evidence: Evidence) -> Iterator[Check]:
+def _voters(evidence: Evidence) -> Iterator[Finding]:
     heard = set(evidence.heard)
     for reply in evidence.replies:
         entry = evidence.cluster.voter(reply.voter)
@@ -322,13 +310,13 @@ def _voters(evidence: Evidence) -> Iterator[Check]:
         subject = f"voter {reply.voter}"
         if reply.status is not None:
             if reply.took_ms > TCP_MS_MAX:
-                yield Check(
+                yield Finding(
                     "voters", "warn", subject,
                     f"it takes {age(reply.took_ms)} to answer at {where}",
                     "The voter is overloaded, or its disk or network is slow. Check its load.",
                 )  # fmt: skip
         elif reply.voter in heard:
-            yield Check(
+            yield Finding(
                 "voters", "warn", subject,
                 f"it sends heartbeats, but does not answer at {where}: {reply.why}"
                 if reply.voter in evidence.heard_now
@@ -336,36 +324,36 @@ def _voters(evidence: Evidence) -> Iterator[Check]:
                 _open(evidence, reply),
             )  # fmt: skip
         else:
-            yield Check(
+            yield Finding(
                 "voters", "warn", subject,
                 f"it does not answer at {where} ({reply.why}) and sends no heartbeats",
                 _start(evidence, reply.voter),
             )  # fmt: skip
     for change in status_report.coming(status_report.eras_of(evidence.statuses)):
-        yield Check("voters", "note", "cluster", change.rstrip("."))
+        yield Finding("voters", "note", "cluster", change.rstrip("."))
     for voter, why in evidence.here.unreachable.items():
-        yield Check("voters", "warn", f"voter {voter}", why)
+        yield Finding("voters", "warn", f"voter {voter}", why)
     answered = evidence.statuses
     if len(answered) == len(evidence.replies):
         slowest = max((each.took_ms for each in evidence.replies), default=0)
-        yield Check(
+        yield Finding(
             "voters", "ok", "cluster",
             f"{len(answered)} of {plural(len(evidence.replies), 'voter')} answer over TCP, the "
             f"slowest after {age(slowest)}",
         )  # fmt: skip
     elif not answered and not heard:
-        yield Check(
+        yield Finding(
             "voters", "bad", "cluster",
             "no voter answers, and none sends heartbeats",
             "Either all of them are down, or this machine is disconnected. Try from another one.",
         )  # fmt: skip
 
 
-def _archives(evidence: Evidence) -> Iterator[Check]:
+def _archives(evidence: Evidence) -> Iterator[Finding]:
     for reply in evidence.replies:
         if reply.archive:
             entry = evidence.cluster.voter(reply.voter)
-            yield Check(
+            yield Finding(
                 "archives", "warn", f"voter {reply.voter}",
                 f"its archive does not answer at {with_port(entry.host, entry.archive_port)}: "
                 f"{reply.archive}",
@@ -375,30 +363,30 @@ def _archives(evidence: Evidence) -> Iterator[Check]:
             )  # fmt: skip
     answered = sum(not each.archive for each in evidence.replies if each.status is not None)
     if answered:
-        yield Check("archives", "ok", "cluster", f"{plural(answered, 'archive')} answered")
+        yield Finding("archives", "ok", "cluster", f"{plural(answered, 'archive')} answered")
     elif not evidence.statuses:
-        yield Check("archives", "note", "cluster", "not checked: no voter answers")
+        yield Finding("archives", "note", "cluster", "not checked: no voter answers")
 
 
-def _stream(evidence: Evidence) -> Iterator[Check]:
+def _stream(evidence: Evidence) -> Iterator[Finding]:
     """Whether the stream reaches this machine, and how. TCP shows whose fault it is if not."""
     name = "multicast stream"
     if evidence.unicast or evidence.cluster.stream.mode == "unicast":
         yield from _by_unicast(evidence, name)
     elif evidence.here.trouble:
-        yield Check(name, "bad", "here", evidence.here.trouble)
+        yield Finding(name, "bad", "here", evidence.here.trouble)
         return
     else:
         yield from _by_multicast(evidence, name)
     if any(each.counters.get(COPIES_DROPPED) for each in evidence.statuses.values()):
-        yield Check(
+        yield Finding(
             name, "note", "cluster",
             "a copy of this cluster has used the same multicast group since the voters started. "
             "The nodes of this cluster ignore it",
             "To keep the two apart, give the copy another [stream] group in its cluster file.",
         )  # fmt: skip
     if evidence.here.drops:
-        yield Check(
+        yield Finding(
             name, "warn", "here",
             f"this machine dropped {count(evidence.here.drops)} datagrams while the doctor ran, "
             "because a receive buffer was full",
@@ -406,7 +394,7 @@ def _stream(evidence: Evidence) -> Iterator[Check]:
         )  # fmt: skip
 
 
-def _by_multicast(evidence: Evidence, name: str) -> Iterator[Check]:
+def _by_multicast(evidence: Evidence, name: str) -> Iterator[Finding]:
     stream = evidence.cluster.stream
     group = with_port(stream.group, stream.port)
     heard, answered = set(evidence.heard), set(evidence.statuses)
@@ -417,7 +405,7 @@ def _by_multicast(evidence: Evidence, name: str) -> Iterator[Check]:
         "needs a querier)"
     )
     if not heard and not answered:
-        yield Check(
+        yield Finding(
             name,
             "bad",
             "here",
@@ -425,7 +413,7 @@ def _by_multicast(evidence: Evidence, name: str) -> Iterator[Check]:
         )
     elif not heard:
         others = evidence.unfollowed and f". Unicast failed, too: {evidence.unfollowed}"
-        yield Check(
+        yield Finding(
             name, "bad", "here",
             f"nothing was received from {group} in {listened}, although {listed(sorted(answered))} "
             f"{_answer(answered)} over TCP: multicast does not reach this machine{others}",
@@ -434,24 +422,24 @@ def _by_multicast(evidence: Evidence, name: str) -> Iterator[Check]:
         )  # fmt: skip
     else:
         for voter in sorted(answered - heard):
-            yield Check(
+            yield Finding(
                 name, "warn", f"voter {voter}",
                 f"it answers over TCP, but no heartbeat of it came from {group} in {listened}",
                 f"While it leads, listeners here receive nothing. {check[0].upper()}{check[1:]}.",
             )  # fmt: skip
     if heard:
         words = f"heartbeats of {listed(sorted(heard))} received from {group}"
-        yield Check(name, "ok", "cluster", words)
+        yield Finding(name, "ok", "cluster", words)
 
 
-def _by_unicast(evidence: Evidence, name: str) -> Iterator[Check]:
+def _by_unicast(evidence: Evidence, name: str) -> Iterator[Finding]:
     """It came that way, as it should, or because multicast does not bring all of it; or it should
     have."""
     heard, answered = set(evidence.heard), set(evidence.statuses)
     ports = "Check the firewall, and archive_port in the cluster file."
     if not heard:
         although = f"although {listed(sorted(answered))} {_answer(answered)}" if answered else ""
-        yield Check(
+        yield Finding(
             name, "bad", "here",
             f"nobody could be followed, {although or 'and no voter answers'}: "
             f"{evidence.unfollowed or 'nothing came'}",
@@ -459,7 +447,7 @@ def _by_unicast(evidence: Evidence, name: str) -> Iterator[Check]:
         )  # fmt: skip
         return
     for voter in sorted(answered - heard):
-        yield Check(
+        yield Finding(
             name, "warn", f"voter {voter}",
             f"it answers over TCP, but no heartbeat of it came by {evidence.unicast}",
             "While it leads, listeners here are late. Check that the other voters reach its "
@@ -467,9 +455,9 @@ def _by_unicast(evidence: Evidence, name: str) -> Iterator[Check]:
         )  # fmt: skip
     came = f"heartbeats of {listed(sorted(heard))} received by {evidence.unicast}"
     if evidence.cluster.stream.mode == "unicast":
-        yield Check(name, "ok", "cluster", f'not used, since [stream] mode is "unicast"; {came}')
+        yield Finding(name, "ok", "cluster", f'not used, since [stream] mode is "unicast"; {came}')
         return
-    yield Check(
+    yield Finding(
         name, "note", "here",
         f"multicast of {listed(sorted(heard - evidence.multicast))} does not reach this machine; "
         f"{came}",
@@ -479,19 +467,19 @@ def _by_unicast(evidence: Evidence, name: str) -> Iterator[Check]:
     )  # fmt: skip
 
 
-def _repair(evidence: Evidence) -> Iterator[Check]:
+def _repair(evidence: Evidence) -> Iterator[Finding]:
     name = "multicast repair"
     stream = evidence.cluster.stream
     here = evidence.here
     if evidence.unicast or stream.mode == "unicast":
-        yield Check(name, "ok", "here", "not needed: the stream comes by unicast")
+        yield Finding(name, "ok", "here", "not needed: the stream comes by unicast")
         return
     direct = [each for each in evidence.view.listeners.values() if each.direct]
     if here.trouble:
-        yield Check(name, "bad", "here", "the group cannot be joined")
+        yield Finding(name, "bad", "here", "the group cannot be joined")
         return
     if here.looped is False:
-        yield Check(
+        yield Finding(
             name, "warn", "here",
             f"a test datagram to {stream.group} did not come back",
             f"This machine cannot multicast on its interface ({stream.interface}). Check that this "
@@ -500,17 +488,17 @@ def _repair(evidence: Evidence) -> Iterator[Check]:
         return
     own = "a test datagram came back" if here.looped else "not tested"
     others = f"; {plural(len(direct), 'listener')} heard directly" if direct else ""
-    yield Check(name, "ok", "here", own + others)
+    yield Finding(name, "ok", "here", own + others)
 
 
-def _buffers(evidence: Evidence) -> Iterator[Check]:
+def _buffers(evidence: Evidence) -> Iterator[Finding]:
     here = evidence.here
     if not here.buffer_wanted:
-        yield Check(
+        yield Finding(
             "receive buffer", "note", "here", "not measured: the socket could not be opened"
         )
     elif here.buffer_bytes < here.buffer_wanted:
-        yield Check(
+        yield Finding(
             "receive buffer", "note", "here",
             f"a listener asks for {size(here.buffer_wanted)}, and the kernel allows only "
             f"{size(here.buffer_bytes)}",
@@ -518,23 +506,15 @@ def _buffers(evidence: Evidence) -> Iterator[Check]:
             "listener that pauses loses less.",
         )  # fmt: skip
     else:
-        yield Check("receive buffer", "ok", "here", f"the kernel allows {size(here.buffer_bytes)}")
+        yield Finding(
+            "receive buffer", "ok", "here", f"the kernel allows {size(here.buffer_bytes)}"
+        )
 
 
 # --- the cluster --------------------------------------------------------------------------------
 
 
-def _known(evidence: Evidence) -> dict[int, VoterDigest | Status]:
-    """What each voter reported last: over TCP, or else in its heartbeat."""
-    known: dict[int, VoterDigest | Status] = {}
-    for each in evidence.view.voters:
-        if each.digest is not None:
-            known[each.voter] = each.digest
-    known.update(evidence.statuses)
-    return dict(sorted(known.items()))
-
-
-def _quorum(evidence: Evidence) -> Iterator[Check]:
+def _quorum(evidence: Evidence) -> Iterator[Finding]:
     judged = evidence.health
     well = sum(each.counts for each in judged.voters)
     words = (
@@ -542,32 +522,32 @@ def _quorum(evidence: Evidence) -> Iterator[Check]:
         f"towards a majority, {judged.majority} {'is' if judged.majority == 1 else 'are'} needed"
     )
     if judged.writes is False or judged.leader == 0:
-        yield Check(
+        yield Finding(
             "quorum", "bad", "cluster", f"writes fail: {judged.why}",
             "Nothing is lost. Repair or start the voters that are named in this list."
             if judged.has_majority
             else rules.NO_MAJORITY,
         )  # fmt: skip
     elif judged.can_lose == 0 and len(judged.voters) > 1:
-        yield Check(
+        yield Finding(
             "quorum", "warn", "cluster", f"{words}: the cluster can lose no more",
             "Repair what is named in this list.",
         )  # fmt: skip
     else:
-        yield Check("quorum", "ok", "cluster", f"{words}; {judged.can_lose} more may fail")
+        yield Finding("quorum", "ok", "cluster", f"{words}; {judged.can_lose} more may fail")
 
 
-def _leader(evidence: Evidence) -> Iterator[Check]:
+def _leader(evidence: Evidence) -> Iterator[Finding]:
     judged = evidence.health
     if judged.leader:
-        yield Check("leader", "ok", f"voter {judged.leader}", f"leads, ballot {judged.ballot}")
+        yield Finding("leader", "ok", f"voter {judged.leader}", f"leads, ballot {judged.ballot}")
         return
     waiting = [
         f"voter {voter} is {each.role}"
         for voter, each in evidence.statuses.items()
         if each.role != "follower"
     ]
-    yield Check(
+    yield Finding(
         "leader", "bad", "cluster",
         "no voter leads, so writes fail" + (f"; {', '.join(waiting)}" if waiting else ""),
         "If a majority runs, it elects a leader within seconds. If it does not, check that the "
@@ -576,93 +556,57 @@ def _leader(evidence: Evidence) -> Iterator[Check]:
     )  # fmt: skip
 
 
-def _elections(evidence: Evidence) -> Iterator[Check]:
-    now_ms = evidence.view.now_ms
-    led = {
-        span.ballot
-        for span in evidence.view.spans
-        if span.role == "leader" and span.from_ms >= now_ms - ELECTIONS_MS
-    }
-    words = f"{plural(len(led), 'change')} of leader seen in the last {age(ELECTIONS_MS)}"
-    if len(led) > ELECTIONS_MAX:
-        yield Check(
-            "elections", "warn", "cluster", words,
-            "The logs of the voters say why. The usual causes are slow disks and overloaded "
-            "machines: [timing] election_ticks_min must be longer than their pauses.",
-        )  # fmt: skip
-    else:
-        yield Check("elections", "ok", "cluster", words)
+def _elections(evidence: Evidence) -> Iterator[Finding]:
+    changes = plural(topics.leader_changes(evidence.facts), "change")
+    words = f"{changes} of leader seen in the last {age(topics.ELECTIONS_MS)}"
+    yield Finding("elections", "ok", "cluster", words)
 
 
-def _lag(evidence: Evidence) -> Iterator[Check]:
-    known = _known(evidence)
+def _lag(evidence: Evidence) -> Iterator[Finding]:
+    known = evidence.facts.reports
     if not known:
-        yield Check("lag of voters", "note", "cluster", "not known: no voter answers")
+        yield Finding("lag of voters", "note", "cluster", "not known: no voter answers")
         return
     newest = max(each.fixed for each in known.values())
     for voter, each in known.items():
         if each.fixed - each.applied > BEHIND_SLOTS:
-            yield Check(
+            yield Finding(
                 "lag of voters", "warn", f"voter {voter}",
                 f"it has applied {count(each.applied)} of {count(each.fixed)} fixed slots",
                 "Its processor is overloaded.",
             )  # fmt: skip
     worst = newest - min(each.fixed for each in known.values())
-    yield Check(
+    yield Finding(
         "lag of voters", "ok", "cluster",
         f"fixed up to slot {count(newest)}; the last voter lacks {plural(worst, 'slot')}",
     )  # fmt: skip
 
 
-def _room(evidence: Evidence) -> Iterator[Check]:
-    least = evidence.cluster.journal.free_bytes_min
-    known = {
+def _disk_space(evidence: Evidence) -> Iterator[Finding]:
+    facts = evidence.facts
+    reported = {
         f"voter {voter}": each.free_bytes
-        for voter, each in _known(evidence).items()
-        if each.free_bytes or each.uptime_s > rules.START_S  # else it has not looked yet
+        for voter, each in facts.reports.items()
+        if rules.knows_free_space(each)
     }
-    rooms = [(subject, free, "") for subject, free in known.items()]
-    rooms += [
-        (each.subject, each.free_bytes, f" in {each.directory}")
-        for each in evidence.places
-        if each.free_bytes is not None and each.subject not in known
-    ]
-    for subject, free, where in rooms:
-        if free < least:
-            yield Check(
-                "disk room", "bad", subject,
-                f"{size(free)} free{where}, less than free_bytes_min ({size(least)})",
-                "Free some space, or grow the disk, but delete no file of TRex. What runs there "
-                "then continues by itself.",
-            )  # fmt: skip
-        elif free < rules.FREE_TIMES * least:
-            yield Check(
-                "disk room", "warn", subject,
-                f"{size(free)} free{where}; below {size(least)} a voter stops accepting writes",
-                "Free some space soon, or keep less: [journal] retain_bytes, snapshots_kept.",
-            )  # fmt: skip
-    if rooms:
-        scarcest = min(free for _, free, _ in rooms)
-        yield Check("disk room", "ok", "cluster", f"at least {size(scarcest)} free on each disk")
+    free = list(reported.values())
+    for place in evidence.places:
+        if place.free_bytes is not None and place.subject not in reported:
+            free.append(place.free_bytes)
+            yield from topics.disk_space(
+                place.subject, place.free_bytes, facts.free_bytes_min, place.directory
+            )
+    if free:
+        yield Finding("disk room", "ok", "cluster", f"at least {size(min(free))} free on each disk")
     else:
-        yield Check("disk room", "note", "cluster", "not known: no voter has reported it")
+        yield Finding("disk room", "note", "cluster", "not known: no voter has reported it")
 
 
-def _speed(evidence: Evidence) -> Iterator[Check]:
-    slowest = 0
-    for voter, each in _known(evidence).items():
-        slowest = max(slowest, each.fsync_p99_us)
-        if max(each.fsync_p50_us, each.fsync_p99_us) >= rules.SYNC_SLOW_US:
-            yield Check(
-                "disk speed", "warn", f"voter {voter}",
-                f"a sync of its disk takes {micros(each.fsync_p50_us)}, and one in a hundred takes "
-                f"{micros(each.fsync_p99_us)}",
-                "Each of its votes waits for a sync. Check whether another program writes to that "
-                "disk. A disk of its own for the journal helps (journal_directory).",
-            )  # fmt: skip
+def _disk_speed(evidence: Evidence) -> Iterator[Finding]:
+    slowest = max((each.fsync_p99_us for each in evidence.facts.reports.values()), default=0)
     for place in evidence.places:
         if place.trouble:
-            yield Check(
+            yield Finding(
                 "disk speed", "note" if place.free_bytes is not None else "warn", place.subject,
                 f"{place.directory}: {place.trouble}",
                 "" if place.free_bytes is not None
@@ -671,128 +615,99 @@ def _speed(evidence: Evidence) -> Iterator[Check]:
             continue
         slowest = max(slowest, place.sync_p99_us)
         if place.sync_p50_us > PROBED_US_MAX:
-            yield Check(
+            yield Finding(
                 "disk speed", "warn", place.subject,
                 f"a sync in {place.directory} takes {micros(place.sync_p50_us)}, the slowest of a "
                 f"few {micros(place.sync_p99_us)}",
                 "This was measured just now. Check whether another program writes to that disk.",
             )  # fmt: skip
     if slowest:
-        yield Check(
+        yield Finding(
             "disk speed", "ok", "cluster", f"the slowest syncs take {micros(slowest)} (p99)"
         )
     else:
-        yield Check("disk speed", "note", "cluster", "not known: no voter has reported it")
+        yield Finding("disk speed", "note", "cluster", "not known: no voter has reported it")
 
 
-def _journal(evidence: Evidence) -> Iterator[Check]:
-    knobs = evidence.cluster.journal
-    most = JOURNAL_TIMES * (knobs.retain_bytes + 2 * knobs.segment_bytes)
-    step = knobs.snapshot_slots
+def _journal(evidence: Evidence) -> Iterator[Finding]:
+    settings = evidence.cluster.journal
+    most = JOURNAL_TIMES * (settings.retain_bytes + 2 * settings.segment_bytes)
+    step = settings.snapshot_slots
     largest = oldest = 0
-    known = _known(evidence)
+    known = evidence.facts.reports
     for voter, each in known.items():
         largest = max(largest, each.journal_bytes)
         age_slots = max(0, each.applied - each.snapshot_slot)
         oldest = max(oldest, age_slots)
         if age_slots > SNAPSHOT_STEPS * step:
-            yield Check(
+            yield Finding(
                 "snapshots", "warn", f"voter {voter}",
                 f"its newest snapshot is {plural(age_slots, 'slot')} old; it should write one "
                 f"every {count(step)}",
                 f"`trex snapshot --voter {voter}` writes one now. If that fails, its log says why.",
             )  # fmt: skip
         if each.journal_bytes > most:
-            yield Check(
+            yield Finding(
                 "snapshots", "warn", f"voter {voter}",
                 f"its journal has {size(each.journal_bytes)}; it should keep "
-                f"{size(knobs.retain_bytes)}",
+                f"{size(settings.retain_bytes)}",
                 "Old segments are deleted once a snapshot covers them. Check that it writes "
                 "snapshots.",
             )  # fmt: skip
     if known:
-        yield Check(
+        yield Finding(
             "snapshots", "ok", "cluster",
             f"the newest is at most {plural(oldest, 'slot')} old; the largest journal has "
             f"{size(largest)}",
         )  # fmt: skip
     else:
-        yield Check("snapshots", "note", "cluster", "not known: no voter answers")
+        yield Finding("snapshots", "note", "cluster", "not known: no voter answers")
 
 
 # --- who follows, versions, clocks, this process ------------------------------------------------
 
 
-def _listeners(evidence: Evidence) -> Iterator[Check]:
+def _listeners(evidence: Evidence) -> Iterator[Finding]:
     digests = [each.digest.listeners for each in evidence.view.voters if each.digest is not None]
     if not digests:
-        yield Check("listeners", "note", "cluster", "not known: no voter sends heartbeats")
+        yield Finding("listeners", "note", "cluster", "not known: no voter sends heartbeats")
         return
     seen = len(evidence.view.listeners)
     most = max(digests, key=lambda each: each.known)
     if most.known <= seen:
-        yield Check("listeners", "ok", "cluster", f"{plural(seen, 'listener')} known")
+        yield Finding("listeners", "ok", "cluster", f"{plural(seen, 'listener')} known")
         return
     # More than voters could list in that time: a voter's count of all of them.
     words = f"{plural(most.known, 'listener')} known, {most.behind} behind, {most.silent} silent"
     level: Level = "warn" if most.behind else "note" if most.silent else "ok"
-    yield Check("listeners", level, "cluster", words, "`trex-dash`, key 2, lists them.")
+    yield Finding("listeners", level, "cluster", words, "`trex-dash`, key 2, lists them.")
 
 
-def _versions(evidence: Evidence) -> Iterator[Check]:
-    found: dict[str, list[str]] = {}
-    found.setdefault(evidence.here.version, []).append("here")
-    for voter, each in _known(evidence).items():
-        found.setdefault(each.version, []).append(f"voter {voter}")
-    for listener in evidence.view.listeners.values():
-        report = listener.report
-        found.setdefault(report.version, []).append(f"listener {report.name}")
-    if len(found) == 1:
-        if words := feature_levels.ready({each.voter: each.status for each in evidence.replies}):
-            yield Check("versions", "note", "cluster", f"{evidence.here.version} everywhere", words)
-        else:
-            yield Check("versions", "ok", "cluster", f"{evidence.here.version} everywhere")
-        return
-    listed = "; ".join(f"{version}: {_few(who)}" for version, who in sorted(found.items()))
-    yield Check(
-        "versions", "note", "cluster", listed,
-        "This is fine during an upgrade. Finish it.",
-    )  # fmt: skip
+def _versions(evidence: Evidence) -> Iterator[Finding]:
+    version = evidence.here.version
+    alike = all(each == version for _, each in evidence.facts.versions)
+    found = {each.voter: each.status for each in evidence.replies}
+    upgrade = feature_levels.ready(found) if alike else ""
+    level: Level = "note" if upgrade else "ok"
+    yield Finding("versions", level, "cluster", f"{version} everywhere", upgrade)
 
 
-def _few(names: list[str]) -> str:
-    shown = ", ".join(names[:NAMES_SHOWN])
-    return shown if len(names) <= NAMES_SHOWN else f"{shown} and {len(names) - NAMES_SHOWN} more"
-
-
-def _certificates(evidence: Evidence) -> Iterator[Check]:
-    ends = {
-        f"voter {voter}": each.certificate_until_s
-        for voter, each in _known(evidence).items()
-        if each.certificate_until_s
-    }
+def _certificates(evidence: Evidence) -> Iterator[Finding]:
+    now_s = evidence.view.now_ms // 1_000
     if evidence.certificate_until_s:
-        ends["here"] = evidence.certificate_until_s
-    if not ends or not evidence.now_s:
-        yield Check("certificates", "ok", "cluster", "no voter said when its certificate ends")
-        return
-    for who, until_s in ends.items():
-        left_s = until_s - evidence.now_s
-        if left_s < CERTIFICATE_WARN_S:
-            left = age(abs(left_s) * 1_000)
-            yield Check(
-                "certificates", "bad" if left_s <= 0 else "warn", who,
-                f"the certificate ended {left} ago" if left_s <= 0
-                else f"the certificate ends in {left}",
-                rules.RENEW,
-            )  # fmt: skip
-    soonest = min(ends.values()) - evidence.now_s
-    yield Check("certificates", "ok", "cluster", f"valid for {plural(soonest // 86400, 'day')}")
+        yield from topics.certificate("here", evidence.certificate_until_s - now_s)
+    ends_s = [each.certificate_until_s for each in evidence.facts.reports.values()]
+    soonest_s = min(filter(None, (*ends_s, evidence.certificate_until_s)), default=None)
+    if soonest_s is None:
+        yield Finding("certificates", "ok", "cluster", "no voter said when its certificate ends")
+    else:
+        days = plural((soonest_s - now_s) // 86400, "day")
+        yield Finding("certificates", "ok", "cluster", f"valid for {days}")
 
 
-def _clock(evidence: Evidence) -> Iterator[Check]:
+def _clock(evidence: Evidence) -> Iterator[Finding]:
     if evidence.here.synchronised is False:
-        yield Check(
+        yield Finding(
             "clock", "note", "here",
             "the clock of this machine is not synchronised, says the kernel",
             "Run chrony, ntpd or systemd-timesyncd. A virtual machine may get its time from its "
@@ -800,43 +715,26 @@ def _clock(evidence: Evidence) -> Iterator[Check]:
         )  # fmt: skip
     offsets = evidence.offsets_ms
     if not offsets:
-        yield Check("clock", "note", "cluster", "not compared: no voter has reported its time")
+        yield Finding("clock", "note", "cluster", "not compared: no voter has reported its time")
         return
-    usual = statistics.median_low(sorted(offsets.values()))
-    if abs(usual) > rules.CLOCK_APART_MS:
-        yield Check(
-            "clock", "note", "here",
-            f"the clock here is {age(abs(usual))} {'behind' if usual > 0 else 'ahead of'} the "
-            "voters'",
-            "No decision of the cluster depends on it, but times in logs and tables differ.",
-        )  # fmt: skip
-    for voter, offset in sorted(offsets.items()):
-        off = offset - usual
-        if abs(off) > rules.CLOCK_APART_MS:
-            yield Check(
-                "clock", "note", f"voter {voter}",
-                f"its clock is {age(abs(off))} {'ahead of' if off > 0 else 'behind'} the others'",
-                "No decision of the cluster depends on it, but the times of what it proposes are "
-                "wrong (commits.time). Synchronise its clock.",
-            )  # fmt: skip
     worst = max(abs(each) for each in offsets.values())
-    yield Check(
+    yield Finding(
         "clock", "ok", "cluster",
         f"{plural(len(offsets), 'clock')} of voters within {age(worst)} of the one here",
     )  # fmt: skip
 
 
-def _process(evidence: Evidence) -> Iterator[Check]:
+def _process(evidence: Evidence) -> Iterator[Finding]:
     here = evidence.here
     if 0 < here.files_max < FILES_MIN:
-        yield Check(
+        yield Finding(
             "this machine", "note", "here",
             f"a process here may open {count(here.files_max)} files",
             f"A voter needs one for each client and segment. Allow more: `ulimit -n {FILES_MIN}`.",
         )  # fmt: skip
     running = "; python -O: assertions are off, checks of data are not" if here.optimized else ""
     files = f"{count(here.files_max)} files may be open" if here.files_max else "not looked at"
-    yield Check("this machine", "ok", "here", files + running)
+    yield Finding("this machine", "ok", "here", files + running)
 
 
 _JUDGES: Final[tuple[_Judge, ...]] = (
@@ -849,8 +747,8 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _leader,
     _elections,
     _lag,
-    _room,
-    _speed,
+    _disk_space,
+    _disk_speed,
     _journal,
     _listeners,
     _versions,
@@ -858,7 +756,8 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _clock,
     _process,
 )
-"""In the order of the list."""
+"""The doctor's own checks, in the order of the list. Each adds what was probed, and an "ok" line
+that is shown only if neither the check nor a shared rule has found anything."""
 
 
 # --- how it is shown ----------------------------------------------------------------------------
@@ -875,12 +774,12 @@ def lines(diagnosis: Diagnosis, columns_max: int) -> Iterator[Text]:
     """The list for a person, in lines of at most so many columns: a check each, advice beneath."""
     from rich.text import Text
 
-    names = max(len(each.check) for each in diagnosis.checks)
+    names = max(len(each.check) for each in diagnosis.findings)
     indent = " " * (names + 4)
-    room = max(40, columns_max - len(indent))
-    for each in diagnosis.checks:
+    width = max(40, columns_max - len(indent))
+    for each in diagnosis.findings:
         about = "" if each.subject in ("cluster", "here") else f"{each.subject}: "
-        first, *more = textwrap.wrap(fmt.visible(f"{about}{each.words}"), room) or [""]
+        first, *more = textwrap.wrap(fmt.visible(f"{about}{each.words}"), width) or [""]
         line = Text()
         line.append(f"{SIGNS[each.level]} ", _STYLES[each.level])
         line.append(f"{each.check:<{names}}  ", "bold")
@@ -888,5 +787,5 @@ def lines(diagnosis: Diagnosis, columns_max: int) -> Iterator[Text]:
         yield line
         for rest in more:
             yield Text(f"{indent}{rest}")
-        for rest in textwrap.wrap(fmt.visible(each.advice), room - 2):
+        for rest in textwrap.wrap(fmt.visible(each.advice), width - 2):
             yield Text(f"{indent}  {rest}", "dim")

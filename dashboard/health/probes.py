@@ -188,7 +188,6 @@ async def gather(
         offsets_ms={**ear.offsets_ms, **answered},
         places=tuple(places),
         here=msgspec.structs.replace(here[0], trouble=ear.trouble, unreachable=unreachable),
-        now_s=int(time.time()),
         certificate_until_s=held.holder.not_after_s,
         revoked=await revoked_voters(today, credentials, answers),
         unicast=ear.way if ear.is_unicast and ear.heard else "",
@@ -286,9 +285,8 @@ class _Ear:
         self._source: Source | None = None
 
     def _opened(self, voters: tuple[int, ...]) -> Opened:
-        timing = self._cluster.timing
-        election_ms = timing.tick_ms * timing.election_ticks_max
-        return Opened(self._since_ms, self._cluster.name, voters, election_ms, "live")
+        opened = Opened.of(self._since_ms, self._cluster, "live")
+        return msgspec.structs.replace(opened, voters=voters)
 
     def _now_ms(self) -> int:
         return self._since_ms + int((time.monotonic() - self._since_s) * 1000)

@@ -17,6 +17,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Status, VoterDigest
 from trex_paxos.dashboard import fmt
@@ -31,20 +32,9 @@ GREETED_S: Final = 3
 QUORUM_LATE_MS: Final = 400
 """A leader whose newest answer from a majority is older commits nothing: five heartbeats went
 without."""
-OFTEN_MS: Final = 60_000
-"""Restarts and changes of leader are counted over this time."""
-BOOTS_OFTEN: Final = 3
-"""A voter that restarted so many times within OFTEN_MS will soon do so again."""
 LEADERS_OFTEN: Final = 4
-"""So many new leaders within OFTEN_MS are too many: one is an event, two a failed start."""
-SYNC_SLOW_US: Final = 50_000
-"""A disk whose p99 of a sync is this slow delays commits whenever a majority needs it."""
-FREE_BYTES_LOW: Final = 256 << 20
-"""A disk with less free space is reported, and any with less than FREE_TIMES the limit below which
-its voter stops accepting."""
-FREE_TIMES: Final = 4
-CLOCK_APART_MS: Final = 1_000
-"""Wall clocks further apart are reported. They decide nothing, but logs are hard to read."""
+"""This many new leaders within ``topics.ELECTIONS_MS`` are too many. One is a normal event, and two
+can be a failed start."""
 START_S: Final = 1
 """A voter that has not run for longer may not have measured its free disk space yet."""
 
@@ -516,7 +506,7 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
             "disk_full",
             "disk full",
             f"accepts no writes: its disk is full ({fmt.size(voter.free_bytes)} free)",
-            "Free some space on that disk. The voter then continues by itself.",
+            FREE_SPACE,
         )
     elif voter.has_room is None:
         yield Cause(
@@ -562,6 +552,10 @@ def _look_at(voter: Known) -> str:
     )
 
 
+FREE_SPACE: Final = (
+    "Free some space on that disk, but delete no file of TRex. What runs there then continues by "
+    "itself."
+)
 RENEW: Final = (
     "Renew it with `trex cert renew` and copy its folder to that machine. A running process reads "
     "it by itself."
@@ -594,7 +588,6 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
     """What a voter's answer over TCP says. ``newest`` is the highest slot that any voter knows to
     be fixed; below ``free_bytes_min`` a voter accepts no writes."""
     lacks = newest - status.fixed
-    just_started = status.free_bytes == 0 and status.uptime_s <= START_S
     return Known(
         voter=status.voter,
         role=status.role,
@@ -603,7 +596,7 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
         quorum_age_ms=status.quorum_age_ms,
         hears={each.voter: each.heard_ms for each in status.peers},
         greets=status.greets and status.uptime_s > GREETED_S,
-        has_room=None if just_started else status.free_bytes >= free_bytes_min,
+        has_room=status.free_bytes >= free_bytes_min if knows_free_space(status) else None,
         free_bytes=status.free_bytes,
         behind=lacks if lacks > BEHIND_SLOTS else 0,
         certificate_left_s=certificate_left_s(status),
@@ -624,8 +617,18 @@ def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Know
     return [msgspec.structs.replace(each, revoked=each.voter in revoked) for each in known]
 
 
-def certificate_left_s(told: Status | VoterDigest) -> int | None:
-    """How long the certificate of a voter is still valid, by its own clock; None if not known."""
-    if not told.certificate_until_s or not told.time_ms:
+def knows_free_space(report: Status | VoterDigest) -> bool:
+    """Whether the voter has measured its free disk space. It reports 0 until it has."""
+    return report.free_bytes != 0 or report.uptime_s > START_S
+
+
+def certificate_left_s(report: Status | VoterDigest) -> int | None:
+    """Seconds until a voter's certificate expires, by the voter's own clock; None if unknown."""
+    if not report.certificate_until_s or not report.time_ms:
         return None
-    return told.certificate_until_s - told.time_ms // 1_000
+    return report.certificate_until_s - report.time_ms // 1_000
+
+
+def ends_soon(left_s: int) -> bool:
+    """Whether a certificate with ``left_s`` seconds left is still valid but due for renewal."""
+    return 0 < left_s < CERTIFICATE_WARN_S

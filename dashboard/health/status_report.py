@@ -9,7 +9,6 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
 from trex_paxos.dashboard.health import feature_levels, rules
@@ -116,7 +115,7 @@ def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
     """Whose certificates end soon, by the clock of each voter itself."""
     for voter, each in found.items():
         left_s = rules.certificate_left_s(each) if isinstance(each, Status) else None
-        if left_s is not None and 0 < left_s < CERTIFICATE_WARN_S:
+        if left_s is not None and rules.ends_soon(left_s):
             left = age(left_s * 1_000)
             yield f"The certificate of voter {voter} ends in {left}. {rules.RENEW}"
 

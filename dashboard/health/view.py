@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.core.maps import Map
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
 from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS, mean_interval_ms
@@ -64,6 +65,7 @@ SNAPSHOT_LINE_MS: Final = 60_000
 """At a high rate snapshots follow each other fast: one line of the log in this time is enough."""
 PAST_WHY: Final = "seen in the slots it proposed"
 """Reason of a leadership of before we watched."""
+_FREE_BYTES_MIN: Final = JournalConfig().free_bytes_min
 
 
 # --- events -----------------------------------------------------------------------------------
@@ -79,6 +81,15 @@ class Opened(msgspec.Struct, frozen=True, tag=True):
     election_ms: int
     """The longest election timeout, in milliseconds."""
     source: str
+    free_bytes_min: int = _FREE_BYTES_MIN
+    """A voter with less free disk space accepts no writes."""
+
+    @classmethod
+    def of(cls, at_ms: int, cluster: ClusterConfig, source: str) -> Opened:
+        """The event for the cluster that a cluster file describes."""
+        election_ms = cluster.timing.tick_ms * cluster.timing.election_ticks_max
+        free_bytes_min = cluster.journal.free_bytes_min
+        return cls(at_ms, cluster.name, cluster.voter_ids, election_ms, source, free_bytes_min)
 
 
 class Tipped(msgspec.Struct, frozen=True, tag=True):
@@ -293,6 +304,7 @@ class View(msgspec.Struct, frozen=True):
     cluster: str = ""
     source: str = ""
     election_ms: int = 1000
+    free_bytes_min: int = _FREE_BYTES_MIN
     voters: tuple[VoterView, ...] = ()
     """Ascending by id; those of the cluster file, until a voter says who votes today."""
     spans: tuple[Span, ...] = ()
@@ -415,6 +427,7 @@ def _opened(view: View, event: Opened) -> View:
         cluster=event.cluster,
         source=event.source,
         election_ms=max(1, event.election_ms),
+        free_bytes_min=event.free_bytes_min,
         voters=voters,
     )
 

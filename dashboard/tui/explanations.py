@@ -9,8 +9,6 @@ from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import as_markdown
 from trex_paxos.dashboard.health import rules
 from trex_paxos.dashboard.health.advice import (
-    SIGNS,
-    Finding,
     findings,
     health_of,
     heard_now,
@@ -20,6 +18,7 @@ from trex_paxos.dashboard.health.rules import (
     Health,
     listed,
 )
+from trex_paxos.dashboard.health.topics import SIGNS, Finding
 from trex_paxos.dashboard.health.view import (
     Span,
     View,

@@ -358,12 +358,6 @@ async def _following(
         raise raised
 
 
-def _opened(at_ms: int, cluster: ClusterConfig, source: str) -> Opened:
-    timing = cluster.timing
-    election_ms = timing.tick_ms * timing.election_ticks_max
-    return Opened(at_ms, cluster.name, cluster.voter_ids, election_ms, source)
-
-
 # --- live -------------------------------------------------------------------------------------
 
 
@@ -531,7 +525,7 @@ async def open_feed(
     """
     clock = _WallClock()
     inbox = _Inbox(clock.now_ms)
-    inbox.add(_opened(clock.start_ms, cluster, "live"))
+    inbox.add(Opened.of(clock.start_ms, cluster, "live"))
     tap = None if record is None else _Tap(inbox, clock)
     opened = open_listener(
         cluster,
@@ -850,7 +844,7 @@ async def open_replay(
     inbox = _Inbox(lambda: tape.now_ms)
     tape = _Tape(inbox.add, header.started_ms)
     tape.voter = header.cluster.voter_ids[0]
-    inbox.add(_opened(header.started_ms, header.cluster, recording.name))
+    inbox.add(Opened.of(header.started_ms, header.cluster, recording.name))
     opened = open_listener(
         header.cluster,
         None,

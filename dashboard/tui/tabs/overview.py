@@ -9,7 +9,7 @@ from textual.app import ComposeResult
 
 from trex_paxos.dashboard.fmt import age, count, micros, size
 from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.advice import LEVELS, SIGNS, Level
+from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog

@@ -16,6 +16,7 @@ from textual.widgets import Input, Label, Markdown
 
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.health import advice
+from trex_paxos.dashboard.health.topics import SIGNS
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations
 from trex_paxos.dashboard.tui.widgets.pane import Subject
@@ -50,11 +51,9 @@ def plain(text: str) -> str:
 
 def _explain_all(view: View) -> str:
     verdict = advice.verdict(view)
-    parts = [f"# {advice.SIGNS[verdict.level]} {verdict.state}", plain(verdict.words)]
+    parts = [f"# {SIGNS[verdict.level]} {verdict.state}", plain(verdict.words)]
     for finding in advice.findings(view):
-        words = (
-            f"**{advice.SIGNS[finding.level]} {plain(finding.subject)}**: {plain(finding.words)}"
-        )
+        words = f"**{SIGNS[finding.level]} {plain(finding.subject)}**: {plain(finding.words)}"
         parts.append(f"{words}\n\n→ {plain(finding.advice)}" if finding.advice else words)
     return "\n\n".join(parts)
 

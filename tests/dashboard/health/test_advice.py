@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 from tests.dashboard import samples
 from tests.dashboard.samples import ELECTION_MS, World, healthy_world
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, ListenerReport
-from trex_paxos.dashboard.health.advice import LEVELS, Verdict, findings, verdict
+from trex_paxos.dashboard.health.advice import Verdict, findings, verdict
+from trex_paxos.dashboard.health.topics import ELECTIONS_MS, LEVELS
 from trex_paxos.dashboard.health.view import (
     LEADER_SILENT_MS,
     VOTER_SILENT_MS,
@@ -380,6 +381,9 @@ def test_a_loop_of_restarts_and_leaders_that_come_and_go_are_told():
     told = codes(world.view, "warn", "bad")
     assert {"boot_loop", "elections"} <= told
     world.run(70_000)
+    assert codes(world.view) == {"elections"}, "restarts count for a minute, elections for ten"
+    world.rate, world.listeners = 0, {}
+    world.run(ELECTIONS_MS)
     assert not findings(world.view) and verdict(world.view).state == "healthy"
 
 

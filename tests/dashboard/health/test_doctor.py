@@ -130,7 +130,7 @@ def evidence(**changes):
 def said(found, check):
     """The lines of a check, and the exit code."""
     diagnosis = doctor.examine(found)
-    return [each for each in diagnosis.checks if each.check == check], diagnosis.exit_code
+    return [each for each in diagnosis.findings if each.check == check], diagnosis.exit_code
 
 
 ORDER = [
@@ -142,10 +142,10 @@ ORDER = [
 
 def test_all_well_is_said_of_every_check_in_order_and_exits_0():
     diagnosis = doctor.examine(evidence())
-    assert [each.check for each in diagnosis.checks] == ORDER
-    assert {each.level for each in diagnosis.checks} == {"ok"}, diagnosis.checks
+    assert [each.check for each in diagnosis.findings] == ORDER
+    assert {each.level for each in diagnosis.findings} == {"ok"}, diagnosis.findings
     assert diagnosis.exit_code == ALL_WELL
-    assert "can lose 2" in diagnosis.checks[-1].words
+    assert "can lose 2" in diagnosis.findings[-1].words
 
 
 def test_notes_do_not_spoil_the_exit_code():
@@ -181,13 +181,13 @@ def test_without_quorum_the_exit_code_is_4_though_two_voters_answer():
     assert quorum.level == "bad" and "only 2 voters answer, and 3 of 5 are needed" in quorum.words
     (leader,), _ = said(found, "leader")
     assert leader.level == "bad" and code == NO_LEADER
-    assert doctor.examine(found).checks[-1].level == "bad"
+    assert doctor.examine(found).findings[-1].level == "bad"
 
 
 def test_nobody_there_at_all_is_said_and_exits_4():
     found = evidence(view=view({}), replies=replies(without=set(VOTERS)), offsets_ms={})
     diagnosis = doctor.examine(found)
-    assert {each.check for each in diagnosis.checks} == set(ORDER)
+    assert {each.check for each in diagnosis.findings} == set(ORDER)
     assert diagnosis.exit_code == NO_LEADER
     lines, _ = said(found, "voters")
     assert (
@@ -202,7 +202,7 @@ def test_multicast_is_blamed_where_tcp_answers_and_the_stream_is_silent():
     assert line.level == "bad" and "multicast does not reach this machine" in line.words
     assert "ttl" in line.advice and "IGMP" in line.advice
     assert code == WRONG, "a leader is known over TCP"
-    verdict = doctor.examine(found).checks[-1]
+    verdict = doctor.examine(found).findings[-1]
     assert "Voter 2 leads since ballot 0.4.2" in verdict.words
 
 
@@ -386,7 +386,7 @@ def test_the_list_fits_the_columns_and_hides_no_control_character():
 
 def test_a_file_that_cannot_be_read_is_a_diagnosis_too():
     diagnosis = doctor.no_cluster("cannot read the cluster file x")
-    assert diagnosis.exit_code == WRONG and diagnosis.checks[0].words.startswith("cannot read")
+    assert diagnosis.exit_code == WRONG and diagnosis.findings[0].words.startswith("cannot read")
 
 
 async def test_work_that_hangs_is_not_waited_for(monkeypatch):
@@ -464,7 +464,7 @@ def three_tools(shown, answers):
     judged = status_report.judge(CLUSTER, found)
     diagnosis = doctor.examine(evidence(view=shown, replies=answers))
     status_says = " ".join(status_report.status_words(found, judged))
-    doctor_says = " ".join(f"{each.words}. {each.advice}" for each in diagnosis.checks)
+    doctor_says = " ".join(f"{each.words}. {each.advice}" for each in diagnosis.findings)
     dash_says = f"{advice.verdict(shown).words}. {advice.health_of(shown).advice}"
     return status_says, doctor_says, dash_says
 
@@ -535,7 +535,7 @@ def test_the_list_never_contradicts_itself_about_what_can_be_lost():
     tips = {voter: tip(voter, **(full if voter > 3 else {})) for voter in VOTERS}
     (quorum,), code = said(evidence(view=view(tips)), "quorum")
     assert quorum.level == "warn" and "can lose no more" in quorum.words and code == WRONG
-    verdict = doctor.examine(evidence(view=view(tips))).checks[-1]
+    verdict = doctor.examine(evidence(view=view(tips))).findings[-1]
     assert "can lose no more. Voters 4 and 5: disk full" in verdict.words
     assert "Only voters 4 or 5 may be stopped" in verdict.advice
 

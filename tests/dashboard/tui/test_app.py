@@ -14,6 +14,7 @@ from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, opens
 from tests.dashboard.pictures import screen_text
 from trex_paxos.dashboard.health import advice
+from trex_paxos.dashboard.health.topics import SIGNS
 from trex_paxos.dashboard.health.view import Clock, Opened, Trouble
 from trex_paxos.dashboard.tui import actions, explanations
 from trex_paxos.dashboard.tui.actions import HandOverAction, TakeSnapshot
@@ -145,7 +146,7 @@ async def test_the_verdict_is_the_first_line_with_its_sign():
             await settled(stage, pilot)
             verdict = advice.verdict(view)
             first = stage.text().splitlines()[0]
-            assert first.strip().startswith(advice.SIGNS[verdict.level])
+            assert first.strip().startswith(SIGNS[verdict.level])
             shown = " ".join(stage.app.query_one(Top).text().split())
             assert verdict.words in shown, "the verdict is never cut"
 

@@ -1,0 +1,212 @@
+"""The doctor and the dashboard judge each topic alike, on both sides of its threshold."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from tests.dashboard.health.test_doctor import (
+    CLUSTER,
+    NOW_MS,
+    VOTERS,
+    evidence,
+    status,
+    tip,
+    view,
+)
+from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+from trex_paxos.core.wire.messages import Ballot, ListenerReport
+from trex_paxos.dashboard.health import advice, doctor, rules, status_report, topics
+from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG, Place, Reply
+from trex_paxos.dashboard.health.view import Opened, Span, View, reduce
+
+MIB = 1 << 20
+LEAST = CLUSTER.journal.free_bytes_min
+WATCHED_MS = 800
+"""Long enough for the links to be known, and within the second of ``NOW_MS``."""
+NOW_S = NOW_MS // 1_000
+replace = msgspec.structs.replace
+
+
+def cluster_with(changes, *, others=None, cluster=CLUSTER, reports=()):
+    """Evidence of a cluster in which voter 3 reports ``changes``, and the rest ``others``."""
+    of = {voter: changes if voter == 3 else others or {} for voter in VOTERS}
+    opened = reduce(View(), Opened.of(NOW_MS, cluster, "live"))
+    tips = {voter: tip(voter, **of[voter]) for voter in VOTERS}
+    answers = tuple(
+        Reply(voter, status(voter, **{k: v for k, v in of[voter].items() if k != "has_room"}), 3)
+        for voter in VOTERS
+    )
+    shown = view(tips, watched_ms=WATCHED_MS, after=opened, reports=reports)
+    return evidence(cluster=cluster, view=shown, replies=answers)
+
+
+def alike(found, check):
+    """(level, subject) of what both tools find under ``check``. Fails if the tools differ."""
+    diagnosis = doctor.examine(found)
+    lines = [each for each in diagnosis.findings if each.check == check and each.level != "ok"]
+    seen = [each for each in advice.findings(found.view) if each.check == check]
+    assert [(each.level, each.subject, each.code) for each in lines] == [
+        (each.level, each.subject, each.code) for each in seen
+    ]
+    assert diagnosis.findings[-1].words.startswith(advice.verdict(found.view).words)
+    wrong = any(each.level in ("warn", "bad") for each in seen)
+    assert diagnosis.exit_code == (WRONG if wrong else ALL_WELL)
+    return [(each.level, each.subject) for each in seen]
+
+
+@pytest.mark.parametrize(
+    ("changes", "check", "level"),
+    [
+        ({"free_bytes": topics.FREE_TIMES * LEAST}, "disk room", None),
+        ({"free_bytes": topics.FREE_TIMES * LEAST - 1}, "disk room", "warn"),
+        ({"free_bytes": LEAST}, "disk room", "warn"),
+        ({"free_bytes": LEAST - 1}, "disk room", "bad"),
+        ({"free_bytes": LEAST - 1, "has_room": False}, "disk room", "bad"),
+        ({"free_bytes": 0}, "disk room", "bad"),
+        ({"fsync_p99_us": topics.SYNC_ODD_US - 1}, "disk speed", None),
+        ({"fsync_p99_us": topics.SYNC_ODD_US}, "disk speed", "warn"),
+        ({"certificate_until_s": NOW_S + CERTIFICATE_WARN_S}, "certificates", None),
+        ({"certificate_until_s": NOW_S + CERTIFICATE_WARN_S - 1}, "certificates", "warn"),
+        ({"certificate_until_s": NOW_S + 1}, "certificates", "warn"),
+        ({"certificate_until_s": NOW_S}, "certificates", "bad"),
+    ],
+)
+def test_what_a_voter_reports_is_judged_alike(changes, check, level):
+    found = cluster_with(changes)
+    assert alike(found, check) == ([(level, "voter 3")] if level else [])
+    over_tcp = doctor.examine(replace(found, view=view({}, watched_ms=WATCHED_MS))).findings
+    assert [each.level for each in over_tcp if each.check == check] == [level or "ok"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "others_us", "slow"),
+    [
+        ({"fsync_p99_us": topics.SYNC_SLOW_US - 1}, 10_000, False),
+        ({"fsync_p99_us": topics.SYNC_SLOW_US}, 10_000, True),
+        ({"fsync_p50_us": topics.SYNC_SLOW_US, "fsync_p99_us": 0}, 10_000, True),
+        ({"fsync_p99_us": 29_999}, 3_000, False),
+        ({"fsync_p99_us": 30_000}, 3_000, True),
+    ],
+)
+def test_a_disk_is_slow_by_itself_or_compared_with_the_others(changes, others_us, slow):
+    found = cluster_with(changes, others={"fsync_p99_us": others_us})
+    assert alike(found, "disk speed") == ([("warn", "voter 3")] if slow else [])
+
+
+@pytest.mark.parametrize(
+    ("least", "free_bytes", "level"),
+    [
+        (1024 * MIB, 4096 * MIB, None),
+        (1024 * MIB, 4096 * MIB - 1, "warn"),
+        (MIB, topics.FREE_BYTES_LOW, None),
+        (MIB, topics.FREE_BYTES_LOW - 1, "note"),
+    ],
+)
+def test_disk_space_is_judged_by_the_limit_in_the_cluster_file(least, free_bytes, level):
+    cluster = replace(CLUSTER, journal=replace(CLUSTER.journal, free_bytes_min=least))
+    found = cluster_with({"free_bytes": free_bytes}, cluster=cluster)
+    assert alike(found, "disk room") == ([(level, "voter 3")] if level else [])
+
+
+@pytest.mark.parametrize(
+    ("oldest_ms", "often"), [(topics.ELECTIONS_MS, True), (topics.ELECTIONS_MS + 1, False)]
+)
+def test_changes_of_leader_are_counted_over_the_same_time(oldest_ms, often):
+    found = cluster_with({})
+    now_ms = found.view.now_ms
+    ages_ms = (oldest_ms, 400_000, 200_000)  # the present leader is the fourth
+    earlier = [
+        Span(1, "leader", Ballot(0, number, 1), now_ms - age_ms, now_ms - age_ms + 1_000, "")
+        for number, age_ms in enumerate(ages_ms, 1)
+    ]
+    found = replace(found, view=replace(found.view, spans=(*earlier, *found.view.spans)))
+    assert alike(found, "elections") == ([("warn", "cluster")] if often else [])
+    assert advice.verdict(found.view).state == ("degraded" if often else "healthy")
+
+
+@pytest.mark.parametrize(
+    ("others_ms", "third_ms", "subjects"),
+    [
+        (0, topics.CLOCK_APART_MS, []),
+        (0, topics.CLOCK_APART_MS + 1, ["voter 3"]),
+        (0, -topics.CLOCK_APART_MS - 1, ["voter 3"]),
+        (topics.CLOCK_APART_MS, topics.CLOCK_APART_MS, []),
+        (topics.CLOCK_APART_MS + 1, topics.CLOCK_APART_MS + 1, ["here"]),
+        (900, -500, ["voter 3"]),
+        (900, 1_500, ["voter 3"]),
+        (5_000, 0, ["here", "voter 3"]),
+    ],
+)
+def test_the_same_clocks_are_named(others_ms, third_ms, subjects):
+    found = cluster_with({})
+    offsets_ms = dict.fromkeys(VOTERS, others_ms) | {3: third_ms}
+    voters = []
+    for each in found.view.voters:
+        digest = replace(each.digest, time_ms=each.heard_ms + offsets_ms[each.voter])
+        voters.append(replace(each, tip=replace(each.tip, digest=digest)))
+    found = replace(found, view=replace(found.view, voters=tuple(voters)), offsets_ms=offsets_ms)
+    assert alike(found, "clock") == [("note", subject) for subject in subjects]
+
+
+@pytest.mark.parametrize(
+    ("voter", "listener", "state"),
+    [("1.0", "1.0", "healthy"), ("1.0", "0.9", "healthy"), ("0.9", "1.0", "degraded")],
+)
+def test_versions_of_voters_and_listeners_are_compared(voter, listener, state):
+    report = ListenerReport("cache-1", 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, listener)
+    found = cluster_with({"version": voter}, reports=[report])
+    assert alike(found, "versions") == ([] if voter == listener else [("note", "cluster")])
+    assert advice.verdict(found.view).state == state
+
+
+@pytest.mark.parametrize("ahead_ms", [-5_000, 5_000])
+def test_a_certificate_is_judged_by_the_later_of_the_two_clocks(ahead_ms):
+    until_s = max(NOW_MS, NOW_MS + ahead_ms) // 1_000
+    report = status(3, time_ms=NOW_MS + ahead_ms, certificate_until_s=until_s)
+    facts = replace(advice.facts_from(View(now_ms=NOW_MS)), reports={3: report})
+    assert [each.code for each in topics.findings(facts)] == ["certificate_ended"]
+
+
+@pytest.mark.parametrize("left_s", [CERTIFICATE_WARN_S - 1, CERTIFICATE_WARN_S])
+def test_the_status_warns_of_a_certificate_when_the_others_do(left_s):
+    found = cluster_with({"certificate_until_s": NOW_S + left_s})
+    words = status_report.status_words(found.statuses, status_report.judge(CLUSTER, found.statuses))
+    assert any(rules.RENEW in each for each in words) == bool(alike(found, "certificates"))
+
+
+def test_the_doctor_applies_the_same_rules_to_this_machine():
+    found = evidence(
+        places=(Place("here", "/data", LEAST, 150, 900),), certificate_until_s=NOW_S + 86_400
+    )
+    lines = [each for each in doctor.examine(found).findings[:-1] if each.level != "ok"]
+    assert [(each.code, each.level, each.subject) for each in lines] == [
+        ("disk_low", "warn", "here"),
+        ("certificate_ends", "warn", "here"),
+    ]
+    assert lines[0].words.startswith("this machine has only 64.0 MiB free in /data")
+
+
+def test_the_alerts_have_the_same_thresholds():
+    alerts = (Path(__file__).parents[3] / "deploy/prometheus/alerts.yml").read_text()
+    for expression in (
+        f"changes_total[{topics.ELECTIONS_MS // 60_000}m]) > {rules.LEADERS_OFTEN - 1}\n",
+        f"trex_disk_free_bytes < {topics.FREE_TIMES} * trex_disk_free_min_bytes\n",
+        f"fsync_seconds_bucket[5m])) > {topics.SYNC_SLOW_US / 1e6}\n",
+        f"- time() < {CERTIFICATE_WARN_S // 86_400} * 86400\n",
+    ):
+        assert expression in alerts
+
+
+def test_the_status_loads_nothing_of_the_doctor_or_the_dashboard():
+    code = (
+        "import sys; from trex_paxos.dashboard.health import revoked, status_report;"
+        "print(*sys.modules)"
+    )
+    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    health = {f"trex_paxos.dashboard.health.{each}" for each in ("doctor", "topics", "view")}
+    assert not set(ran.stdout.split()) & {*health, "textual", "duckdb"}
