@@ -275,7 +275,7 @@ def _live(
 def _replayed(
     recording: Path, place: Path, speed: float, at_s: float
 ) -> Callable[[], AbstractAsyncContextManager[Feed]]:
-    from trex_paxos.dashboard.tui.feed import open_replay
+    from trex_paxos.dashboard.tui.replay import open_replay
 
     at_ms = round(min(at_s, 1e12) * 1000)
     return lambda: open_replay(recording, directory=place, speed=speed, at_ms=at_ms)

@@ -11,7 +11,7 @@ from pathlib import Path
 import anyio
 
 from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import open_replay
+from trex_paxos.dashboard.tui.replay import open_replay
 
 HERE = Path(__file__).parent
 PLACE = HERE.parent.parent / "docs" / "screenshots"

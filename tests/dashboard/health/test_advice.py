@@ -29,7 +29,7 @@ from trex_paxos.dashboard.health.view import (
     reduce,
 )
 from trex_paxos.dashboard.tui import explanations
-from trex_paxos.dashboard.tui.feed import open_replay
+from trex_paxos.dashboard.tui.replay import open_replay
 
 RUNS = Path(__file__).parents[1] / "recordings"
 SLOW = settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))

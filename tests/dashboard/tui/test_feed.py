@@ -55,7 +55,7 @@ from trex_paxos.dashboard.health.view import (
 )
 from trex_paxos.dashboard.tui import feed as feeds
 from trex_paxos.dashboard.tui import recording as recordings
-from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, open_feed, open_replay
+from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, open_feed
 from trex_paxos.dashboard.tui.main import default_name
 from trex_paxos.dashboard.tui.recording import (
     EventFrame,
@@ -64,6 +64,7 @@ from trex_paxos.dashboard.tui.recording import (
     Recording,
     RecordingError,
 )
+from trex_paxos.dashboard.tui.replay import GRID_MS, SPEED_MAX, open_replay
 from trex_paxos.listeners.source.network import SourceError
 
 DEADLINE_S = 90
@@ -281,7 +282,7 @@ async def test_an_error_of_the_block_leaves_as_it_is(backbone, tmp_path):
 
 def test_what_nobody_takes_is_bounded_and_no_slot_is_lost():
     now = 0
-    inbox = feeds._Inbox(lambda: now)
+    inbox = feeds.Inbox(lambda: now)
     slot = 0
     for now in range(60_000):
         voter = now % 5 + 1
@@ -374,7 +375,7 @@ async def test_an_event_that_was_written_late_is_told_when_it_was_written(tmp_pa
     path, started_ms, late_ms = tmp_path / "r", 1_000_000, 5
     recorder = Recorder(path, Header("1", make_cluster(), "dash", started_ms))
     for number in range(1, 8):
-        event = Followed(started_ms + number * (feeds.GRID_MS - 1), 0, 0, 0, True, 0, {})
+        event = Followed(started_ms + number * (GRID_MS - 1), 0, 0, 0, True, 0, {})
         recorder.add(EventFrame(event.at_ms - started_ms + late_ms, event))
     recorder.end(3_000)
     await recorder.run()
@@ -410,7 +411,7 @@ async def test_a_replay_can_be_paused_hurried_and_ends_by_itself(backbone, tmp_p
         held = [event.at_ms for event in events]
         assert held == sorted(held)
         feed.speed = 1e9
-        assert feed.speed == feeds.SPEED_MAX
+        assert feed.speed == SPEED_MAX
         events += await until(feed, lambda seen: bool(of(seen, Did)))
         assert feed.speed == 0 and feed.progress[0] == feed.progress[1]
         assert feed.listener.applied == backbone.tip

@@ -12,7 +12,7 @@ import pytest
 
 from tests.dashboard.pictures import assert_picture
 from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import open_replay
+from trex_paxos.dashboard.tui.replay import open_replay
 
 RECORDINGS = Path(__file__).parents[1] / "recordings"
 

@@ -27,7 +27,7 @@ from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations, sql_text
 from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import open_replay
+from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.dashboard.tui.sql_text import (
     History,
     Schema,

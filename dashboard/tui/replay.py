@@ -1,0 +1,403 @@
+"""Replay of a recording, as a feed for the dashboard.
+
+A replay runs a real listener whose network is the recording, so the state, the ring and the SQL
+tables are as they were when it was recorded. The file format is in ``recording``.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Final
+
+import anyio
+import anyio.abc
+import anyio.to_thread
+import msgspec
+
+from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.state import state_from
+from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, read_header
+from trex_paxos.core.stream.learner import LearnerConfig
+from trex_paxos.core.wire.messages import (
+    CHAIN_BYTES,
+    NO_BALLOT,
+    VOTER_ID_MAX,
+    ListenerReport,
+    RepairRequest,
+    SnapshotOffer,
+    StreamRun,
+)
+from trex_paxos.dashboard.health.view import (
+    Clock,
+    Did,
+    Event,
+    Opened,
+)
+from trex_paxos.dashboard.tui.feed import Feed, Inbox, following
+from trex_paxos.dashboard.tui.recording import (
+    EndFrame,
+    EventFrame,
+    Frame,
+    Recording,
+    RecordingError,
+    ReportFrame,
+    RunFrame,
+    SnapshotFrame,
+    TipFrame,
+)
+from trex_paxos.listeners.listener import Listener, ListenerStoppedError, open_listener
+from trex_paxos.listeners.replica import STORE_FILE, ListenerOptions
+from trex_paxos.listeners.source.catchup import CatchupAnswer
+from trex_paxos.listeners.source.network import Heard
+from trex_paxos.listeners.source.relay import Revoked
+from trex_paxos.listeners.store.database import Store
+from trex_paxos.runtime.aio.waker import Waker
+
+GRID_MS: Final = 250
+"""What a replay delivers is told as of multiples of so many recorded milliseconds."""
+TICK_S: Final = 0.05
+"""So often a replay that runs moves on, in seconds."""
+STEP_S_MAX: Final = 0.5
+"""A replay that cannot keep up becomes slower instead of jumping further than this."""
+FRAMES_MAX: Final = 512
+"""Most frames handed to the replaying listener at once."""
+JUMP_DEADLINE_S: Final = 120.0
+"""Longest a recorded snapshot may take to be installed, in seconds."""
+SPEED_MAX: Final = 1_000.0
+
+
+class _Tape:
+    """A network that is a recording: the listener takes from it what the player puts there.
+    ``now_ms`` is the time of what was taken last."""
+
+    def __init__(self, inbox: Callable[[Event], None], now_ms: int) -> None:
+        self.now_ms = now_ms
+        self.closed = False
+        self._tell = inbox
+        self._queue: deque[tuple[int, Heard | Event]] = deque()
+        self._idle = anyio.Event()
+        self._waker = Waker()
+        self._offer: tuple[SnapshotOffer, bytes] | None = None
+        self._offered = anyio.Event()
+
+    # -- the player's side --
+
+    def put(self, at_ms: int, what: Heard | Event) -> None:
+        """Something that came at ``at_ms``."""
+        self._queue.append((at_ms, what))
+
+    async def settle(self, at_ms: int) -> None:
+        """Wait until all that was put is taken and applied; it is ``at_ms`` then. Raises
+        :class:`ListenerStoppedError` if the listener does not take any more."""
+        if not self.closed and self._queue:
+            self._idle = anyio.Event()
+            self.wake()
+            await self._idle.wait()
+        if self.closed:
+            raise ListenerStoppedError("the listener of the replay has stopped")
+        self.now_ms = max(self.now_ms, at_ms)
+
+    def offer(self, slot: int, chain: bytes, data: bytes) -> None:
+        """Answer the next question for entries with this snapshot, and have it asked."""
+        digest = hashlib.blake2b(data, digest_size=32).digest()
+        self._offer = SnapshotOffer(slot, chain, len(data), digest), data
+        self._offered.set()
+        # A piece from beyond the gap: it is never delivered, but makes the listener catch up.
+        piece = StreamRun(NO_BALLOT, slot, bytes(CHAIN_BYTES), (b"",), slot, chain)
+        self.put(self.now_ms, (self.voter, piece))
+
+    voter = 1
+    """Any voter of the cluster."""
+    instance = VOTER_ID_MAX + 1
+    helps = ""
+
+    def withdraw(self) -> None:
+        """The snapshot is installed."""
+        self._offer = None
+        self._offered = anyio.Event()
+
+    # -- the listener's side: Network, Stream, Archives --
+
+    def stream(self, counters: Counter[str]) -> _Tape:
+        """Itself."""
+        del counters
+        return self
+
+    def archives(self, counters: Counter[str], revoked: Revoked) -> _Tape:
+        """Itself."""
+        del counters, revoked
+        return self
+
+    async def help(self, revoked: Revoked) -> None:
+        """Nobody is there to be helped."""
+
+    async def wait(self, until_s: float | None) -> None:
+        """Wait until something is put, or woken, or ``until_s``."""
+        if not (self._waker.woken or self._queue):
+            self._idle.set()
+        await self._waker.wait(until_s, is_ready=bool(self._queue))
+
+    def take(self) -> Heard | None:
+        """The next message; what else was recorded on the way goes to the inbox."""
+        while self._queue:
+            at_ms, what = self._queue.popleft()
+            self.now_ms = max(self.now_ms, at_ms)
+            if isinstance(what, tuple):
+                return what
+            self._tell(what)
+        return None
+
+    def wake(self) -> None:
+        """End the current or the next wait."""
+        self._waker.wake()
+
+    def done(self, slot: int) -> None:
+        """A recording holds only what was proven."""
+
+    def begin(self, slot: int, chain: bytes) -> None:
+        """A recording does not contradict itself."""
+
+    def delivered(self, run: FixedRun) -> None:
+        """Nobody is there to be helped."""
+
+    def request(self, wanted: RepairRequest) -> None:
+        """Nobody is there to ask: what was repaired is in the recording."""
+
+    def report(self, report: ListenerReport) -> None:
+        """Nobody is there to hear."""
+
+    def close(self) -> None:
+        """The listener ends."""
+        self.closed = True
+        self._idle.set()
+
+    async def entries(self, helper: int, first: int) -> CatchupAnswer:
+        """Entries come of themselves; a snapshot, once it was recorded."""
+        del helper
+        while self._offer is None or self._offer[0].slot < first:
+            await self._offered.wait()
+        return self._offer[0]
+
+    async def snapshot(self, offer: SnapshotOffer, voters: Sequence[int]) -> bytes:
+        """The recorded snapshot."""
+        del offer, voters
+        assert self._offer is not None
+        return self._offer[1]
+
+    async def aclose(self) -> None:
+        """Nothing to close."""
+
+
+class _Replay:
+    """A recording, at the speed asked for."""
+
+    def __init__(
+        self,
+        recording: Recording,
+        frames: Iterator[Frame],
+        listener: Listener,
+        tape: _Tape,
+        inbox: Inbox,
+    ) -> None:
+        self.cluster = recording.header.cluster
+        self.source = recording.path.name
+        self.listener = listener
+        self._recording = recording
+        self._tape = tape
+        self._inbox = inbox
+        self._frames = frames
+        self._next = next(frames, None)
+        self._reached_ms = 0
+        self._delivered = listener.applied
+        self._speed = 0.0
+        self._over = False
+        self._turned = anyio.Event()
+        self._since_s = 0.0
+
+    @property
+    def speed(self) -> float:
+        """Times real time."""
+        return self._speed
+
+    @speed.setter
+    def speed(self, value: float) -> None:
+        if not self._over:
+            self._speed = min(max(0.0, value), SPEED_MAX)
+            self._turned.set()
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """(played, whole), in milliseconds."""
+        return self._reached_ms, self._recording.duration_ms
+
+    def take(self) -> tuple[Event, ...]:
+        """The events since the last call."""
+        self._inbox.look(self.listener)
+        return (*self._inbox.take(), Clock(self._tape.now_ms))
+
+    async def run(self) -> None:
+        """Play on, as fast as :attr:`speed` says."""
+        self._since_s = anyio.current_time()
+        try:
+            while not self._over:
+                if self._speed <= 0:
+                    await self._turn()
+                    self._since_s = anyio.current_time()
+                    continue
+                with anyio.move_on_after(TICK_S):
+                    await self._turn()
+                now_s = anyio.current_time()
+                step_ms = min(now_s - self._since_s, STEP_S_MAX) * 1000 * self._speed
+                self._since_s = now_s
+                await self.play(self._reached_ms + max(1, round(step_ms)))
+        except (RecordingError, SnapshotError, ListenerStoppedError, TimeoutError) as error:
+            self._over, self._speed = True, 0.0
+            self._inbox.trouble("replay", str(error))
+
+    async def _turn(self) -> None:
+        """Wait until the speed is turned."""
+        await self._turned.wait()
+        self._turned = anyio.Event()
+
+    async def play(self, to_ms: int) -> None:
+        """Play on to ``to_ms`` at once: when it returns, all of it is applied.
+
+        Raises :class:`RecordingError` if the recording does not fit together.
+        """
+        to_ms = min(to_ms, self._recording.duration_ms)
+        grid_ms = (self._reached_ms // GRID_MS + 1) * GRID_MS
+        waiting = 0
+        while self._next is not None and self._next.at_ms <= to_ms:
+            frame = self._next
+            while frame.at_ms >= grid_ms:
+                await self._settle(grid_ms)
+                grid_ms += GRID_MS
+                waiting = 0
+            await self._put(frame)
+            self._next = next(self._frames, None)
+            waiting += 1
+            if waiting >= FRAMES_MAX:
+                await self._tape.settle(self._start_ms + frame.at_ms)
+                waiting = 0
+        await self._settle(to_ms)
+        if to_ms >= self._recording.duration_ms and not self._over:
+            self._over, self._speed = True, 0.0
+            words = "the recording ends here"
+            if self._recording.cut_off:
+                words += ": it was cut off while it was recorded"
+            self._inbox.add(Did(self._tape.now_ms, not self._recording.cut_off, words))
+
+    @property
+    def _start_ms(self) -> int:
+        return self._recording.header.started_ms
+
+    async def _settle(self, at_ms: int) -> None:
+        """All before ``at_ms`` is applied and made events."""
+        await self._tape.settle(self._start_ms + at_ms)
+        if self.listener.applied < self._delivered:
+            raise RecordingError(
+                f"{self._recording.path} does not fit together: slot {self.listener.applied + 1}"
+                " does not follow from the one before"
+            )
+        self._inbox.look(self.listener)
+        self._inbox.add(Clock(self._tape.now_ms))  # what silence means is told when it was so
+        self._reached_ms = at_ms
+
+    async def _put(self, frame: Frame) -> None:
+        at_ms = self._start_ms + frame.at_ms
+        tape = self._tape
+        match frame:
+            case RunFrame(first=first, chain_before=chain, values=values):
+                # Only what was delivered is known: it is its own tip.
+                last = first + len(values) - 1
+                tape.put(at_ms, (tape.voter, StreamRun(NO_BALLOT, first, chain, values, last, b"")))
+                self._delivered = max(self._delivered, last)
+            case TipFrame(voter=voter, tip=tip):
+                tape.put(at_ms, (voter, tip))
+            case ReportFrame(report=report):
+                tape.put(at_ms, (0, report))
+            case EventFrame(event=event):
+                # At the frame's time, as all else: that is later than the event's own, and a grid
+                # of times may lie between.
+                tape.put(at_ms, msgspec.structs.replace(event, at_ms=at_ms))
+            case SnapshotFrame(from_slot=from_slot, slot=slot, data=data):
+                if from_slot >= 0:
+                    await tape.settle(at_ms)
+                    _, chain = read_header(data)
+                    tape.offer(slot, chain, data)
+                    tape.wake()
+                    await self.listener.wait_applied(slot, JUMP_DEADLINE_S)
+                    tape.withdraw()
+                    self._delivered = slot
+            case EndFrame():
+                pass
+
+
+@asynccontextmanager
+async def open_replay(
+    recording: Path, *, directory: Path, speed: float = 1.0, at_ms: int = 0
+) -> AsyncIterator[Feed]:
+    """Play a recording: up to ``at_ms`` (milliseconds from its start) at once, all of it applied
+    and stored when this opens; then on at ``speed``. ``directory`` must not hold a store yet.
+
+    Raises :class:`~dashboard.tui.recording.RecordingError` if it cannot be read, ``ConfigError``
+    and ``StoreError`` as :func:`open_feed`.
+    """
+    read = await anyio.to_thread.run_sync(Recording, recording)
+    header = read.header
+    if (directory / STORE_FILE).exists():
+        raise ConfigError(
+            f"{directory} holds the store of a listener: a replay needs a directory of its own"
+        )
+    await anyio.to_thread.run_sync(_prepare, read, directory)
+    tape: _Tape
+    inbox = Inbox(lambda: tape.now_ms)
+    tape = _Tape(inbox.add, header.started_ms)
+    tape.voter = header.cluster.voter_ids[0]
+    inbox.add(Opened.of(header.started_ms, header.cluster, recording.name))
+    opened = open_listener(
+        header.cluster,
+        None,
+        name=header.listener,
+        directory=directory,
+        seed=0,
+        network=tape,
+        observer=inbox,
+        options=ListenerOptions(learner=LearnerConfig("", (), far_behind_slots=0)),
+    )
+    with closing(read.frames()) as frames:
+        async with following(opened, inbox) as (listener, tasks):
+            feed = _Replay(read, frames, listener, tape, inbox)
+            try:
+                await feed.play(at_ms)
+            except (SnapshotError, ListenerStoppedError, TimeoutError) as error:
+                raise RecordingError(f"{recording} cannot be played: {error}") from error
+            if listener.applied:
+                await listener.wait_stored(listener.applied, JUMP_DEADLINE_S)
+            feed.speed = speed
+            tasks.start_soon(feed.run)
+            yield feed
+
+
+def _prepare(recording: Recording, directory: Path) -> None:
+    """Make the store that the recorded listener began with. Raises :class:`RecordingError`."""
+    with closing(recording.frames()) as frames:
+        first = next((each for each in frames if isinstance(each, SnapshotFrame | RunFrame)), None)
+    if not isinstance(first, SnapshotFrame) or first.from_slot >= 0:
+        return
+    header = recording.header
+    try:
+        held = decode_snapshot(first.data)
+        metadata = state_from(held.machine)
+    except (SnapshotError, ValueError, msgspec.MsgspecError) as error:
+        raise RecordingError(f"{recording.path} is damaged: its first state: {error}") from error
+    store = Store.open(directory / STORE_FILE, header.cluster.cluster_id_bytes, header.listener)
+    try:
+        store.reset(held.slot, held.chain, held.genesis, held.sessions, metadata, held.eras)
+    finally:
+        store.close()
