@@ -19,23 +19,22 @@ from textual.geometry import Region, Size
 from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
-from textual.widgets import Input
 
 from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS, mean_interval_ms
 from trex_paxos.dashboard.fmt import age, count, plural
 from trex_paxos.dashboard.health.view import ListenerView, View
 from trex_paxos.dashboard.tui.feed import Feed
-from trex_paxos.dashboard.tui.widgets.filter_input import Ask
+from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, look, wrap
-from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
+from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.rows import (
     GUTTER,
     Cell,
     Column,
     RowTable,
-    cursor_style,
     line_of,
 )
+from trex_paxos.dashboard.tui.widgets.table import cursor_style
 
 Key: TypeAlias = tuple[str, int]
 """A listener: (name, instance)."""
@@ -120,10 +119,6 @@ COLUMNS: Final = (
     Column("stored", "stored", 9, rank=8, right=True, grows=4),
 )
 
-ORDERS: Final = ("lag", "name", "repairs", "version", "heard")
-"""What ``o`` goes through."""
-_ASCENDING: Final = ("name", "version")
-
 
 def ordered(
     listeners: Mapping[Key, ListenerView],
@@ -132,7 +127,7 @@ def ordered(
     *,
     reverse: bool = False,
 ) -> list[Key]:
-    """The keys of ``standings``, by ``order``, one of ORDERS: the worst, the most or the longest
+    """The keys of ``standings``, by ``order``, a column of the tab's ORDERS: the worst, the most or the longest
     first, names and versions from A to Z; ``reverse`` turns it round."""
 
     def rank(key: Key) -> tuple[Any, ...]:
@@ -287,10 +282,13 @@ class HeatMap(ScrollView, can_focus=True):
         return Strip(segments).adjust_cell_length(width, base)
 
 
-class ListenersPane(Pane):
+class ListenersPane(ListPane):
     """How every follower of the stream is doing."""
 
     TITLE = "Listeners"
+    ORDERS = ("lag", "name", "repairs", "version", "heard")
+    ASCENDING = ("name", "version")
+    ORDER_ALIASES: ClassVar[dict[str, str]] = {"state": "lag"}
     HELP = """\
 A **listener** follows the stream of fixed slots. It never votes, and it can never slow a commit:
 what it misses, it repairs by itself. This tab shows what each one last said of itself.
@@ -339,10 +337,9 @@ One character for each listener, in order of name, so that each keeps its place:
     ]
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
-        super().__init__(id=id)
+        super().__init__("names that begin with…", id=id)
         self._table: Final[RowTable[Key]] = RowTable(COLUMNS)
         self._map: Final = HeatMap()
-        self._filter: Final = Ask("names that begin with…")
         self._summary: Final = Lines(classes="summary")
         self._detail: Final = Lines(classes="detail")
         self._view = View()
@@ -352,8 +349,6 @@ One character for each listener, in order of name, so that each keeps its place:
         """The name of the dashboard's own."""
         self._version = ""
         """What most run."""
-        self._order = "lag"
-        self._reverse = False
         self._chosen: bool | None = None
         """Whether the operator wants the map; None: by their number."""
         self._mapped = False
@@ -419,8 +414,7 @@ One character for each listener, in order of name, so that each keeps its place:
             self._map.show(sorted(self._standings), self._standings)
         else:
             order = ordered(view.listeners, self._standings, self._order, reverse=self._reverse)
-            descending = (self._order not in _ASCENDING) != self._reverse
-            self._table.show(order, self._cells, order=(self._order, descending))
+            self._table.show(order, self._cells, order=self._sorted_by)
         self._tell_detail()
 
     def _swap(self, *, mapped: bool) -> None:
@@ -572,51 +566,16 @@ One character for each listener, in order of name, so that each keeps its place:
     def _moved(self) -> None:
         self._tell_detail()
 
-    @on(RowTable.HeaderClicked)
-    def _header_clicked(self, event: RowTable.HeaderClicked) -> None:
-        name = "lag" if event.name == "state" else event.name
-        if name == self._order:
-            self._reverse = not self._reverse
-        elif name in ORDERS:
-            self._order, self._reverse = name, False
-        self._draw()
-
     def action_map(self) -> None:
         """Map instead of table, or back."""
         self._chosen = not self._mapped
         self._draw()
-
-    def action_sort(self) -> None:
-        """Sort by the next of ORDERS."""
-        self._order = ORDERS[(ORDERS.index(self._order) + 1) % len(ORDERS)]
-        self._reverse = False
-        self._draw()
-
-    def action_reverse(self) -> None:
-        """Turn the order round."""
-        self._reverse = not self._reverse
-        self._draw()
-
-    def action_filter(self) -> None:
-        """Ask for the beginning of names."""
-        self._filter.ask()
 
     def action_unfilter(self) -> None:
         """All names again."""
         self._filter.forget()
         self._focus_list()
         self._draw()
-
-    @on(Input.Changed)
-    def _filter_changed(self, event: Input.Changed) -> None:
-        event.stop()
-        self._draw()
-
-    @on(Input.Submitted)
-    def _filter_done(self, event: Input.Submitted) -> None:
-        event.stop()
-        self._filter.settle()
-        self._focus_list()
 
     def _focus_list(self) -> None:
         (self._map if self._mapped else self._table).focus()

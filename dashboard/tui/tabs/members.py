@@ -32,9 +32,10 @@ from trex_paxos.dashboard.tui.placement import (
     share,
     token_text,
 )
+from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
 from trex_paxos.dashboard.tui.widgets.filter_input import Ask
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, width_of, wrap
-from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
+from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import RingPicture, legend
 from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable, line_of
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -69,12 +70,10 @@ COLUMNS: Final = (
     Column("address", "address", 15, rank=3, grows=12),
     Column("since", "since slot", 10, rank=8, right=True),
 )
-ORDERS: Final = ("share", "id", "state")
-"""What ``o`` goes through."""
 
 
 def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
-    """The ids of the members that begin with ``prefix``, by ``order``, one of ORDERS: the largest
+    """The ids of the members that begin with ``prefix``, by ``order``, a column of the tab's ORDERS: the largest
     share first, ids from A to Z, what is not up first; ``reverse`` turns it round."""
     members = placement.state.members
     ids: Sequence[str] = placement.by_share
@@ -88,10 +87,12 @@ def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) ->
     return ids[::-1] if reverse else ids
 
 
-class MembersPane(Pane):
+class MembersPane(ListPane):
     """Members, the ring that they make, and what moves on it."""
 
     TITLE = "Members"
+    ORDERS = ("share", "id", "state")
+    ASCENDING = ("id", "state")
     HELP = """\
 A **member** is a node that the cluster's metadata knows: an id, perhaps an address and a zone, a
 weight, a state. The **ring** says which member keeps which data. Every listener derives the same
@@ -145,14 +146,13 @@ the band selects its owner.
     ]
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
-        super().__init__(id=id)
+        super().__init__("ids that begin with…", id=id)
         self._table: Final[RowTable[str]] = RowTable(COLUMNS)
         self._picture: Final = RingPicture()
         self._legend: Final = Lines(classes="legend")
         self._moves: Final = Lines(classes="moves")
         self._summary: Final = Lines(classes="summary")
         self._detail: Final = Lines(classes="detail")
-        self._filter: Final = Ask("ids that begin with…")
         self._key: Final = Ask("a key: who owns it?")
         self._left: Final = Vertical(
             self._picture, self._legend, self._moves, classes="members-left"
@@ -164,8 +164,6 @@ the band selects its owner.
         self._thread: Final = Workers("trex-placement")
         self._next_s = 0.0
         """Monotonic: not before is another placement worked out."""
-        self._order = "share"
-        self._reverse = False
         self._rows: Sequence[str] = ()
         self._ordered_of: RingLayout | None = None
         self._ordered_as: tuple[object, ...] = ()
@@ -237,8 +235,7 @@ the band selects its owner.
             self._rows = ordered(
                 self._placement, self._order, self._filter.value, reverse=self._reverse
             )
-        descending = (self._order == "share") != self._reverse
-        self._table.show(self._rows, self._cells, order=(self._order, descending))
+        self._table.show(self._rows, self._cells, order=self._sorted_by)
 
     def _cells(self, name: str) -> tuple[Cell, ...]:
         member = self._placement.state.members.get(name)
@@ -418,14 +415,6 @@ the band selects its owner.
         self._draw_picture()
         self._tell_detail()
 
-    @on(RowTable.HeaderClicked)
-    def _header_clicked(self, event: RowTable.HeaderClicked) -> None:
-        if event.name == self._order:
-            self._reverse = not self._reverse
-        elif event.name in ORDERS:
-            self._order, self._reverse = event.name, False
-        self._draw()
-
     @on(RingPicture.Picked)
     def _picked(self, event: RingPicture.Picked) -> None:
         self._table.select(event.member)
@@ -434,21 +423,6 @@ the band selects its owner.
         """Other words fit now."""
         self.set_class(self.size.width >= ROOMY_COLUMNS, "-roomy")
         self.call_after_refresh(self._draw)
-
-    def action_sort(self) -> None:
-        """Sort by the next of ORDERS."""
-        self._order = ORDERS[(ORDERS.index(self._order) + 1) % len(ORDERS)]
-        self._reverse = False
-        self._draw()
-
-    def action_reverse(self) -> None:
-        """Turn the order round."""
-        self._reverse = not self._reverse
-        self._draw()
-
-    def action_filter(self) -> None:
-        """Ask for the beginning of ids."""
-        self._filter.ask()
 
     def action_key(self) -> None:
         """Ask for a key."""
@@ -470,18 +444,11 @@ the band selects its owner.
         self._draw()
 
     @on(Input.Changed)
-    def _typed(self, event: Input.Changed) -> None:
-        event.stop()
+    def _key_changed(self, event: Input.Changed) -> None:
         if event.input is self._key:
             self._tell_detail()
-        else:
-            self._draw()
 
-    @on(Input.Submitted)
-    def _typed_all(self, event: Input.Submitted) -> None:
-        event.stop()
-        if event.input is self._filter:
-            self._filter.settle()
+    def _focus_list(self) -> None:
         self._table.focus()
 
 

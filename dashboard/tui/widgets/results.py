@@ -12,14 +12,13 @@ from rich.cells import cell_len
 from rich.segment import Segment
 from textual import events
 from textual.binding import Binding, BindingType
-from textual.geometry import Region, Size
-from textual.message import Message
-from textual.scroll_view import ScrollView
+from textual.geometry import Size
 from textual.strip import Strip
 
 from trex_paxos.dashboard.tui.sql_text import one_line
 from trex_paxos.dashboard.tui.widgets.lines import look
-from trex_paxos.dashboard.tui.widgets.rows import cursor_style, fitted
+from trex_paxos.dashboard.tui.widgets.rows import fitted
+from trex_paxos.dashboard.tui.widgets.table import Table, cursor_style
 from trex_paxos.listeners.sql.queries import QueryResult
 
 CELL_COLUMNS: Final = 40
@@ -30,7 +29,7 @@ WIDTH_ROWS: Final = 400
 """The widths of columns come from so many rows, spread over the result."""
 
 
-class ResultTable(ScrollView, can_focus=True):
+class ResultTable(Table):
     """A result of any size, with a cursor on one of its cells."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -38,16 +37,11 @@ class ResultTable(ScrollView, can_focus=True):
         Binding("down,j", "move(1, 0)", "Down", show=False),
         Binding("left", "move(0, -1)", "Left", show=False),
         Binding("right", "move(0, 1)", "Right", show=False),
-        Binding("pageup", "page(-1)", "Page up", show=False),
-        Binding("pagedown", "page(1)", "Page down", show=False),
         Binding("home", "edge(0)", "First column", show=False),
         Binding("end", "edge(1)", "Last column", show=False),
         Binding("ctrl+home", "corner(0)", "First row", show=False),
         Binding("ctrl+end", "corner(1)", "Last row", show=False),
     ]
-
-    class Moved(Message):
-        """Another cell is selected."""
 
     def __init__(self) -> None:
         super().__init__(id="sql-rows")
@@ -58,16 +52,15 @@ class ResultTable(ScrollView, can_focus=True):
         self._widths: tuple[int, ...] = ()
         self._starts: tuple[int, ...] = ()
         """Where each column begins; one more: where the last ends."""
-        self._row = 0
         self._column = 0
 
     def show(self, result: QueryResult) -> None:
         """Show ``result``. The cursor stays where it is if the columns are those of before."""
         if result.columns != self._result.columns:
-            self._row = self._column = 0
+            self._cursor = self._column = 0
             self.scroll_to(0, 0, animate=False, force=True)
         self._result = result
-        self._row = max(0, min(self._row, len(result.rows) - 1))
+        self._cursor = max(0, min(self._cursor, len(result.rows) - 1))
         self._titles = tuple(one_line(name) for name in result.columns)
         self._right = tuple(_is_number(sql_type) for sql_type in result.types)
         self._longest = self._measured(result)
@@ -83,7 +76,7 @@ class ResultTable(ScrollView, can_focus=True):
     @property
     def cursor(self) -> tuple[int, int]:
         """The selected cell: (row, column), from 0."""
-        return self._row, self._column
+        return self._cursor, self._column
 
     @property
     def selected(self) -> tuple[str, str, Any] | None:
@@ -92,7 +85,7 @@ class ResultTable(ScrollView, can_focus=True):
         if not result.rows or not result.columns:
             return None
         at = self._column
-        return result.columns[at], result.types[at], result.rows[self._row][at]
+        return result.columns[at], result.types[at], result.rows[self._cursor][at]
 
     # --- where things are
 
@@ -128,69 +121,42 @@ class ResultTable(ScrollView, can_focus=True):
 
     # --- moving
 
-    def _go(self, row: int, column: int) -> None:
-        rows, columns = len(self._result.rows), len(self._result.columns)
-        if not rows or not columns:
+    def _go_to_cell(self, row: int, column: int) -> None:
+        if self.selected is None:
             return
         before = self.cursor
-        self._redraw()
-        self._row, self._column = max(0, min(row, rows - 1)), max(0, min(column, columns - 1))
-        self._redraw()
-        self._reveal()
-        if self.cursor != before:
+        self._column = max(0, min(column, len(self._result.columns) - 1))
+        self._go(row)
+        if self._cursor == before[0] and self._column != before[1]:
             self.post_message(self.Moved())
 
-    def _redraw(self) -> None:
-        y = self._row - self.scroll_offset.y + 1
-        if 0 < y < self.size.height:
-            self.refresh(Region(0, y, self.size.width, 1))
-
-    def _reveal(self) -> None:
-        """Scroll so that the selected cell is to be seen."""
+    def _scroll_x_wanted(self) -> int:
         if not self._widths:
-            return
-        x, y = self.scroll_offset
-        region = self.scrollable_content_region
-        page = max(1, region.height - 1)
+            return 0
         start, end = self._starts[self._column], self._starts[self._column + 1] - 1
-        if end > x + region.width:
-            x = end - region.width
-        x = min(x, start)
-        y = max(min(y, self._row), self._row - page + 1)
-        if (x, y) != self.scroll_offset:
-            self.scroll_to(x, y, animate=False, force=True)
+        return min(start, max(self.scroll_offset.x, end - self.scrollable_content_region.width))
 
     def action_move(self, rows: int, columns: int) -> None:
         """Move the cursor by cells."""
-        self._go(self._row + rows, self._column + columns)
-
-    def action_page(self, by: int) -> None:
-        """Move the cursor by screens."""
-        page = max(1, self.scrollable_content_region.height - 2)
-        self._go(self._row + by * page, self._column)
+        self._go_to_cell(self._cursor + rows, self._column + columns)
 
     def action_edge(self, end: int) -> None:
         """To the first or the last column."""
-        self._go(self._row, len(self._result.columns) - 1 if end else 0)
+        self._go_to_cell(self._cursor, len(self._result.columns) - 1 if end else 0)
 
     def action_corner(self, end: int) -> None:
         """To the first or the last row."""
-        self._go(len(self._result.rows) - 1 if end else 0, self._column)
+        self._go(self.row_count - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:
         """The cursor goes where was clicked."""
         offset = event.get_content_offset(self)
         if offset is None or not self._widths:
             return
-        row = offset.y + self.scroll_offset.y - 1 if offset.y else self._row
+        row = self._row_at(offset.y) if offset.y else self._cursor
         column = bisect_right(self._starts, offset.x + self.scroll_offset.x) - 1
         if row < len(self._result.rows):
-            self._go(row, column)
-
-    def watch_has_focus(self, focused: bool) -> None:
-        """The cursor is bright where the keys go."""
-        super().watch_has_focus(focused)
-        self.refresh()
+            self._go_to_cell(row, column)
 
     # --- drawing
 
@@ -199,7 +165,7 @@ class ResultTable(ScrollView, can_focus=True):
         width = self.scrollable_content_region.width
         x = self.scroll_offset.x
         base = self.rich_style
-        row = self.scroll_offset.y + y - 1
+        row = self._row_at(y)
         if not self._widths or (y and row >= len(self._result.rows)):
             return Strip.blank(width, base)
         head = look(self, "head")
@@ -217,11 +183,11 @@ class ResultTable(ScrollView, can_focus=True):
                 value = values[at]
                 text = fitted(one_line(value, self._result.types[at]), room, right=right)
                 style = base
-                if row == self._row and at == self._column:
+                if row == self._cursor and at == self._column:
                     style = cursor_style(self)
                 elif value is None:
                     style = look(self, "dim")
-                elif row == self._row:
+                elif row == self._cursor:
                     style = look(self, "strong")
             segments += [Segment(text, style), Segment(" ", head if values is None else base)]
             shown += room + 1

@@ -18,12 +18,11 @@ from textual import events
 from textual.binding import Binding, BindingType
 from textual.geometry import Region, Size
 from textual.message import Message
-from textual.scroll_view import ScrollView
 from textual.strip import Strip
-from textual.widget import Widget
 
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.tui.widgets.lines import look
+from trex_paxos.dashboard.tui.widgets.table import Table, cursor_style
 
 K = TypeVar("K", bound=Hashable)
 
@@ -77,35 +76,16 @@ def arranged(columns: Sequence[Column], width: int) -> tuple[tuple[int, int], ..
     return tuple(widths)
 
 
-def cursor_style(widget: Widget) -> Style:
-    """Under the cursor: bright where the keys go."""
-    return look(widget, "cursor" if widget.has_focus else "strong")
-
-
-class RowTable(ScrollView, Generic[K], can_focus=True):
+class RowTable(Table, Generic[K]):
     """A table of rows named by keys. The cursor stays on its key while rows are sorted anew; on
     the first row it stays on the first row."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "move(-1)", "Up", show=False),
         Binding("down", "move(1)", "Down", show=False),
-        Binding("pageup", "page(-1)", "Page up", show=False),
-        Binding("pagedown", "page(1)", "Page down", show=False),
         Binding("home", "edge(0)", "First", show=False),
         Binding("end", "edge(1)", "Last", show=False),
     ]
-
-    class Moved(Message):
-        """Another row is the selected one: the cursor moved, or other rows are shown."""
-
-        def __init__(self, table: RowTable[Any]) -> None:
-            super().__init__()
-            self.table: Final = table
-
-        @property
-        def control(self) -> RowTable[Any]:
-            """The table."""
-            return self.table
 
     class HeaderClicked(Message):
         """The heading of column ``name`` was clicked."""
@@ -130,7 +110,6 @@ class RowTable(ScrollView, Generic[K], can_focus=True):
         self._arranged: tuple[tuple[int, int], ...] = ()
         self._arranged_for = -1
         self._plain: Style | None = None
-        self._cursor = 0
         self._key: K | None = None
         """What the cursor is on; None: whatever is first."""
         self._sorted = ("", False)
@@ -155,19 +134,19 @@ class RowTable(ScrollView, Generic[K], can_focus=True):
         self._cells = cells
         self._place_cursor()
         if self.selected != before:
-            self.post_message(self.Moved(self))
+            self.post_message(self.Moved())
         if order != self._sorted:
             self._sorted = order
-            self._redraw(0)
+            self.refresh(Region(0, 0, self.size.width, 1))
         drawn, self._lines = self._lines, {}
         top = self.scroll_offset.y
         for at in range(top, min(len(rows), top + self.size.height - 1)):
             self._lines[at] = told = cells(rows[at])
             if drawn.get(at) != told:
-                self._redraw(at - top + 1)
+                self._redraw(at)
         for at in drawn:
             if at >= len(rows):
-                self._redraw(at - top + 1)
+                self._redraw(at)
 
     @property
     def selected(self) -> K | None:
@@ -196,34 +175,18 @@ class RowTable(ScrollView, Generic[K], can_focus=True):
                 self._cursor = min(self._cursor, last)
         if self._cursor != before:
             for at in (before, self._cursor):
-                self._redraw(at - self.scroll_offset.y + 1)
+                self._redraw(at)
 
     # --- moving
 
-    def _go(self, at: int) -> None:
-        at = max(0, min(at, len(self._rows) - 1))
-        if not self._rows:
-            return
-        top = self.scroll_offset.y
-        self._redraw(self._cursor - top + 1)
-        self._redraw(at - top + 1)
-        moved, self._cursor = at != self._cursor, at
-        self._key = self._rows[at] if at else None
-        page = max(1, self.size.height - 1)
-        if at < top:
-            self.scroll_to(y=at, animate=False, force=True)
-        elif at >= top + page:
-            self.scroll_to(y=at - page + 1, animate=False, force=True)
-        if moved:
-            self.post_message(self.Moved(self))
+    def _go(self, row: int) -> None:
+        super()._go(row)
+        if self._rows:
+            self._key = self._rows[self._cursor] if self._cursor else None
 
     def action_move(self, by: int) -> None:
         """Move the cursor by so many rows."""
         self._go(self._cursor + by)
-
-    def action_page(self, by: int) -> None:
-        """Move the cursor by so many screens."""
-        self._go(self._cursor + by * max(1, self.size.height - 2))
 
     def action_edge(self, end: int) -> None:
         """Move the cursor to the first or the last row."""
@@ -235,7 +198,7 @@ class RowTable(ScrollView, Generic[K], can_focus=True):
         if offset is None:
             return
         if offset.y:
-            at = self.scroll_offset.y + offset.y - 1
+            at = self._row_at(offset.y)
             if at < len(self._rows):
                 self._go(at)
             return
@@ -247,19 +210,10 @@ class RowTable(ScrollView, Generic[K], can_focus=True):
 
     # --- drawing
 
-    def _redraw(self, y: int) -> None:
-        if 0 <= y < self.size.height:
-            self.refresh(Region(0, y, self.size.width, 1))
-
     def on_resize(self) -> None:
         """Other columns may fit now."""
         self.virtual_size = Size(0, len(self._rows) + 1)
         self._go(self._cursor)
-        self.refresh()
-
-    def watch_has_focus(self, focused: bool) -> None:
-        """The cursor is bright where the keys go."""
-        super().watch_has_focus(focused)
         self.refresh()
 
     def notify_style_update(self) -> None:
@@ -277,7 +231,7 @@ class RowTable(ScrollView, Generic[K], can_focus=True):
             return self._heading(width)
         if self._plain is None:
             self._plain = self.rich_style
-        at = self.scroll_offset.y + y - 1
+        at = self._row_at(y)
         if at >= len(self._rows):
             return Strip.blank(width, self._plain)
         cells = self._lines.get(at)
