@@ -1,4 +1,4 @@
-"""Values as they are shown: ages, sizes, counts, times of day, escaped text, and JSON."""
+"""Formatting of values for display: ages, sizes, counts, times of day, escaped text and JSON."""
 
 from __future__ import annotations
 
@@ -60,18 +60,18 @@ def size(number: int) -> str:
 
 
 def not_text(value: bytes) -> str:
-    """In place of a value that nobody can read: "(8 bytes, not text)"."""
+    """The placeholder for a binary value: "(8 bytes, not text)"."""
     return f"({plural(len(value), 'byte')}, not text)"
 
 
 def moment(at_ms: int, *, millis: bool = False) -> str:
-    """A time of day here: "15:04:05", or "15:04:05.123"."""
+    """A local time of day: "15:04:05", or "15:04:05.123"."""
     text = time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))
     return f"{text}.{at_ms % 1000:03d}" if millis else text
 
 
 def plural(number: int, noun: str, nouns: str = "") -> str:
-    """ "1 voter", "2 voters"; ``nouns`` where an s is not enough."""
+    """A count with its noun: "1 voter", "2 voters". Pass ``nouns`` for an irregular plural."""
     return f"{number:,} {noun if number == 1 else nouns or noun + 's'}"
 
 
@@ -79,7 +79,7 @@ _MARKDOWN: Final = str.maketrans({each: f"\\{each}" for each in "\\`*_{}[]<>()#+
 
 
 def visible(text: str) -> str:
-    """``text`` with what would steer a terminal spelled out; lines remain lines."""
+    """Escape the control characters in ``text``, except for line breaks."""
     if text.isprintable():
         return text
     return "".join(
@@ -88,13 +88,13 @@ def visible(text: str) -> str:
 
 
 def as_markdown(text: str) -> str:
-    """``text`` as Markdown that shows it on one line and does nothing else."""
+    """Escape ``text`` so that Markdown shows it literally, on one line."""
     return visible(text).replace("\n", "\\n").translate(_MARKDOWN)
 
 
 def entry_row(entry: ConfigEntry, as_json: bool) -> dict[str, object]:
-    """A configuration key as a row to show. Of a value that is not text a table only says how long
-    it is."""
+    """A configuration key as a row of output. For a binary value, JSON has it in base64 and a table
+    shows only its length."""
     row = msgspec.structs.asdict(entry)
     if isinstance(entry, BytesEntry):
         raw = row.pop("raw")
@@ -106,8 +106,8 @@ def entry_row(entry: ConfigEntry, as_json: bool) -> dict[str, object]:
 
 
 def plain(value: object) -> object:
-    """``value`` as JSON has it: structs by the names of their fields, bytes and incarnations in
-    hexadecimal digits, but values of configuration keys in base64."""
+    """Convert ``value`` for JSON output. Structs become objects. Bytes and incarnations become
+    hexadecimal, except for the values of configuration keys, which use base64."""
     match value:
         case BytesEntry():
             return entry_row(value, as_json=True)

@@ -1,1 +1,1 @@
-"""Is the cluster healthy, and what is to be done? Shared by status, doctor and dashboard."""
+"""Cluster health and advice, shared by ``trex status``, ``trex doctor`` and the dashboard."""

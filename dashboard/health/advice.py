@@ -1,9 +1,9 @@
-"""What a view means and what to do: the verdict, the findings and the explanations.
+"""The verdict and the findings for a view of the cluster.
 
-The dashboard, ``trex doctor`` and its exit code rest on the same findings, and these on the one
-judgement of :mod:`~dashboard.health.rules`, so they always agree.  Pure: everything is derived from
-a :class:`~dashboard.health.view.View`, whose ``now_ms`` is the time.  Nothing is called healthy
-unless it is known to be so now.
+The dashboard, ``trex doctor`` and its exit code use the same findings. These are based on
+:mod:`~dashboard.health.rules` and :mod:`~dashboard.health.topics`, so the tools always agree. Pure:
+everything is derived from a :class:`~dashboard.health.view.View`, whose ``now_ms`` is the time. A
+cluster is called healthy only if it is known to be healthy now.
 """
 
 from __future__ import annotations
@@ -39,28 +39,28 @@ from trex_paxos.dashboard.health.view import (
 )
 
 HERE_SILENT_MS: Final = 1_500
-"""If nobody was heard from for so long, this machine is disconnected or all voters are down: every
-voter sends a heartbeat each second."""
-SPEAKS_MS: Final = 1_000
-"""Every voter sends heartbeats to the stream more often than that."""
+"""If no voter has been heard from for this long, this machine is disconnected or all voters are
+down. Every voter sends a heartbeat each second."""
+HEARTBEAT_MS_MAX: Final = 1_000
+"""The interval between two stream heartbeats of a voter is shorter than this."""
 STUCK_MS: Final = 1_000
-"""Slots proposed for so long and not fixed: far more than any commit takes."""
+"""Proposed slots that are not fixed after this time are stuck. Commits take far less."""
 BOOTS_MS: Final = 60_000
 """The period over which restarts are counted."""
 BOOTS_OFTEN: Final = 3
 """A voter that restarted this many times within BOOTS_MS is likely to restart again."""
 ASKS_MANY: Final = 20
-"""A listener that sends so many repair requests a minute has a lossy network."""
+"""A listener that sends this many repair requests a minute has a lossy network."""
 NAMED_MAX: Final = 5
 """If more listeners than this are in one state, only their number and the worst are named."""
 SAME_MAX: Final = 32
-"""Of listeners of one name so many are looked at."""
+"""Maximum number of listeners with the same name that are compared."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
     """The first line of the screen: "healthy: voter 3 leads since ballot 0.17.3, can lose 2 more".
-    ``state`` is "healthy", "degraded", "no leader", "no quorum" or "unknown" (nothing recent was
-    heard here); ``leader`` is 0 when none is known now."""
+    ``state`` is "healthy", "degraded", "no leader", "no quorum" or "unknown" (no recent heartbeat
+    has arrived). ``leader`` is 0 if no current leader is known."""
 
     level: Level
     state: str
@@ -73,7 +73,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def heard_now(view: View, voter: VoterView) -> bool:
-    """Was it heard within its bound?"""
+    """Whether the last heartbeat of ``voter`` is recent enough for it not to be silent."""
     return voter.heard_ms is not None and view.now_ms - voter.heard_ms <= silent_after_ms(voter)
 
 
@@ -98,7 +98,7 @@ def _is_waking(view: View) -> bool:
 
 
 def known_from(view: View) -> tuple[Known, ...]:
-    """What the heartbeats say of each voter now, to be judged."""
+    """The current knowledge about each voter, taken from the heartbeats."""
     leader = max(_claimants(view), key=_ballot, default=None)
     newest_ms = _newest_ms(view)
     cut_off = newest_ms is None or view.now_ms - newest_ms > HERE_SILENT_MS or _is_waking(view)
@@ -151,10 +151,10 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
     leads = voter.tip is not None and voter.tip.leading
     hears = _hears(view, digest)
     role, quorum_age_ms = digest.role, digest.quorum_age_ms
-    if leader is None and not _is_fresh_word(view, voter):
+    if leader is None and not _is_fresh_report(view, voter):
         quorum_age_ms = -1
     elif leader and not leads and (voter.heard_ms or 0) < led_since_ms(view, leader) + LINK_MS:
-        hears.pop(leader.voter, None)  # said before this leader could be heard
+        hears.pop(leader.voter, None)  # sent before this leader could have reached it
         role = ""
     just_started = digest.has_room and not rules.knows_free_space(digest)
     return Known(
@@ -176,8 +176,8 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
 
 
 def _hears(view: View, digest: VoterDigest) -> dict[int, int]:
-    """How long ago its sender heard each voter, in milliseconds (-1: never); empty if it did not
-    say."""
+    """How many milliseconds ago the sender of ``digest`` heard from each voter (-1: never). Empty
+    if it did not report that."""
     if not digest.heard_ms:
         return {}
     voters = digest.voters or tuple(each.voter for each in view.voters)
@@ -187,7 +187,7 @@ def _hears(view: View, digest: VoterDigest) -> dict[int, int]:
 
 
 def _seen_causes(view: View, voter: VoterView) -> Iterator[Cause]:
-    """What a voter does not know of itself."""
+    """The causes that only an observer can see."""
     if voter.rolled_ms is not None:
         yield Cause(
             "rolled_back",
@@ -210,16 +210,16 @@ def _boots(view: View, voter: VoterView) -> int:
 
 
 def led_since_ms(view: View, leader: VoterView) -> int:
-    """When its leadership began, as far as known. A leadership is a ballot: if the leader was not
-    heard for a while, several spans tell of one."""
+    """When the current leadership of ``leader`` began, as far as is known. A leadership is
+    identified by its ballot: it has several spans if the leader was silent for a while."""
     ballot = _ballot(leader)
     begun = (each.from_ms for each in view.spans if each.role == "leader" and each.ballot == ballot)
     return min(begun, default=view.since_ms)
 
 
-def _is_fresh_word(view: View, voter: VoterView) -> bool:
-    """Whether what ``voter`` says of a leader that is not heard here was said after that leader
-    ought to have been heard: else it may be from before its death."""
+def _is_fresh_report(view: View, voter: VoterView) -> bool:
+    """Whether the report of ``voter`` about its leader, which is silent here, was sent after that
+    leader became overdue. An earlier report may date from before the leader died."""
     leader = view.voter(_ballot(voter).voter)
     if leader is None or leader is voter or voter.heard_ms is None:
         return False
@@ -229,9 +229,9 @@ def _is_fresh_word(view: View, voter: VoterView) -> bool:
 
 
 def _lost(view: View, voter: VoterView) -> bool:
-    """There is no leader; the last one does not hear ``voter``, which answered it ten times a
-    second, and the heartbeat of ``voter`` is late here. Both together are known before it is silent
-    for long enough to be called so by its silence here alone."""
+    """Whether ``voter`` can be called silent early, while there is no leader. That needs two signs:
+    the last leader no longer gets its answers (normally ten a second), and its heartbeat is late
+    here. Both show sooner than its silence here alone would."""
     last = max(
         (each for each in view.spans if each.role == "leader" and each.to_ms is not None),
         key=lambda each: each.to_ms or 0,
@@ -245,7 +245,7 @@ def _lost(view: View, voter: VoterView) -> bool:
         return False
     missed = not 0 <= _hears(view, digest).get(voter.voter, 0) <= LINK_MS
     late_ms = view.now_ms - (view.since_ms if voter.heard_ms is None else voter.heard_ms)
-    return missed and late_ms > SPEAKS_MS
+    return missed and late_ms > HEARTBEAT_MS_MAX
 
 
 def _leaderless_ms(view: View) -> int:
@@ -260,15 +260,15 @@ def _leaderless_ms(view: View) -> int:
 
 
 def verdict(view: View) -> Verdict:
-    """The one line."""
+    """The one-line summary of a view."""
     judged, found = _cached(_ById(view))
     return sum_up(judged, found)
 
 
 def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
-    """The one line: the judgement, and in short all that was found."""
+    """The one-line summary: the judgement, followed by the findings in short."""
     wrong = [each for each in found if each.level in ("warn", "bad")]
-    # A feed in trouble may hide what is wrong: nothing it shows is called healthy.
+    # A failing feed may hide faults, so the cluster is then never called healthy.
     ours = [
         each
         for each in wrong
@@ -282,7 +282,7 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
         text = here[0].words if here else "no voter has been heard from yet"
         return Verdict(here[0].level if here else "note", state, f"unknown: {text}", 0, 0)
     if state in ("no leader", "no quorum"):
-        first = [each for each in ours if each.code in _NOTHING_GOES]
+        first = [each for each in ours if each.code in _WRITES_FAIL]
         text = "; ".join(each.short or f"{state}: {each.words}" for each in first)
         more = _in_short(each for each in ours if each not in first)
         text = f"{text or f'{state}: {judged.why}'}. Nothing is lost{more}"
@@ -305,17 +305,18 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
     )
 
 
-_NOTHING_GOES: Final = ("no_leader", "no_quorum", "quorum_late")
+_WRITES_FAIL: Final = ("no_leader", "no_quorum", "quorum_late")
 
 
 def _in_short(found: Iterable[Finding]) -> str:
-    """ ". Voters 4 and 5: disk full. Voter 2: behind": everything, the same of several once."""
-    said: dict[tuple[str, str], list[str]] = {}
+    """The findings in short, with equal ones merged: ". Voters 4 and 5: disk full. Voter 2:
+    behind"."""
+    grouped: dict[tuple[str, str], list[str]] = {}
     for each in found:
         kind, _, name = each.subject.partition(" ")
-        said.setdefault((kind, each.short or each.words), []).append(name)
+        grouped.setdefault((kind, each.short or each.words), []).append(name)
     parts = []
-    for (kind, short), names in said.items():
+    for (kind, short), names in grouped.items():
         if kind == "voter":
             who = listed(sorted({int(name) for name in names}))
         elif kind == "listener":
@@ -331,7 +332,7 @@ def _in_short(found: Iterable[Finding]) -> str:
 
 
 class _ById:
-    """A view as a key of a cache: equal only to itself, since views are immutable."""
+    """A cache key that compares views by identity. That is enough, because views are immutable."""
 
     __slots__ = ("view",)
 
@@ -352,12 +353,12 @@ def _cached(view: _ById) -> tuple[Health, tuple[Finding, ...]]:
 
 
 def health_of(view: View) -> Health:
-    """The judgement of what the heartbeats say."""
+    """The judgement of the cluster, based on the heartbeats."""
     return _cached(_ById(view))[0]
 
 
 def findings(view: View) -> tuple[Finding, ...]:
-    """Everything worth saying, the worst first."""
+    """All findings for a view, the most severe first."""
     return _cached(_ById(view))[1]
 
 
@@ -473,7 +474,7 @@ def _about_cluster(view: View, judged: Health) -> Iterator[Finding]:
 
 
 def _doing(view: View) -> str:
-    """Who tries to change that there is no leader."""
+    """Describe the voters that are trying to elect a leader."""
     doing = []
     for each in view.voters:
         digest = each.digest
@@ -526,7 +527,7 @@ def _about_voters(view: View, judged: Health) -> Iterator[Finding]:
 
 
 def _is_new(view: View, voter: VoterView) -> bool:
-    """Whether it had no time to be heard yet."""
+    """Whether it is too early to expect the voter's first heartbeat."""
     unheard_ms = view.now_ms - awaited_ms(view, voter)
     return voter.heard_ms is None and unheard_ms <= silent_after_ms(voter)
 
@@ -541,7 +542,7 @@ def _what_is_left(judged: Health) -> str:
 
 def _about_listeners(view: View) -> Iterator[Finding]:
     heard = {name for (name, _), each in view.listeners.items() if not each.silent}
-    silent = [  # one that was started again is silent only as what it was before
+    silent = [  # leave out the old instance of a listener that was restarted
         each for (name, _), each in view.listeners.items() if each.silent and name not in heard
     ]
     behind = [each for each in view.listeners.values() if each.lags and not each.silent]
@@ -592,8 +593,9 @@ def _about_listeners(view: View) -> Iterator[Finding]:
 
 
 def _at_once(same: Sequence[ListenerView]) -> int:
-    """How many of these, of one name, ran at the same time: each was heard after another began. One
-    that was killed and started again did not."""
+    """How many of these listeners, which share a name, ran at the same time. Two overlap if each
+    was heard from after the other started. A listener that was killed and restarted does not
+    overlap itself."""
     live = same[:SAME_MAX]
     begun = {
         each.report.instance: each.heard_ms - max(0, each.report.uptime_s) * 1_000 for each in live
@@ -613,19 +615,20 @@ def _listeners(
     which: Sequence[ListenerView],
     code: str,
     state: str,
-    say: Callable[[ListenerView], str],
+    describe: Callable[[ListenerView], str],
     advice: str,
 ) -> Iterator[Finding]:
     if len(which) > NAMED_MAX:
         worst = which[0]
         yield Finding(
             "listeners", "warn", "listeners",
-            f"{fmt.count(len(which))} are {state}; the worst, {worst.report.name}, {say(worst)}",
+            f"{fmt.count(len(which))} are {state}; the worst, {worst.report.name}, "
+            f"{describe(worst)}",
             advice,
             code, f"{fmt.count(len(which))} {state}",
         )  # fmt: skip
         return
     for each in which:
         yield Finding(
-            "listeners", "warn", f"listener {each.report.name}", say(each), advice, code, state
+            "listeners", "warn", f"listener {each.report.name}", describe(each), advice, code, state
         )

@@ -1,9 +1,9 @@
-"""The check list of ``trex doctor``: what is wrong, and what to do.
+"""The checks of ``trex doctor``: what is wrong, and what to do.
 
-Pure: it judges an :class:`Evidence`, which ``probes`` gathers.  The cluster is judged by
-``rules`` and described by ``advice``, so that doctor, status and dashboard always agree.  The
-doctor adds what only it sees: who answers over TCP, and this machine's sockets, clock, disks and
-versions.
+Pure: the input is an :class:`Evidence`, which ``probes`` gathers. ``rules``, ``topics`` and
+``advice`` judge the cluster, so the doctor agrees with ``trex status`` and the dashboard. The
+doctor adds what only it probes: which voters answer over TCP, and this machine's sockets, clock,
+disks and version.
 """
 
 from __future__ import annotations
@@ -30,35 +30,36 @@ if TYPE_CHECKING:
     from rich.text import Text
 
 ALL_WELL: Final = 0
-"""Exit code: nothing is wrong; notes there may be."""
+"""Exit code: nothing is wrong. There may be notes."""
 WRONG: Final = 1
 """Exit code: something is "warn" or "bad"."""
 NO_LEADER: Final = 4
-"""Exit code: no voter leads, or none is known to: writes fail."""
+"""Exit code: no leader is known, so writes fail."""
 
 PROBED_US_MAX: Final = 20_000
-"""A disk here is called slow if the median of a few syncs is slower than this."""
+"""A local disk is slow if the median of a few test syncs is above this."""
 TCP_MS_MAX: Final = 300
-"""A voter that takes longer to send its status is called slow to answer."""
+"""A voter that takes longer than this to send its status is reported as slow."""
 FILES_MIN: Final = 1_024
-"""A process here should be allowed so many open files."""
+"""The lowest acceptable limit on the open files of a process."""
 SNAPSHOT_STEPS: Final = 2 * (SKIPPED_MAX + 1)
-"""A newest snapshot older than so many times ``snapshot_slots`` is too old. Under full load a
-voter skips some, and may write one until the next is due."""
+"""A voter's newest snapshot is too old after this multiple of ``snapshot_slots``. Under full load a
+voter skips some snapshots, and writing one may last until the next is due."""
 JOURNAL_TIMES: Final = 3
-"""A journal larger than so many times what is to be kept is too large."""
+"""A journal is too large above this multiple of the size that it should retain."""
 FRESH_MS: Final = 2_000
-"""A voter that was not heard from for longer has stopped: each sends a heartbeat every second."""
+"""A voter that has not been heard from for longer than this has stopped. Each sends a heartbeat
+every second."""
 COPIES_DROPPED: Final = "repair.dropped.copy"
-"""What voters count of the listeners of a copy of the cluster."""
+"""The voters' counter of datagrams from listeners of a copy of the cluster."""
 
 
-# --- what was found out -----------------------------------------------------------------------
+# --- the evidence -----------------------------------------------------------------------------
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """What a voter answered over TCP after ``took_ms``; without ``status``, ``why`` not.
-    ``archive``: why its archive did not answer ("": it did, or was not asked)."""
+    """A voter's reply over TCP, after ``took_ms``. If ``status`` is None, ``why`` is the reason.
+    ``archive`` is the reason why its archive did not answer ("": it did, or was not asked)."""
 
     voter: int
     status: Status | None
@@ -68,8 +69,9 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """A directory of this machine; ``subject`` is "here" or the voter whose it is. ``sync_*_us``
-    are of a few syncs of 512 bytes there (0: not measured, ``trouble`` says why)."""
+    """A directory on this machine. ``subject`` is "here" or the voter that owns it. ``sync_*_us``
+    are the times of a few 512-byte syncs in it (0: not measured, and ``trouble`` has the
+    reason)."""
 
     subject: str
     directory: str
@@ -80,9 +82,10 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Here(msgspec.Struct, frozen=True):
-    """This machine and process. ``trouble``: why the group could not be joined. ``looped``: whether
-    a datagram of our own to the group came back. ``drops``: datagrams that this machine dropped for
-    full buffers while we listened. None: not known."""
+    """Facts about this machine and process; None means unknown. ``trouble``: why the multicast
+    group could not be joined. ``looped``: whether a test datagram to the group came back.
+    ``drops``: how many datagrams this machine dropped because of full buffers while the doctor
+    listened."""
 
     version: str
     trouble: str = ""
@@ -98,9 +101,9 @@ class Here(msgspec.Struct, frozen=True):
 
 
 class Evidence(msgspec.Struct, frozen=True):
-    """All that is judged. ``cluster`` has the voters of today; ``view`` is what was heard in
-    ``listened_ms``; ``offsets_ms`` says how far each voter's wall clock is ahead of the one here,
-    at the least delayed heartbeat."""
+    """The input of the doctor. ``cluster`` has the current voters. ``view`` is built from what was
+    received during ``listened_ms``. ``offsets_ms`` is how far each voter's wall clock is ahead of
+    this machine's, measured at the least delayed heartbeat."""
 
     cluster: ClusterConfig
     source: str
@@ -115,25 +118,25 @@ class Evidence(msgspec.Struct, frozen=True):
     revoked: frozenset[int] = frozenset()
     """The voters whose certificates were revoked."""
     unicast: str = ""
-    """The way that brought ``view``, if it was not multicast: "unicast through voter 2"."""
+    """The route by which ``view`` arrived, if not multicast: "unicast through voter 2"."""
     multicast: frozenset[int] = frozenset()
-    """Whose multicast arrived nevertheless."""
+    """The voters whose multicast arrived, even if unicast was used."""
     unfollowed: str = ""
-    """Why nobody could be followed by unicast."""
+    """Why the stream could not be received by unicast."""
 
     @property
     def statuses(self) -> dict[int, Status]:
-        """Of the voters that answered over TCP."""
+        """The status of each voter that answered over TCP."""
         return {each.voter: each.status for each in self.replies if each.status is not None}
 
     @property
     def heard(self) -> tuple[int, ...]:
-        """The voters whose heartbeats were heard."""
+        """The voters from which a heartbeat arrived."""
         return tuple(each.voter for each in self.view.voters if each.heard_ms is not None)
 
     @property
     def heard_now(self) -> tuple[int, ...]:
-        """Those of them that were heard to the last."""
+        """The voters whose heartbeats still arrived at the end."""
         since_ms = self.view.now_ms - FRESH_MS
         return tuple(
             each.voter
@@ -143,8 +146,8 @@ class Evidence(msgspec.Struct, frozen=True):
 
     @property
     def health(self) -> Health:
-        """The cluster, judged by all that is known of it. What came by the stream is newer than
-        what a voter answered, so it counts where there is any."""
+        """The judgement of the cluster from all the evidence. Heartbeats are newer than the replies
+        over TCP, so they take precedence."""
         newest = max((each.fixed for each in self.statuses.values()), default=0)
         least = self.cluster.journal.free_bytes_min
         known = {each.voter: each for each in advice.known_from(self.view)}
@@ -204,7 +207,7 @@ _Judge: TypeAlias = Callable[[Evidence], Iterable[Finding]]
 
 
 def examine(evidence: Evidence) -> Diagnosis:
-    """Judge. Every check is in the list at least once, whatever is missing."""
+    """Run all checks. Each appears in the result at least once, even if its evidence is missing."""
     checks = [
         Finding(
             "cluster file", "ok", "here",
@@ -228,7 +231,8 @@ def examine(evidence: Evidence) -> Diagnosis:
 
 
 def no_cluster(words: str, check: str = "cluster file") -> Diagnosis:
-    """The diagnosis when the cluster file or the credentials cannot be read: ``words`` say why."""
+    """The diagnosis if the cluster file or the credentials cannot be read. ``words`` is the
+    reason."""
     verdict = f"nothing can be checked: see {check}"
     return Diagnosis(
         (Finding(check, "bad", "here", words), Finding("verdict", "bad", "here", verdict)), WRONG
@@ -299,7 +303,7 @@ def _open(evidence: Evidence, reply: Reply) -> str:
     if "certificate has expired" not in reply.why:
         return "Check the firewall, and client_port in the cluster file."
     reported = evidence.facts.reports[reply.voter].certificate_until_s
-    return "" if reported else rules.RENEW  # if reported, the check of certificates says it
+    return "" if reported else rules.RENEW  # if reported, the certificates check has it
 
 
 def _voters(evidence: Evidence) -> Iterator[Finding]:
@@ -369,7 +373,8 @@ def _archives(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _stream(evidence: Evidence) -> Iterator[Finding]:
-    """Whether the stream reaches this machine, and how. TCP shows whose fault it is if not."""
+    """Whether and how the stream reaches this machine. If it does not, the replies over TCP show
+    whether the voters or the network are at fault."""
     name = "multicast stream"
     if evidence.unicast or evidence.cluster.stream.mode == "unicast":
         yield from _by_unicast(evidence, name)
@@ -433,8 +438,7 @@ def _by_multicast(evidence: Evidence, name: str) -> Iterator[Finding]:
 
 
 def _by_unicast(evidence: Evidence, name: str) -> Iterator[Finding]:
-    """It came that way, as it should, or because multicast does not bring all of it; or it should
-    have."""
+    """Check the stream where unicast is configured, or is used because multicast is incomplete."""
     heard, answered = set(evidence.heard), set(evidence.statuses)
     ports = "Check the firewall, and archive_port in the cluster file."
     if not heard:
@@ -664,7 +668,7 @@ def _journal(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("snapshots", "note", "cluster", "not known: no voter answers")
 
 
-# --- who follows, versions, clocks, this process ------------------------------------------------
+# --- listeners, versions, clocks, this process --------------------------------------------------
 
 
 def _listeners(evidence: Evidence) -> Iterator[Finding]:
@@ -677,7 +681,7 @@ def _listeners(evidence: Evidence) -> Iterator[Finding]:
     if most.known <= seen:
         yield Finding("listeners", "ok", "cluster", f"{plural(seen, 'listener')} known")
         return
-    # More than voters could list in that time: a voter's count of all of them.
+    # The heartbeats could not list all listeners in that time, so use a voter's totals.
     words = f"{plural(most.known, 'listener')} known, {most.behind} behind, {most.silent} silent"
     level: Level = "warn" if most.behind else "note" if most.silent else "ok"
     yield Finding("listeners", level, "cluster", words, "`trex-dash`, key 2, lists them.")
@@ -771,7 +775,8 @@ _STYLES: Final[Mapping[Level, str]] = {
 
 
 def lines(diagnosis: Diagnosis, columns_max: int) -> Iterator[Text]:
-    """The list for a person, in lines of at most so many columns: a check each, advice beneath."""
+    """Render the diagnosis in at most ``columns_max`` columns, with the advice below each
+    finding."""
     from rich.text import Text
 
     names = max(len(each.check) for each in diagnosis.findings)

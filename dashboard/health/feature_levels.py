@@ -1,6 +1,6 @@
-"""Feature levels: who knows which, and whether the cluster can be raised.
+"""Feature levels: which level each node supports, and whether the cluster's can be raised.
 
-``trex upgrade`` shows all of it; ``trex status`` and ``trex doctor`` show one line, if there is
+``trex upgrade`` shows all of this. ``trex status`` and ``trex doctor`` show one line if there is
 something to do.
 """
 
@@ -14,14 +14,14 @@ import msgspec
 from trex_paxos.core.wire.messages import ListenerLevel, Status
 
 OLDEST: Final = 1
-"""The level of every cluster at first, and the only one that the oldest versions know."""
+"""The initial level of every cluster, and the only one that the oldest versions support."""
 RAISE: Final = "`trex upgrade raise`"
 SHOWN_MAX: Final = 5
-"""So many steps are named in a sentence."""
+"""Maximum number of steps named in one sentence."""
 
 
 class Node(msgspec.Struct, frozen=True):
-    """A voter or a listener: the highest level that it knows (None: it does not answer)."""
+    """A voter or listener, with the highest level that it supports (None: it does not answer)."""
 
     kind: str
     name: str
@@ -30,8 +30,9 @@ class Node(msgspec.Struct, frozen=True):
 
 
 class Upgrade(msgspec.Struct, frozen=True):
-    """The cluster is at ``level``. ``newest`` is the highest that any node knows; those of
-    ``missing`` do not, and keep the cluster from it."""
+    """The state of an upgrade. The cluster is at ``level``, and ``newest`` is the highest level
+    that any voter supports. The nodes in ``missing`` do not support it, and so block the
+    upgrade."""
 
     level: int
     newest: int
@@ -39,7 +40,7 @@ class Upgrade(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> str:
-        """What there is to do."""
+        """The next steps, as text."""
         silent = [f"{each.kind} {each.name}" for each in self.missing if each.level_known is None]
         if self.newest <= self.level and silent:
             return (
@@ -66,7 +67,8 @@ class Upgrade(msgspec.Struct, frozen=True):
 
 
 def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) -> list[Node]:
-    """All voters, with the ``Status`` of each that answered, and the listeners that one knows."""
+    """List the voters and ``listeners``. ``found`` has the ``Status`` of each voter that
+    answered."""
     nodes = [
         Node("voter", str(voter), each.level_known or OLDEST, each.version)
         if isinstance(each, Status)
@@ -79,7 +81,7 @@ def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) ->
 
 
 def judge(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade:
-    """What the answers of the voters, and ``nodes``, mean."""
+    """Work out the state of the upgrade from the voters' answers and ``nodes``."""
     nodes = tuple(nodes)
     level = max((each.level for each in found.values() if isinstance(each, Status)), default=OLDEST)
     newest = max((each.level_known or OLDEST for each in nodes if each.kind == "voter"), default=0)
@@ -88,7 +90,7 @@ def judge(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade:
 
 
 def ready(found: Mapping[int, object]) -> str:
-    """One line if all voters know a higher level than the cluster has; else ""."""
+    """One line of advice if all voters support a higher level than the cluster has; else ""."""
     upgrade = judge(found, nodes_of(found, ()))
     if upgrade.newest <= upgrade.level or upgrade.missing:
         return ""

@@ -1,9 +1,9 @@
-"""The input and output of ``trex doctor``.
+"""The probes of ``trex doctor``: all its network and disk access.
 
-It asks every voter over TCP, listens to the stream as a listener without a store, each way that the
-cluster file allows, and looks at this machine, all at the same time and each within its bound.
-``doctor`` judges the result.  Nothing is left behind: the file whose syncs are timed has no name,
-and the datagram sent to the group goes to a port that nobody else listens to.
+The probes run concurrently, each with a time limit. They query every voter over TCP, receive the
+stream in each mode that the cluster file allows, and examine this machine. ``doctor`` judges the
+result. They leave nothing behind: the file whose syncs are timed has no name, and the test datagram
+goes to a port that no other process uses.
 """
 
 from __future__ import annotations
@@ -67,11 +67,11 @@ NAME: Final = "doctor"
 STATUS_S: Final = 1.5
 """How long a voter may take to send its status."""
 PROBE_S: Final = 2.0
-"""How long looking at this machine may take: a disk that hangs is not waited for longer."""
+"""Time limit of each local probe, so that a hanging disk does not block the doctor."""
 SYNCS: Final = 32
 SYNC_BYTES: Final = 512
 SYNCING_S: Final = 0.3
-"""No sync is begun after that long: a slow disk is not burdened further."""
+"""No test sync starts after this time, to spare a slow disk."""
 
 Way: TypeAlias = Literal["multicast", "unicast"]
 _TIME_ERROR: Final = 5
@@ -86,12 +86,12 @@ async def gather(
     directory: Path | None,
     listen_s: float,
 ) -> Evidence:
-    """All that ``doctor`` judges, after ``listen_s`` seconds or a little more. Never raises for
-    what is wrong with the cluster or this machine: that is what it reports."""
+    """Collect the evidence for ``doctor``, which takes ``listen_s`` seconds or a little more.
+    Faults of the cluster or of this machine are part of the result and never raise."""
     held = Credentials(credentials, cluster.cluster_id_bytes)
     mode = cluster.stream.mode
     ways: tuple[Way, ...] = ("multicast", "unicast") if mode == "auto" else (mode,)
-    ears = [_Ear(cluster, held, way) for way in ways]
+    receivers = [_StreamProbe(cluster, held, way) for way in ways]
     replies: dict[int, Reply] = {}
     answered: dict[int, int] = {}
     places: list[Place] = []
@@ -106,15 +106,15 @@ async def gather(
                 asked.add(entry)
                 group.start_soon(ask, entry.id)
 
-    def heed(status: Status) -> None:
-        """Go on with the voters of today, which one of them names."""
+    def update_voters(status: Status) -> None:
+        """Switch to the current voters, as ``status`` lists them."""
         nonlocal today, known_to
         if status.eras is None or status.fixed < known_to:
             return
         known_to = status.fixed
-        with suppress(ValueError):  # no address is known of them
+        with suppress(ValueError):  # their addresses are unknown
             today = cluster.with_seats(status.eras.now.seats)
-            for each in ears:
+            for each in receivers:
                 each.follow(status.eras)
             ask_all()
 
@@ -134,11 +134,11 @@ async def gather(
         except TrexError as error:
             why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
         took_s = time.monotonic() - began_s
-        if status is not None and status.time_ms:  # answered about half way
+        if status is not None and status.time_ms:  # assume it answered half way through
             answered[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
         archive = ""
         if status is not None:
-            heed(status)
+            update_voters(status)
             if await _ask_archive(there, held, status):
                 await anyio.sleep_until(ends_s)  # its process may just be starting: once more
                 archive = await _ask_archive(there, held, status)
@@ -171,36 +171,36 @@ async def gather(
 
     ends_s = anyio.current_time() + listen_s
     async with anyio.create_task_group() as group:
-        for each in ears:
+        for each in receivers:
             group.start_soon(each.listen, listen_s)
         ask_all()
         group.start_soon(look)
         group.start_soon(check_names)
         group.start_soon(measure)
     answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
-    ear = max(ears, key=lambda each: len(each.heard))  # multicast, if it brought as much
+    best = max(receivers, key=lambda each: len(each.heard))  # multicast, if it brought as much
     return Evidence(
         cluster=today,
         source=source,
-        view=ear.view(),
+        view=best.view(),
         listened_ms=int(listen_s * 1000),
         replies=tuple(replies[voter] for voter in today.voter_ids),
-        offsets_ms={**ear.offsets_ms, **answered},
+        offsets_ms={**best.offsets_ms, **answered},
         places=tuple(places),
-        here=msgspec.structs.replace(here[0], trouble=ear.trouble, unreachable=unreachable),
+        here=msgspec.structs.replace(here[0], trouble=best.trouble, unreachable=unreachable),
         certificate_until_s=held.holder.not_after_s,
         revoked=await revoked_voters(today, credentials, answers),
-        unicast=ear.way if ear.is_unicast and ear.heard else "",
-        multicast=ears[0].heard,
+        unicast=best.way if best.is_unicast and best.heard else "",
+        multicast=receivers[0].heard,
         unfollowed="; ".join(
-            each.way.partition(": ")[2] for each in ears if each.is_unicast and not each.heard
+            each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
     )
 
 
 async def _resolved(host: str) -> str | None:
-    """The address of ``host``; None if its name is not known within PROBE_S. Whoever opens a
-    connection by name waits for as long as the name service takes."""
+    """The address of ``host``; None if it is not resolved within PROBE_S. Connecting by name would
+    wait for the name service without a limit."""
 
     def look_up() -> str | None:
         try:
@@ -221,8 +221,8 @@ def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
 
 
 async def _ask_archive(cluster: ClusterConfig, credentials: Credentials, status: Status) -> str:
-    """Ask the archive of the voter that sent ``status`` for what it cannot have yet; why it did not
-    answer, "" if it did."""
+    """Ask the archive of the voter that sent ``status`` for a slot that it cannot have yet. Returns
+    why it did not answer, or "" if it did."""
     counters: Counter[str] = Counter()
     trust = Trust(cluster, credentials, counters)
     if status.eras is not None:
@@ -242,8 +242,8 @@ async def _ask_archive(cluster: ClusterConfig, credentials: Credentials, status:
 
 
 async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
-    """``work`` in a thread that is waited for no longer than PROBE_S: what hangs in the kernel
-    cannot be interrupted, and must not keep the process alive."""
+    """Run ``work`` in a daemon thread; return ``otherwise`` if it fails or exceeds PROBE_S. A call
+    that hangs in the kernel cannot be interrupted, and must not keep the process alive."""
     done = anyio.Event()
     token = anyio.lowlevel.current_token()
     found: list[_T] = []
@@ -251,7 +251,7 @@ async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
     def run() -> None:
         try:
             found.append(work())
-        except Exception:  # noqa: BLE001, S110 - what cannot be found out is `otherwise`
+        except Exception:  # noqa: BLE001, S110 - a failed probe yields `otherwise`
             pass
         try:
             anyio.from_thread.run_sync(done.set, token=token)
@@ -267,15 +267,15 @@ async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
 # --- listening ----------------------------------------------------------------------------------
 
 
-class _Ear:
-    """Receives the stream by ``way`` and makes a view of it. It follows no slots, downloads nothing
-    and sends no reports."""
+class _StreamProbe:
+    """Receives the stream by ``way`` and builds a view from it. It applies no slots, downloads
+    nothing and sends no reports."""
 
     def __init__(self, cluster: ClusterConfig, credentials: Credentials, way: Way) -> None:
         stream = msgspec.structs.replace(cluster.stream, mode=way)
         self._cluster = msgspec.structs.replace(cluster, stream=stream)
         self.way = ""
-        """How it came, or why not; for people."""
+        """A description of how the stream arrived, or why it did not."""
         self._credentials = credentials
         self._since_ms = int(time.time() * 1000)
         self._since_s = time.monotonic()
@@ -292,13 +292,13 @@ class _Ear:
         return self._since_ms + int((time.monotonic() - self._since_s) * 1000)
 
     def follow(self, eras: Eras) -> None:
-        """The voters of today are others than the file says."""
+        """Switch to the current voters, which may differ from those in the cluster file."""
         self._view = reduce(self._view, self._opened(eras.now.voters))
         if self._source is not None:
             self._source.trust.use(Voters(self._cluster).after(eras, NOT_FORMED))
 
     async def listen(self, listen_s: float) -> None:
-        """Receive for so long."""
+        """Receive for ``listen_s`` seconds."""
         try:
             keep = drop_from_environment(NAME)
             source = Source(self._cluster, self._credentials, Counter(), keep=keep)
@@ -306,7 +306,7 @@ class _Ear:
             self.trouble = getattr(error, "strerror", None) or str(error)
             return
         self._source = source
-        # It asks voters that have another cluster file how to know their messages.
+        # Needed to fetch the keys of voters that use a different cluster file.
         client = CatchupClient(
             self._cluster, self._credentials, NAME, source.counters, None, source.trust
         )
@@ -334,27 +334,27 @@ class _Ear:
             case ListenerReport():
                 self._view = reduce(self._view, Reported(now_ms, message))
             case StreamRun() | RepairRequest():
-                pass  # a heartbeat follows, and says how far it goes
+                pass  # the next heartbeat reports the newest slot
 
     def _compare(self, voter: int, time_ms: int, now_ms: int) -> None:
-        """A heartbeat was sent before it came: the largest difference of the clocks that is seen
-        is the nearest to the true one."""
+        """Update the clock offset of ``voter``. Network delay only lowers the measured offset, so
+        the largest one is the most accurate."""
         if time_ms:
             ahead_ms = time_ms - now_ms
             self.offsets_ms[voter] = max(ahead_ms, self.offsets_ms.get(voter, ahead_ms))
 
     @property
     def is_unicast(self) -> bool:
-        """Whether it listens to no multicast."""
+        """Whether it receives by unicast only."""
         return self._cluster.stream.mode == "unicast"
 
     @property
     def heard(self) -> frozenset[int]:
-        """The voters whose heartbeats came."""
+        """The voters from which a heartbeat arrived."""
         return frozenset(each.voter for each in self._view.voters if each.heard_ms is not None)
 
     def view(self) -> View:
-        """What was heard, as of now."""
+        """The view as of now."""
         return reduce(self._view, Clock(self._now_ms()))
 
 
@@ -375,16 +375,16 @@ def _here(cluster: ClusterConfig) -> Here:
 
 
 def _buffer_bytes() -> int:
-    """What the kernel allows the socket of a listener, which does not run as root, also if the
-    doctor does."""
+    """The receive buffer that the kernel grants a listener without root privileges, even if the
+    doctor runs as root."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         return probe.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
 
 
 def _looped(cluster: ClusterConfig) -> bool | None:
-    """Whether a datagram sent to the group comes back. It goes to a port of our own, so nobody else
-    is bothered; None if the sockets are refused."""
+    """Whether a datagram sent to the group comes back; None if the socket cannot be set up. The
+    datagram goes to a private port, so no other process receives it."""
     stream = cluster.stream
     try:
         address = stream_address(cluster)
@@ -407,7 +407,7 @@ def _looped(cluster: ClusterConfig) -> bool | None:
 
 
 def _synchronised() -> bool | None:
-    """Whether the kernel says that something keeps its clock right; None where it cannot say."""
+    """Whether the kernel reports its clock as synchronised; None if it cannot be queried."""
     try:
         state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(512))
     except (OSError, AttributeError):
@@ -428,7 +428,7 @@ def _udp_drops() -> int | None:
 def _directories(
     cluster: ClusterConfig, base: Path, directory: Path | None
 ) -> list[tuple[str, Path]]:
-    """The directories to look at: the one named, and those of voters that live here."""
+    """The directories to probe: the given one, and those of the voters on this machine."""
     found = [] if directory is None else [("here", directory)]
     for entry in cluster.voters:
         if _is_local(entry.bind_host):
@@ -452,7 +452,7 @@ def _is_local(host: str) -> bool:
 
 
 def _measure(directories: list[tuple[str, Path]], places: list[Place]) -> None:
-    """Look at each directory in turn, at each disk once."""
+    """Probe the directories in turn, measuring each disk only once."""
     known: dict[int, Place] = {}
     for subject, where in directories:
         try:
@@ -466,7 +466,7 @@ def _measure(directories: list[tuple[str, Path]], places: list[Place]) -> None:
 
 
 def _place(subject: str, directory: Path) -> Place:
-    """Room and speed of the disk of ``directory``."""
+    """Measure the free space and the speed of the disk of ``directory``."""
     try:
         free_bytes = shutil.disk_usage(directory).free
     except OSError as error:

@@ -1,7 +1,8 @@
-"""Which voters run with a certificate that was revoked.
+"""Detection of voters that run with a revoked certificate.
 
-The other voters close their connections to such a voter, so it looks like one that is cut off. No
-voter reports the certificate of another: this module compares what each one shows with the list.
+The other voters close their connections to such a voter, so it appears to be cut off. No voter
+reports the certificate of another, so this module compares the certificate that each one presents
+with the revocation list.
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 ASK_S: Final = 1.0
-"""How long the list, and then the voters, may take to answer."""
+"""Time limit for reading the revocation list, and again for contacting the voters."""
 REFUSED: Final = "peer_tcp.revoked"
-"""What a voter counts of the connections that it closed for this reason."""
+"""The voters' counter of connections closed because of a revoked certificate."""
 
 
 async def revoked_voters(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
 ) -> frozenset[int]:
-    """Those of the voters that answered. Nobody is asked unless one looks for a leader and another
-    refused a revoked certificate."""
+    """The voters that answered and have a revoked certificate. Sends no request unless one voter is
+    looking for a leader and one has refused a revoked certificate."""
     answered = [each for each in found.values() if isinstance(each, Status)]
     suspects = [each.voter for each in answered if each.role in ("polling", "candidate")]
     if not suspects or not any(each.counters.get(REFUSED) for each in answered):
@@ -51,7 +52,7 @@ async def revoked_voters(
 
 
 async def _serial(cluster: ClusterConfig, credentials: Credentials, voter: int) -> str:
-    """The serial of the certificate that a voter shows."""
+    """The serial number of the certificate that a voter presents."""
     entry = cluster.voter(voter)
     _, writer = await asyncio.open_connection(entry.host, entry.client_port, ssl=credentials.client)
     try:

@@ -1,11 +1,11 @@
-"""The state of a cluster: who leads, whether writes succeed, and which voter may be stopped.
+"""The state of a cluster: which voter leads, whether writes succeed, and which may be stopped.
 
-``trex status``, ``trex doctor`` and the dashboard all ask :func:`judge`, so they always agree. It
-takes what is known of each voter (:class:`Known`), from its status over TCP (:func:`from_status`)
-or from its heartbeats, and reads no clock.
+``trex status``, ``trex doctor`` and the dashboard all call :func:`judge`, so they always agree. Its
+input is what is known of each voter (:class:`Known`), from a status over TCP (:func:`from_status`)
+or from heartbeats. It reads no clock.
 
-What is not known counts as bad: a voter may be stopped only if, as the voters themselves report,
-every leader that could follow still has a majority that accepts writes.
+Anything unknown counts as bad. A voter may be stopped only if, by the voters' own reports, every
+possible next leader still has a majority that accepts writes.
 """
 
 from __future__ import annotations
@@ -23,20 +23,19 @@ from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Status, VoterDigest
 from trex_paxos.dashboard import fmt
 
 LINK_MS: Final = 500
-"""A leader and a voter that have not heard from each other for longer are cut off: each heartbeat
-(80 ms) is answered."""
+"""A leader and a voter that have not heard from each other for longer than this are cut off. The
+leader sends a heartbeat every 80 ms, and each one is answered."""
 GREETING_MS: Final = 3_000
-"""The same for two other voters: they greet each other each second."""
+"""The same limit for two voters that do not lead. They exchange a greeting every second."""
 GREETED_S: Final = 3
-"""A voter that has run for longer has greeted every other, and was greeted."""
+"""A voter that has run for longer than this has exchanged greetings with all others."""
 QUORUM_LATE_MS: Final = 400
-"""A leader whose newest answer from a majority is older commits nothing: five heartbeats went
-without."""
+"""A leader that no majority has answered for longer than this (five heartbeats) commits nothing."""
 LEADERS_OFTEN: Final = 4
 """This many new leaders within ``topics.ELECTIONS_MS`` are too many. One is a normal event, and two
 can be a failed start."""
 START_S: Final = 1
-"""A voter that has not run for longer may not have measured its free disk space yet."""
+"""Up to this uptime a voter may not have measured its free disk space yet."""
 
 LEARNER: Final = "learner"
 """The role of a voter whose disk has no vote."""
@@ -45,8 +44,8 @@ HealthState: TypeAlias = Literal["healthy", "degraded", "no leader", "no quorum"
 
 
 class Cause(msgspec.Struct, frozen=True):
-    """Why a voter does not count towards a majority. ``code`` is a stable name, ``short`` fits a
-    column, ``words`` continue "voter 3 …", ``advice`` says what to do."""
+    """A reason why a voter does not count towards a majority. ``code`` is a stable name, ``short``
+    fits a table column, ``words`` continues "voter 3 …", and ``advice`` is what to do."""
 
     code: str
     short: str
@@ -55,16 +54,19 @@ class Cause(msgspec.Struct, frozen=True):
 
 
 class Known(msgspec.Struct, frozen=True, kw_only=True):
-    """What is known of one voter now. ``silent`` says why nothing is ("" if it speaks). Of a leader
-    ``ballot`` is its own, of any other voter that of the leader it follows.
+    """The current knowledge about one voter.
 
-    ``quorum_age_ms`` is as in ``Status``; ``hears`` says how many milliseconds ago it heard from
-    each other voter (-1: never; missing: not known), ``greets`` that the voter has sent greetings
-    for long enough to be heard. ``has_room`` is None if its free disk space is not known.
-    ``behind`` is how many slots it lacks if those are too many, else 0. ``certificate_left_s`` is
-    None if not known. ``revoked``: its certificate is known to be. ``learns``: it runs, but its
-    disk has no vote. ``knows_eras``: its version can have voters replaced. ``others`` are causes
-    that only the source knows.
+    ``silent`` is the reason why nothing is known of it, or "" if it reports. ``ballot`` is a
+    leader's own ballot; for any other voter it is that of the leader it follows. ``quorum_age_ms``
+    is as in ``Status``. ``hears`` is how many milliseconds ago it heard from each other voter (-1:
+    never; missing: unknown). ``greets``: it has sent greetings for long enough to have reached the
+    others.
+
+    ``has_room``: it has enough free disk space; None if unknown. ``behind`` is the number of slots
+    it lacks if that is too many, else 0. ``certificate_left_s`` is None if unknown. ``revoked``:
+    its certificate is known to be revoked. ``learns``: it runs, but its disk has no vote.
+    ``knows_eras``: its version supports replacing voters. ``others`` are further causes that the
+    caller has found.
     """
 
     voter: int
@@ -86,8 +88,8 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VoterHealth(msgspec.Struct, frozen=True):
-    """One voter, judged. It counts towards a majority if there is no cause why not. ``may_stop``:
-    writes go on if this one is stopped now, in order."""
+    """The judgement of one voter. It counts towards a majority if ``causes`` is empty.
+    ``may_stop``: writes continue if it is shut down cleanly now."""
 
     voter: int
     causes: tuple[Cause, ...]
@@ -95,18 +97,19 @@ class VoterHealth(msgspec.Struct, frozen=True):
 
     @property
     def counts(self) -> bool:
-        """Whether it helps to make a majority."""
+        """Whether it counts towards a majority."""
         return not self.causes
 
     @property
     def is_silent(self) -> bool:
-        """Whether nothing is known of it now."""
+        """Whether there is no current report from it."""
         return any(each.code == "voter_silent" for each in self.causes)
 
 
 class Health(msgspec.Struct, frozen=True):
-    """A cluster, judged. ``leader`` is 0 if none is known. ``writes``: whether a new client can
-    write; None: too little is known. ``can_lose``: whichever so many voters fail, writes go on."""
+    """The judgement of a cluster. ``leader`` is 0 if none is known. ``writes`` is whether a new
+    client can write, or None if too little is known. ``can_lose`` is how many voters may fail,
+    whichever they are, while writes continue."""
 
     state: HealthState
     leader: int
@@ -117,11 +120,11 @@ class Health(msgspec.Struct, frozen=True):
     can_lose: int
     voters: tuple[VoterHealth, ...]
     cuts: tuple[str, ...] = ()
-    """Followers that cannot reach each other, a sentence for each two."""
+    """One sentence for each pair of followers that cannot reach each other."""
     has_majority: bool = True
     """Whether a majority runs and has free disk space. Without one no voter can be replaced."""
     knows_eras: bool = False
-    """Whether the version that runs can have voters replaced."""
+    """Whether the running version supports replacing voters."""
 
     @property
     def majority(self) -> int:
@@ -160,11 +163,11 @@ class Health(msgspec.Struct, frozen=True):
         return f"Only {some} may be stopped. Without any other one writes could fail."
 
     def voter(self, voter: int) -> VoterHealth:
-        """The voter of that id."""
+        """The voter with that id."""
         return next(each for each in self.voters if each.voter == voter)
 
     def if_lost(self, voter: int) -> str:
-        """What to do if the disk of a silent voter may be lost, to follow other advice."""
+        """Advice for the case that a silent voter's disk is lost, to append to other advice."""
         return _if_lost(voter, has_majority=self.has_majority, knows_eras=self.knows_eras)
 
 
@@ -172,12 +175,12 @@ class Health(msgspec.Struct, frozen=True):
 
 
 def judge(known: Sequence[Known]) -> Health:
-    """Judge the cluster whose voters are ``known``, all of them."""
+    """Judge a cluster. ``known`` must have an entry for every voter."""
     return _Judge(known).health()
 
 
 class _Judge:
-    """The voters, and which of them hear each other."""
+    """Works out the health of a cluster from its voters and the links between them."""
 
     def __init__(self, known: Sequence[Known]) -> None:
         self.known = {each.voter: each for each in known}
@@ -196,14 +199,16 @@ class _Judge:
             }
             for sure in (True, False)
         }
-        """By whether both must be sure to hear each other: each voter and whom it reaches."""
+        """The voters that each voter reaches. Under True: links known to work in both directions.
+        Under False: links not known to be broken."""
         self.fit = frozenset(fit)
-        """Those that accept writes from any leader that reaches them."""
+        """The voters that accept writes from any leader that reaches them."""
         self.alive = frozenset(each for each in ids if self._alive(self.known[each]))
 
     def _leader(self) -> tuple[int, Ballot]:
-        """Who leads: of those that say so the one with the highest ballot; else the one that others
-        follow, whose majority answered it lately."""
+        """The leader and its ballot. Of the voters that claim to lead, it is the one with the
+        highest ballot. If none does, it is the one that others follow, provided a majority answered
+        it recently."""
         led = [(each.ballot, each.voter) for each in self.speaking if each.role == "leader"]
         led = led or [
             (each.ballot, each.ballot.voter)
@@ -216,8 +221,8 @@ class _Judge:
         return leader, ballot
 
     def _has_majority(self) -> bool:
-        """Whether a majority runs and has free disk space: as its voters say themselves, or as the
-        leader does, which hears also from those that are not heard here."""
+        """Whether a majority runs and has free disk space. The evidence comes from the voters
+        themselves or from the leader, which may also reach voters that are silent here."""
         able = [
             each for each in self.known.values() if each.has_room is not False and not each.learns
         ]
@@ -247,7 +252,7 @@ class _Judge:
         return both == (True, True) if sure else False not in both
 
     def _alive(self, voter: Known) -> bool:
-        """Whether it runs and votes, as far as anybody knows."""
+        """Whether it runs and has a vote, according to any voter."""
         if voter.learns:
             return False
         return not voter.silent or any(
@@ -255,12 +260,12 @@ class _Judge:
         )
 
     def _causes(self, voter: Known) -> Iterable[Cause]:
-        """Why ``voter`` is no help to the leader there is."""
+        """The reasons why ``voter`` cannot support the current leader."""
         if voter.silent:
             if _has_ended(voter):
                 yield _certificate_ended(voter)
             else:
-                advice = _look_at(voter) + _if_lost(
+                advice = _silence_advice(voter) + _if_lost(
                     voter.voter, has_majority=self.has_majority, knows_eras=self.knows_eras
                 )
                 yield Cause("voter_silent", "silent", voter.silent, advice)
@@ -307,7 +312,7 @@ class _Judge:
         yield from _own_causes(voter)
 
     def _cut_off(self, voter: Known) -> Iterable[Cause]:
-        """Whether it and the leader hear each other."""
+        """The causes that concern the link between ``voter`` and the leader."""
         leader = self.leader
         unheard = self._hears(leader, voter.voter) is False
         deaf = self._hears(voter.voter, leader) is False
@@ -362,11 +367,12 @@ class _Judge:
                 sender, receiver = (other, one) if deaf[0] else (one, other)
                 yield f"voter {sender} cannot reach voter {receiver}"
 
-    # --- what is left without some ----------------------------------------------------------
+    # --- tolerance of failures --------------------------------------------------------------
 
     def _survives(self, gone: AbstractSet[int], *, sure: bool) -> bool:
-        """Whether writes go on without the voters ``gone``: the leader still has a majority. If it
-        is gone itself, or about to hand over, each voter that could be elected must have one."""
+        """Whether writes continue without the voters ``gone``, that is, whether the leader still
+        has a majority. If the leader itself is gone or about to hand over, each voter that could be
+        elected must have one."""
         linked = self.linked[sure]
         if self.leader in self.fit - gone:
             helping = {each for each in self.fit if self.known[each].promised <= self.ballot}
@@ -383,7 +389,7 @@ class _Judge:
         )
 
     def _takes_clients(self, voter: Known) -> bool:
-        """Whether new clients can connect to it, which all that write must do if it leads."""
+        """Whether new clients can connect to it. Every writer must be able to, if it leads."""
         return not voter.silent and not _has_ended(voter)
 
     def _can_lose(self) -> int:
@@ -393,7 +399,7 @@ class _Judge:
                     return count - 1
         return 0
 
-    # --- the whole --------------------------------------------------------------------------
+    # --- the result -------------------------------------------------------------------------
 
     def health(self) -> Health:
         writes, why = self._writes()
@@ -454,11 +460,12 @@ class _Judge:
             for each in self.linked[False][self.leader] & self.alive
             if self.known[each].promised <= self.ballot
         }
-        able = sum(room is not False for room in takes.values())
+        able = sum(has_space is not False for has_space in takes.values())
         if able < self.majority:
             return False, f"only {_voters(able)} can accept writes, and {need}"
         sure = sum(
-            room is True and each in self.linked[True][self.leader] for each, room in takes.items()
+            has_space is True and each in self.linked[True][self.leader]
+            for each, has_space in takes.items()
         )
         if sure >= self.majority:
             return True, ""
@@ -478,7 +485,7 @@ _CUT_OFF: Final = (
     "voter_isolated",
     "certificate_revoked",
 )
-"""The causes that say that a voter is cut off from the leader or from a majority."""
+"""The codes of the causes that mean a voter is cut off from the leader or from a majority."""
 
 
 MAJORITY_LOST: Final = "If the disks of a majority are lost for good, follow docs/recovery.md."
@@ -500,7 +507,7 @@ def _if_lost(voter: int, *, has_majority: bool, knows_eras: bool) -> str:
 
 
 def _own_causes(voter: Known) -> Iterable[Cause]:
-    """Why ``voter`` is no help to any leader."""
+    """The reasons why ``voter`` cannot support any leader."""
     if voter.has_room is False:
         yield Cause(
             "disk_full",
@@ -539,7 +546,7 @@ def _certificate_ended(voter: Known) -> Cause:
     )
 
 
-def _look_at(voter: Known) -> str:
+def _silence_advice(voter: Known) -> str:
     """What to do about a voter that does not answer."""
     if "certificate" in voter.silent:
         return (
@@ -563,7 +570,7 @@ RENEW: Final = (
 
 
 def _has_ended(voter: Known) -> bool:
-    """Whether its certificate has; one that is not known has not."""
+    """Whether its certificate is known to have expired."""
     return voter.certificate_left_s is not None and voter.certificate_left_s <= 0
 
 
@@ -576,7 +583,7 @@ def _voters(number: int) -> str:
 
 
 def listed(voters: Sequence[int], last: str = "and") -> str:
-    """ "voter 3", "voters 1, 2 and 4"."""
+    """Voters as a phrase: "voter 3", "voters 1, 2 and 4"."""
     *others, end = map(str, voters)
     return f"voters {', '.join(others)} {last} {end}" if others else f"voter {end}"
 
@@ -585,8 +592,8 @@ def listed(voters: Sequence[int], last: str = "and") -> str:
 
 
 def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
-    """What a voter's answer over TCP says. ``newest`` is the highest slot that any voter knows to
-    be fixed; below ``free_bytes_min`` a voter accepts no writes."""
+    """Convert a voter's status. ``newest`` is the highest slot that any voter knows to be fixed.
+    Below ``free_bytes_min`` a voter accepts no writes."""
     lacks = newest - status.fixed
     return Known(
         voter=status.voter,
@@ -607,13 +614,13 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
 
 
 def from_error(voter: int, why: str) -> Known:
-    """What it says that a voter did not answer: ``why`` continues "voter 3 …"."""
+    """The entry for a voter that did not answer. ``why`` continues "voter 3 …"."""
     ended = "its certificate has expired" in why
     return Known(voter=voter, silent=why, certificate_left_s=0 if ended else None)
 
 
 def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Known]:
-    """The same, of which the certificates of the voters ``revoked`` were."""
+    """A copy of ``known`` in which the voters in ``revoked`` are marked as revoked."""
     return [msgspec.structs.replace(each, revoked=each.voter in revoked) for each in known]
 
 

@@ -1,4 +1,5 @@
-"""The content of ``trex status``: rows, sentences and JSON, made of the statuses of all voters."""
+"""The output of ``trex status``: table rows, sentences and JSON, built from the voters'
+statuses."""
 
 from __future__ import annotations
 
@@ -21,7 +22,8 @@ def judge(
     found: Mapping[int, Status | Unavailable],
     revoked: AbstractSet[int] = frozenset(),
 ) -> Health:
-    """What the statuses of all voters mean. The certificates of the voters ``revoked`` were."""
+    """Judge the cluster by the statuses of all voters. ``revoked`` are the voters whose
+    certificates were revoked."""
     newest = max((each.fixed for each in found.values() if isinstance(each, Status)), default=0)
     known = [
         rules.from_status(each, newest, config.journal.free_bytes_min)
@@ -41,7 +43,7 @@ def why_silent(voter: int, error: Exception) -> str:
 def status_rows(
     config: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
 ) -> list[dict[str, object]]:
-    """One row for each voter, as shown in the table: what is wrong with it stands first."""
+    """One table row for each voter, with its problems in the first column after its id."""
     heard = _heard(found, judged.leader)
     rows: list[dict[str, object]] = []
     for each in judged.voters:
@@ -77,8 +79,8 @@ def status_rows(
 
 
 def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> list[str]:
-    """Who leads and whether writes succeed, what is wrong and what to do, which voter may be
-    stopped: a paragraph each."""
+    """The paragraphs below the table: the leader and whether writes succeed, each problem with its
+    advice, and which voter may be stopped."""
     leads = ""
     if judged.leader:
         leads = f"Voter {judged.leader} leads since ballot {judged.ballot}. "
@@ -99,20 +101,21 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
 
 
 def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
-    """Who votes, as the most up to date voter says; None: none knows, or all are older versions."""
+    """The voter sets that the most up-to-date voter reports. None if no voter reports them, as
+    older versions do not."""
     known = [each for each in found.values() if isinstance(each, Status) and each.eras is not None]
     return max(known, key=lambda each: each.fixed).eras if known else None
 
 
 def coming(eras: Eras | None) -> Iterator[str]:
-    """Which change of the voters is under way."""
+    """A sentence about the change of voters that is under way, if there is one."""
     if eras is not None and eras.coming is not None:
         voters = rules.listed(eras.coming.voters)
         yield f"The voters are being changed: from slot {eras.coming.first:,} on {voters} vote."
 
 
 def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
-    """Whose certificates end soon, by the clock of each voter itself."""
+    """A sentence for each certificate that expires soon, by the clock of its own voter."""
     for voter, each in found.items():
         left_s = rules.certificate_left_s(each) if isinstance(each, Status) else None
         if left_s is not None and rules.ends_soon(left_s):
@@ -121,8 +124,8 @@ def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 
 
 def status_json(found: Mapping[int, Status | Unavailable], judged: Health) -> list[object]:
-    """One object for each voter with all it reports; ``error`` for one that does not answer.
-    ``problems`` are the codes of what keeps it from counting towards a majority."""
+    """One object for each voter, with all that it reports, or with ``error`` if it does not answer.
+    ``problems`` are the codes of the causes that keep it from counting towards a majority."""
     objects: list[object] = []
     for voter, each in found.items():
         seen = judged.voter(voter)
@@ -151,7 +154,7 @@ def status_json(found: Mapping[int, Status | Unavailable], judged: Health) -> li
 
 
 def _heard(found: Mapping[int, Status | Unavailable], leader: int) -> dict[int, str]:
-    """When each voter was heard last by the leader, or without one, by any other."""
+    """When the leader last heard from each voter. Without a leader: when any other voter did."""
     ages: dict[int, int] = {}
     for voter, each in found.items():
         if isinstance(each, Status) and leader in (0, voter):

@@ -1,8 +1,8 @@
-"""What an operator sees, as one immutable value: ``reduce(view, event)`` alone moves it on.
+"""The dashboard's state: one immutable :class:`View`, advanced only by ``reduce(view, event)``.
 
-Pure: no Textual, no socket, no clock.  Time is ``at_ms`` of the events: wall-clock milliseconds of
-whoever watches, advanced by a monotonic clock, so that it never goes back.  Everything is bounded,
-whatever comes in, in whatever order.  What it means and what to do is ``advice``'s.
+Pure: no Textual, no socket, no clock. Time comes from ``at_ms`` of the events. That is the
+observer's wall clock in milliseconds, advanced by a monotonic clock so that it never goes back. A
+view has a bounded size, whatever events arrive and in whatever order. ``advice`` interprets it.
 """
 
 from __future__ import annotations
@@ -27,44 +27,46 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.dashboard import fmt
 
 SPANS_MAX: Final = 4_000
-"""Most spans of the ballot timeline that are kept."""
+"""Maximum number of spans kept for the ballot timeline."""
 SLOTS_MAX: Final = 128
-"""Most newest slots that are kept."""
+"""Maximum number of recent slots kept."""
 SECONDS_MAX: Final = 600
-"""So many newest seconds of rates and latencies are kept."""
+"""Seconds of history kept for rates and latencies."""
 LOG_MAX: Final = 2_000
-"""Most lines of the event log that are kept."""
+"""Maximum number of lines in the event log."""
 LISTENERS_MAX: Final = 4_096
-"""Most listeners that are kept."""
+"""Maximum number of listeners kept."""
 FSYNCS_MAX: Final = 120
-"""So many newest seconds of a voter's sync times are kept."""
+"""Seconds of history kept for a voter's sync times."""
 BOOTS_MAX: Final = 8
-"""So many newest restarts of a voter are kept."""
+"""Maximum number of recent restarts kept for a voter."""
 CHARS_MAX: Final = 200
-"""Texts from outside are cut to so many characters."""
+"""Untrusted texts are truncated to this many characters."""
 
 LEADER_SILENT_MS: Final = 600
-"""A leader sends a heartbeat at least every 100 ms. If it was not heard from for longer than this,
-six in a row were lost, or it does not lead any more."""
+"""A leader is silent after this time without a heartbeat. It sends one at least every 100 ms, so
+six in a row were lost, or it no longer leads."""
 VOTER_SILENT_MS: Final = 3_000
-"""Any other voter sends one at least every second. If it was not heard from for longer than this,
-three in a row were lost, or it is gone."""
+"""Any other voter is silent after this time without a heartbeat. It sends one at least every
+second, so three in a row were lost, or it is down."""
 PAUSED_MS: Final = 1_500
-"""Without any event for so long, whoever watches was paused (suspended, overloaded): :class:`Clock`
-comes four times a second. Nobody is called silent for what was not heard meanwhile."""
+"""This long without any event means that the observer was suspended or overloaded, because
+:class:`Clock` arrives four times a second. Such a pause does not count as the silence of any
+node."""
 MINUTE_S: Final = 60
-"""A listener's repair requests are counted over so many seconds: a few in a short time are no sign
-of a bad network."""
+"""The period over which a listener's repair requests are counted. A short burst is no sign of a bad
+network."""
 FORGET_MS: Final = 600_000
-"""A listener that was not heard from for longer is forgotten."""
+"""A listener that has not been heard from for longer than this is forgotten."""
 LEFT_MS: Final = 120_000
-"""After a listener left, what others still report of it is ignored for this time."""
+"""For this time after a listener has left, reports about it from other nodes are ignored."""
 TOPIC_LINES_MAX: Final[dict[str, int]] = {"voter": 120, "listener": 20, "member": 60}
-"""Most lines a minute of the event log about one kind of subject: a flood drives nothing out."""
+"""Maximum lines a minute in the event log for each kind of subject, so that a flood does not push
+out the other lines."""
 SNAPSHOT_LINE_MS: Final = 60_000
-"""At a high rate snapshots follow each other fast: one line of the log in this time is enough."""
+"""Minimum time between two log lines about snapshots, which are frequent under load."""
 PAST_WHY: Final = "seen in the slots it proposed"
-"""Reason of a leadership of before we watched."""
+"""The ``why`` of a leadership that dates from before watching began."""
 _FREE_BYTES_MIN: Final = JournalConfig().free_bytes_min
 
 
@@ -72,8 +74,8 @@ _FREE_BYTES_MIN: Final = JournalConfig().free_bytes_min
 
 
 class Opened(msgspec.Struct, frozen=True, tag=True):
-    """The first event: which cluster this is, and since when it is watched. ``source`` is "live"
-    or the name of the recording."""
+    """The first event: it names the cluster and marks when watching began. ``source`` is "live" or
+    the name of the recording."""
 
     at_ms: int
     cluster: str
@@ -101,19 +103,20 @@ class Tipped(msgspec.Struct, frozen=True, tag=True):
 
 
 class SlotSeen(msgspec.Struct, frozen=True):
-    """A fixed slot, decoded as far as a line of the screen needs it. ``kind`` as in ``commits``."""
+    """A fixed slot, decoded as far as one line of the screen needs. ``kind`` is as in the table
+    ``commits``."""
 
     slot: int
     kind: str
     key: str
     size_bytes: int
     ballot: Ballot
-    """First proposed under it."""
+    """The ballot under which it was first proposed."""
 
 
 class Fixed(msgspec.Struct, frozen=True, tag=True):
-    """Slots ``first``..``last`` were delivered since the last such event; ``newest`` are details
-    of at most SLOTS_MAX of them, ascending, the last ones."""
+    """Slots ``first``..``last`` were delivered since the previous such event. ``newest`` has the
+    details of the last ones, at most SLOTS_MAX, in ascending order."""
 
     at_ms: int
     first: int
@@ -122,14 +125,14 @@ class Fixed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reported(msgspec.Struct, frozen=True, tag=True):
-    """A listener's report was heard on the repair group."""
+    """A listener's report arrived on the repair group."""
 
     at_ms: int
     report: ListenerReport
 
 
 class Followed(msgspec.Struct, frozen=True, tag=True):
-    """Where the dashboard's own listener is. ``stored`` is -1 without a store."""
+    """The progress of the dashboard's own listener. ``stored`` is -1 without a store."""
 
     at_ms: int
     applied: int
@@ -141,7 +144,8 @@ class Followed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Jumped(msgspec.Struct, frozen=True, tag=True):
-    """The own listener jumped over slots by a snapshot: their details are not known."""
+    """The dashboard's listener skipped slots by installing a snapshot. Their details are
+    unknown."""
 
     at_ms: int
     from_slot: int
@@ -149,7 +153,7 @@ class Jumped(msgspec.Struct, frozen=True, tag=True):
 
 
 class MemberMoved(msgspec.Struct, frozen=True, tag=True):
-    """A member joined, changed or left in ``slot``; ``words`` says how."""
+    """A member joined, changed or left in ``slot``. ``words`` describes the change."""
 
     at_ms: int
     slot: int
@@ -158,8 +162,8 @@ class MemberMoved(msgspec.Struct, frozen=True, tag=True):
 
 
 class PastLed(msgspec.Struct, frozen=True, tag=True):
-    """From the store's ``ballots``, once after start: a leadership of before we watched. Times are
-    of the proposers' clocks."""
+    """A leadership from before watching began, read once at the start from the table ``ballots``.
+    Its times come from the proposers' clocks."""
 
     at_ms: int
     ballot: Ballot
@@ -170,20 +174,20 @@ class PastLed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Clock(msgspec.Struct, frozen=True, tag=True):
-    """Time passed. Comes some four times a second, whatever else comes."""
+    """Time has passed. Arrives about four times a second, regardless of other events."""
 
     at_ms: int
 
 
 class Trouble(msgspec.Struct, frozen=True, tag=True):
-    """The feed itself is in trouble (``text``), or no longer (empty)."""
+    """The feed itself has a problem, described by ``text``. An empty text ends it."""
 
     at_ms: int
     text: str
 
 
 class Did(msgspec.Struct, frozen=True, tag=True):
-    """The operator did something here; ``words`` says what, and how it ended."""
+    """The operator performed an action in the dashboard. ``words`` describes it and its outcome."""
 
     at_ms: int
     good: bool
@@ -209,14 +213,17 @@ Event: TypeAlias = (
 
 
 class VoterView(msgspec.Struct, frozen=True):
-    """A voter as last heard: ``heard_ms`` is when (None: never), ``tip`` its heartbeat. ``told`` is
-    the highest number of its transitions that is in ``spans`` already (of boot ``boot``).
-    ``fsync_p99s_us`` is one value a second, the newest last (0: nothing heard in that second).
+    """The last known state of a voter.
 
-    ``silent``: it was not heard for its bound (:func:`silent_after_ms`). ``lag`` is how many slots
-    it lacked of the tip known when it spoke last, ``lags`` whether that is called behind.
-    ``stuck_ms`` is since when, leading, it has proposed slots and fixed none. ``boots_ms`` are its
-    newest restarts as seen; ``rolled_ms`` is when it last spoke with a boot number below ``boot``.
+    ``tip`` is its last heartbeat, which arrived at ``heard_ms`` (None: never). ``told`` is the
+    number of its newest transition that is already in ``spans``, within boot ``boot``.
+    ``fsync_p99s_us`` has one value a second, the newest last (0: no heartbeat in that second).
+
+    ``silent``: its heartbeat is overdue (:func:`silent_after_ms`). ``lag`` is how many slots it was
+    behind the tip at its last heartbeat, and ``lags`` whether that counts as behind. ``stuck_ms``
+    is the time since which it has led and proposed slots without fixing any. ``boots_ms`` are the
+    times of its recent restarts. ``rolled_ms`` is when it last reported a boot number below
+    ``boot``.
     """
 
     voter: int
@@ -226,7 +233,7 @@ class VoterView(msgspec.Struct, frozen=True):
     told: int = 0
     fsync_p99s_us: tuple[int, ...] = ()
     fsync_s: int = 0
-    """The second of the newest of them."""
+    """The second to which the last value of ``fsync_p99s_us`` belongs."""
     silent: bool = False
     lag: int = 0
     lags: bool = False
@@ -236,9 +243,9 @@ class VoterView(msgspec.Struct, frozen=True):
     seated_ms: int = 0
     """When it became a voter, if that was seen."""
     polled: bool = False
-    """It looked for a leader since it last had one, and the log says so."""
+    """The log already shows that it has looked for a leader since it last had one."""
     stood: bool = False
-    """The same for standing."""
+    """Like ``polled``, for standing for election."""
 
     @property
     def digest(self) -> VoterDigest | None:
@@ -247,9 +254,9 @@ class VoterView(msgspec.Struct, frozen=True):
 
 
 class Span(msgspec.Struct, frozen=True):
-    """A stretch of one voter's lane in the ballot timeline. ``role`` is "polling" (asks whether
-    others hear a leader), "candidate" (stands), "leader", "follower" or "down" (was not heard).
-    ``to_ms`` is None while it lasts."""
+    """A period in one voter's lane of the ballot timeline. ``role`` is "polling" (runs a pre-vote),
+    "candidate", "leader", "follower" or "down" (silent). ``to_ms`` is None while the period
+    lasts."""
 
     voter: int
     role: str
@@ -260,8 +267,8 @@ class Span(msgspec.Struct, frozen=True):
 
 
 class Second(msgspec.Struct, frozen=True):
-    """One second: slots fixed in it, and the newest commit latencies its leader reported (µs, 0
-    unknown)."""
+    """The statistics of one second: the slots fixed in it, and the newest commit latencies that the
+    leader reported (µs; 0: unknown)."""
 
     at_s: int
     commits: int
@@ -270,8 +277,8 @@ class Second(msgspec.Struct, frozen=True):
 
 
 class LogLine(msgspec.Struct, frozen=True):
-    """A line of the event log. ``level`` is "info", "good", "warn" or "bad"; ``subject`` says whom
-    it is about: "voter 3", "listener cache-17", "member …", "dashboard"."""
+    """A line of the event log. ``level`` is "info", "good", "warn" or "bad". ``subject`` is what it
+    is about: "voter 3", "listener cache-17", "member …" or "dashboard"."""
 
     at_ms: int
     level: str
@@ -280,8 +287,9 @@ class LogLine(msgspec.Struct, frozen=True):
 
 
 class ListenerView(msgspec.Struct, frozen=True):
-    """A listener as last heard of, itself (``direct``) or through a voter's digest. ``lags`` and
-    ``silent``: the log calls it behind, or unheard for several of its intervals."""
+    """The last known state of a listener, reported by itself (``direct``) or in a voter's digest.
+    ``lags``: the log shows it as behind. ``silent``: the log shows that it has missed several
+    reports."""
 
     report: ListenerReport
     heard_ms: int
@@ -289,14 +297,14 @@ class ListenerView(msgspec.Struct, frozen=True):
     lags: bool = False
     silent: bool = False
     counted: tuple[int, int] = (0, 0)
-    """Its uptime in seconds, and its requests up to then, when they were counted last."""
+    """Its uptime in seconds and its total of repair requests, at the last count."""
     asks_per_min: int = 0
-    """Its repair requests in the last full minute that was counted, or in the present one if those
-    are more already."""
+    """Its repair requests in the last full minute that was counted, or in the current minute if
+    that is already higher."""
 
 
 class View(msgspec.Struct, frozen=True):
-    """All that is shown. Begin with ``View()`` and the event :class:`Opened`."""
+    """Everything that the dashboard shows. Start with ``View()`` and the event :class:`Opened`."""
 
     now_ms: int = 0
     since_ms: int = 0
@@ -306,15 +314,15 @@ class View(msgspec.Struct, frozen=True):
     election_ms: int = 1000
     free_bytes_min: int = _FREE_BYTES_MIN
     voters: tuple[VoterView, ...] = ()
-    """Ascending by id; those of the cluster file, until a voter says who votes today."""
+    """In order of id. They come from the cluster file until a voter reports the current set."""
     spans: tuple[Span, ...] = ()
     """Ascending by (from_ms, voter)."""
     slots: tuple[SlotSeen, ...] = ()
-    """The newest delivered, ascending."""
+    """The most recently delivered slots, in ascending order."""
     fixed_ms: int | None = None
-    """When a slot was delivered last."""
+    """When the last slot was delivered."""
     seconds: tuple[Second, ...] = ()
-    """Ascending, without holes; the last is the second under way."""
+    """In ascending order, without gaps. The last one is the current second."""
     listeners: Map[tuple[str, int], ListenerView] = Map()
     """By (name, instance)."""
     log: tuple[LogLine, ...] = ()
@@ -324,23 +332,23 @@ class View(msgspec.Struct, frozen=True):
     led: Ballot = NO_BALLOT
     """The highest ballot known to have led."""
     counted: int | None = None
-    """Slots up to here are in ``seconds``, or were fixed before we watched."""
+    """Slots up to this one are counted in ``seconds``, or were fixed before watching began."""
     left: Map[tuple[str, int], int] = Map()
-    """Listeners that said they leave, and when."""
+    """The listeners that announced their shutdown, and when."""
     swept_s: int = 0
-    """In which second listeners were last looked through."""
+    """The second in which the listeners were last checked for silence."""
     snapshot_slot: int = 0
     """The newest snapshot that any voter reported."""
     snapshot_ms: int | None = None
-    """When the log last said so."""
+    """When a snapshot was last logged."""
     lines: Map[str, tuple[int, int]] = Map()
-    """By kind of subject: the minute, and how many lines of the log it has had in it."""
+    """For each kind of subject: the current minute, and the number of log lines in it."""
     resumed_ms: int = 0
-    """When whoever watches ran again after its newest pause, which took ``paused_ms``."""
+    """When the observer resumed after its last pause, which lasted ``paused_ms``."""
     paused_ms: int = 0
 
     def voter(self, voter: int) -> VoterView | None:
-        """The voter of that id."""
+        """The voter with that id."""
         return next((each for each in self.voters if each.voter == voter), None)
 
     @property
@@ -358,24 +366,25 @@ _with: Final = msgspec.structs.replace
 
 
 def silent_after_ms(voter: VoterView) -> int:
-    """Unheard for so many milliseconds, ``voter`` is silent."""
+    """The time without a heartbeat after which ``voter`` is silent."""
     leads = voter.tip is not None and voter.tip.leading
     return LEADER_SILENT_MS if leads else VOTER_SILENT_MS
 
 
 def awaited_ms(view: View, voter: VoterView) -> int:
-    """Since when ``voter`` should be heard, if it never was."""
+    """The time since which a first heartbeat of ``voter`` has been expected."""
     return max(view.since_ms, voter.seated_ms)
 
 
 def behind_slots(view: View) -> int:
-    """Who lacks more slots than this is behind: at a high rate many are on their way."""
+    """The lag in slots above which a node is behind. It grows with the commit rate, because more
+    slots are then in flight."""
     return BEHIND_SLOTS + (view.seconds[-2].commits if len(view.seconds) > 1 else 0)
 
 
 def reduce(view: View, event: Event) -> View:
-    """The view after ``event``. Total: nothing that comes raises, and an event that is older than
-    what is known already changes nothing."""
+    """The view after ``event``. Never raises. An event that is older than what the view already has
+    changes nothing."""
     if event.at_ms > view.now_ms:
         paused_ms = event.at_ms - view.now_ms
         view = _with(view, now_ms=event.at_ms)
@@ -433,7 +442,7 @@ def _opened(view: View, event: Opened) -> View:
 
 
 def _seated(view: View, tip: StreamTip, at_ms: int) -> View:
-    """Take the voters of today from what one of them says, if none knows more."""
+    """Adopt the voter set in ``tip``, unless another voter is further ahead."""
     ids = tuple(sorted(set(tip.digest.voters)))
     if not ids or tip.tip_slot < view.tip_slot or ids == tuple(v.voter for v in view.voters):
         return view
@@ -471,7 +480,8 @@ def _trouble(view: View, event: Trouble) -> View:
 
 
 def _log(view: View, at_ms: int, level: str, subject: str, text: str) -> View:
-    """Add a line where its time puts it, unless its kind of subject had its share this minute."""
+    """Insert a line in order of time, unless its kind of subject has used up this minute's
+    quota."""
     kind, _, _ = subject.partition(" ")
     lines = view.lines
     if (most := TOPIC_LINES_MAX.get(kind)) is not None:
@@ -501,7 +511,7 @@ def _set(view: View, voter: VoterView) -> View:
 
 
 def _is_old(known: VoterView, digest: VoterDigest) -> bool:
-    """Did the sender say this before what we know, or is it the same again?"""
+    """Whether ``digest`` is older than the known one, or a duplicate of it."""
     before = known.digest
     if before is None:
         return False
@@ -511,7 +521,7 @@ def _is_old(known: VoterView, digest: VoterDigest) -> bool:
         return digest.uptime_s < before.uptime_s
     if not digest.time_ms:
         return False
-    # Within one second of its life; its wall clock may have been set back by more.
+    # Same second of uptime. A larger step back means that its wall clock was set back.
     return 0 <= before.time_ms - digest.time_ms < 2_000
 
 
@@ -572,7 +582,7 @@ def _tipped(view: View, event: Tipped) -> View:
     )
     if view.counted is None:
         view = _with(view, counted=tip.tip_slot)
-    view = _told(view, known, digest, at_ms)
+    view = _merge_transitions(view, known, digest, at_ms)
     view = _settled(view, event.voter, tip, at_ms)
     view = _seated(view, tip, at_ms)
     for row in digest.listeners.rows:
@@ -581,14 +591,14 @@ def _tipped(view: View, event: Tipped) -> View:
 
 
 def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
-    """An old tip is dropped. But a low boot number in a *new* one means an older copy of its disk:
-    that voter must not run, and what it says is not believed."""
+    """Drop an outdated tip. A recent tip with a low boot number, however, means that the voter's
+    disk was restored from an older copy. Such a voter must not run, and its reports are ignored."""
     before, digest = known.digest, event.tip.digest
     if before is None or digest.boot >= known.boot or digest.time_ms <= before.time_ms + 1_000:
         return view
-    said = known.rolled_ms is not None
+    logged = known.rolled_ms is not None
     view = _set(view, _with(known, rolled_ms=max(event.at_ms, known.rolled_ms or 0)))
-    if said:
+    if logged:
         return view
     text = (
         f"reports boot number {digest.boot}, but reported {known.boot} before: its disk was "
@@ -598,8 +608,8 @@ def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
 
 
 def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """It was started again: its transitions are counted from 1, and it was down from when it was
-    heard last until then."""
+    """Record a restart. The voter's transitions count from 1 again, and it was down from its last
+    heartbeat until it started."""
     times = min(BOOTS_MAX, digest.boot - known.boot)
     boots_ms = (*known.boots_ms, *(at_ms,) * times)[-BOOTS_MAX:]
     if not known.silent and known.heard_ms is not None:
@@ -617,7 +627,7 @@ def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) ->
 
 
 def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
-    """Lines of the log about what changed between two tips of a voter."""
+    """Log what changed between two tips of a voter."""
     before, name = known.digest, f"voter {known.voter}"
     if before is None:
         return view
@@ -630,8 +640,8 @@ def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> Vie
         text = f"now runs version {_cut(digest.version)}, before that {_cut(before.version)}"
         view = _log(view, at_ms, "info", name, text)
     if digest.snapshot_slot > view.snapshot_slot:
-        said_ms = view.snapshot_ms
-        if said_ms is None or at_ms - said_ms >= SNAPSHOT_LINE_MS:
+        logged_ms = view.snapshot_ms
+        if logged_ms is None or at_ms - logged_ms >= SNAPSHOT_LINE_MS:
             text = f"has written a snapshot at slot {fmt.count(digest.snapshot_slot)}"
             view = _with(_log(view, at_ms, "info", name, text), snapshot_ms=at_ms)
         view = _with(view, snapshot_slot=digest.snapshot_slot)
@@ -639,7 +649,7 @@ def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> Vie
 
 
 def _fall_silent(view: View, voter: VoterView, now_ms: int) -> View:
-    """Begin its span "down" with the moment it was heard last."""
+    """Mark a voter as silent. Its span "down" starts at its last heartbeat."""
     if voter.silent:
         return view
     name = f"voter {voter.voter}"
@@ -667,8 +677,8 @@ def _order(span: Span) -> tuple[int, int]:
 
 
 def _begin(view: View, span: Span) -> View:
-    """Put ``span`` at the end of its voter's lane: what lasted there ends where it begins, so that
-    spans of a lane never overlap. Beyond SPANS_MAX the oldest that have ended go."""
+    """Append ``span`` to its voter's lane. The previous span ends where it begins, so spans of a
+    lane never overlap. Beyond SPANS_MAX, the oldest finished spans are dropped."""
     kept = list(view.spans)
     at = next((at for at in reversed(range(len(kept))) if kept[at].voter == span.voter), None)
     if at is not None:
@@ -693,12 +703,12 @@ def _at_most(spans: list[Span]) -> tuple[Span, ...]:
 
 
 def _lasting(view: View, voter: int) -> Span | None:
-    """What lasts in the lane of ``voter``: at most one span does, and it is the newest."""
+    """The open span in the lane of ``voter``. There is at most one, and it is the newest."""
     newest = next((span for span in reversed(view.spans) if span.voter == voter), None)
     return newest if newest is not None and newest.to_ms is None else None
 
 
-def _told(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
+def _merge_transitions(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
     """Merge the changes of role that the voter reports into its lane, each once."""
     fresh = sorted(
         (each for each in digest.transitions if each.number > known.told),
@@ -717,7 +727,7 @@ def _changed(
     voter = known.voter
     from_ms = at_ms - max(0, change.age_ms)
     view = _drop_past(view, voter, from_ms)
-    was = _lasting(view, voter)  # "down" as often as not: what it did while unheard is known now
+    was = _lasting(view, voter)  # often "down": the transition shows what it did while silent
     span = Span(voter, change.role, change.ballot, from_ms, None, _cut(change.why))
     if change.role == "leader":
         view = _superseded(view, change.ballot, from_ms)
@@ -734,8 +744,8 @@ def _changed(
 def _log_change(
     view: View, voter: int, change: Transition, span: Span, was: Span | None, *, past: bool
 ) -> View:
-    """Log what an operator must know of a change of role, each once: a voter that asks and stands
-    over and over again is two lines."""
+    """Log a change of role that matters to an operator, once. A voter that polls and stands
+    repeatedly causes only two lines."""
     known = view.voter(voter)
     if known is None:
         return view
@@ -764,7 +774,7 @@ def _log_change(
 
 
 def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
-    """Make the lane agree with what the voter is now, and end leaderships that are over."""
+    """Update the lane to the voter's current role, and end leaderships that are over."""
     digest = tip.digest
     if (tip.leading or digest.role == "follower") and tip.ballot > view.led:
         view = _superseded(view, tip.ballot, at_ms)
@@ -780,7 +790,7 @@ def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
 
 
 def _superseded(view: View, ballot: Ballot, at_ms: int) -> View:
-    """``ballot`` leads since ``at_ms``: leaderships under lower ones ended by then."""
+    """End the leaderships under ballots below ``ballot``, which has led since ``at_ms``."""
     spans = view.spans
     for at in range(len(spans) - 1, -1, -1):
         span = spans[at]
@@ -800,7 +810,8 @@ def _led_since(view: View, ballot: Ballot, at_ms: int) -> int:
 
 
 def _drop_past(view: View, voter: int, from_ms: int) -> View:
-    """The voter itself reports what it did since ``from_ms``: drop what its slots showed."""
+    """Drop the spans inferred from slots after ``from_ms``, because the voter itself reports that
+    period."""
     if not any(span.why == PAST_WHY and span.voter == voter for span in view.spans):
         return view
     spans = []
@@ -815,7 +826,7 @@ def _drop_past(view: View, voter: int, from_ms: int) -> View:
 
 
 def _past_led(view: View, event: PastLed) -> View:
-    """A leadership of the past goes where nothing better is known of that time."""
+    """Insert a past leadership, for the time about which nothing better is known."""
     ballot, voter = event.ballot, event.ballot.voter
     lane = [span for span in view.spans if span.voter == voter]
     if view.voter(voter) is None or any(
@@ -856,7 +867,8 @@ def _fixed(view: View, event: Fixed) -> View:
 
 
 def _count(view: View, at_s: int, commits: int) -> View:
-    """Count ``commits`` to a second; begin it, and those between, if it is new."""
+    """Add ``commits`` to second ``at_s``. A new second is appended, with any missing ones before
+    it."""
     seconds = view.seconds
     if not seconds or at_s > seconds[-1].at_s:
         begin = seconds[-1].at_s + 1 if seconds else at_s
@@ -877,7 +889,7 @@ def _count(view: View, at_s: int, commits: int) -> View:
 
 
 def _leader_digest(view: View) -> VoterDigest | None:
-    """What the leader says of itself, if it was heard lately."""
+    """The leader's digest, unless the leader is silent."""
     leading = [
         each
         for each in view.voters
@@ -907,12 +919,13 @@ def _clock(view: View) -> View:
 
 
 def listener_silent_ms(view: View) -> int:
-    """Unheard for so many milliseconds, a listener is silent: with many, each reports seldom."""
+    """The time without a report after which a listener is silent. The more listeners there are, the
+    less often each reports."""
     return SILENT_INTERVALS * mean_interval_ms(len(view.listeners))
 
 
 def listener_lags(view: View, report: ListenerReport) -> bool:
-    """Is a listener behind, by its own word?"""
+    """Whether a listener is behind, according to its own report."""
     return report.behind_ms >= BEHIND_MS or report.tip - report.applied > behind_slots(view)
 
 
@@ -930,7 +943,7 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
             return view
     name = f"listener {_cut(report.name)}"
     if report.leaving:
-        view = _with(view, left=_room_for(view.left).set(key, heard_ms))
+        view = _with(view, left=_cleared_if_full(view.left).set(key, heard_ms))
         if known is None:
             return view
         view = _with(view, listeners=view.listeners.delete(key))
@@ -952,13 +965,13 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
     elif lags:
         lag = fmt.plural(max(0, report.tip - report.applied), "slot")
         view = _log(view, heard_ms, "warn", name, f"is {lag} behind")
-    counted, asks = _asked(known, report)
+    counted, asks = _repair_rate(known, report)
     heard = ListenerView(report, heard_ms, direct, lags, counted=counted, asks_per_min=asks)
     return _with(view, listeners=view.listeners.set(key, heard))
 
 
-def _asked(known: ListenerView | None, report: ListenerReport) -> tuple[tuple[int, int], int]:
-    """When its requests were counted last, and how many a minute they were then."""
+def _repair_rate(known: ListenerView | None, report: ListenerReport) -> tuple[tuple[int, int], int]:
+    """The new values of ``counted`` and ``asks_per_min`` for a listener."""
     now = (report.uptime_s, report.repairs)
     if known is not None:
         before, asks = known.counted, known.asks_per_min
@@ -969,14 +982,14 @@ def _asked(known: ListenerView | None, report: ListenerReport) -> tuple[tuple[in
     return (before, max(asks, lately)) if passed_s < MINUTE_S else (now, lately)
 
 
-def _room_for(
+def _cleared_if_full(
     left: Map[tuple[str, int], int],
 ) -> Map[tuple[str, int], int]:
     return left if len(left) < LISTENERS_MAX else Map()
 
 
 def _swept(view: View) -> View:
-    """Once a second: who fell silent, and whom to forget."""
+    """Mark silent listeners and forget old ones. Runs once a second."""
     now_ms, bound_ms = view.now_ms, listener_silent_ms(view)
     late = [
         (key, each) for key, each in view.listeners.items() if now_ms - each.heard_ms > bound_ms

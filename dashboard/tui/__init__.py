@@ -1,1 +1,1 @@
-"""The command ``trex-dash``: the Textual application, and the feed of events behind it."""
+"""``trex-dash``: the Textual application and the feed of events behind it."""

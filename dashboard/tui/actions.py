@@ -1,7 +1,7 @@
-"""What an operator may do from the dashboard: this module alone asks voters for anything there.
+"""Operator actions of the dashboard: handing over leadership and taking snapshots.
 
-Everything else the dashboard shows it overhears; these are its only questions, asked on the
-operator's word.  Each ends in words, or raises what ``voters.driver.driver`` raises.
+These are the only requests that the dashboard sends to voters, and only on the operator's command.
+Everything else comes from the stream. An action returns a message, or raises the driver's errors.
 """
 
 from __future__ import annotations
@@ -16,30 +16,30 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.voters.client import connect
 
 HAND_OVER_S: Final = 10.0
-"""So long a handover may take, in seconds."""
+"""Time limit of a handover, in seconds."""
 SNAPSHOT_S: Final = 30.0
-"""So long one voter may take for a snapshot, in seconds."""
+"""Time limit of one voter's snapshot, in seconds."""
 
 
 class HandOverAction(msgspec.Struct, frozen=True):
-    """Have leadership handed to voter ``to``; 0: the most up to date."""
+    """Hand leadership to voter ``to``; 0 means the most up-to-date voter."""
 
     to: int = 0
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True):
-    """Have each of ``voters`` cut a snapshot now, one after the other."""
+    """Make each of ``voters`` take a snapshot now, one after the other."""
 
     voters: tuple[int, ...]
 
 
 Action: TypeAlias = HandOverAction | TakeSnapshot
 Act: TypeAlias = Callable[[ClusterConfig, Action], Awaitable[str]]
-"""Performs an action and says how it ended; raises TrexError, ConfigError or OSError."""
+"""Performs an action and returns its outcome as text. Raises TrexError, ConfigError or OSError."""
 
 
 def title(action: Action) -> str:
-    """What it is, in few words."""
+    """A short description of ``action``."""
     match action:
         case HandOverAction(to=0):
             return "handing over leadership"
@@ -52,8 +52,8 @@ def title(action: Action) -> str:
 
 
 async def perform(credentials: Path, cluster: ClusterConfig, action: Action) -> str:
-    """Do it, over the voters' client ports, with the admin's ``credentials``. Raises TrexError,
-    OSError."""
+    """Perform ``action`` over the voters' client ports, with an admin's ``credentials``. Raises
+    TrexError or OSError."""
     match action:
         case HandOverAction(to=to):
             async with connect(cluster, credentials, deadline_s=HAND_OVER_S) as client:

@@ -1,8 +1,8 @@
-"""The dashboard's frame: this module alone holds the view, folds the feed into it and shows it.
+"""The dashboard application: it holds the view, applies the feed's events to it and shows it.
 
-What a view means is ``health.advice``'s, what a tab draws its pane's, what is done to the cluster
-``actions``'.  The feed is taken from four times a second and only the visible pane is shown the
-view; nothing here waits for the cluster.
+``health.advice`` interprets the view, each pane draws its own tab, and ``actions`` changes the
+cluster. The feed is polled four times a second, and only the visible pane is drawn. Nothing here
+waits for the cluster.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from trex_paxos.dashboard.tui.widgets.header import (
     Tabs,
     Top,
     TroubleBanner,
+    message_picture,
     replay_words,
     right_sides,
-    told_picture,
     verdict_picture,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
@@ -53,16 +53,16 @@ from trex_paxos.voters.driver.errors import TrexError
 OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 
 FOLD_S: Final = 0.25
-"""So often the feed is taken from, in seconds."""
+"""The interval at which the feed is polled, in seconds."""
 STALE_MS: Final = 3_000
-"""If the newest tip is older than this, in milliseconds, all that is shown is stale: the leader
-sends one each 80 ms, every other voter each 900 ms."""
+"""The screen is stale if the newest tip is older than this, in milliseconds. The leader sends one
+every 80 ms, the other voters every 900 ms."""
 QUIT_S: Final = 0.7
-"""So long the feed may take to close when the operator leaves, in seconds."""
+"""Time that the feed gets to close when the operator quits, in seconds."""
 WIDTH_MIN: Final = 80
 HEIGHT_MIN: Final = 24
 SPEEDS: Final = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0)
-"""Of a replay, times real time."""
+"""The replay speeds, as multiples of real time."""
 PANES: Final[tuple[Callable[[], Pane], ...]] = (
     Overview,
     ListenersPane,
@@ -98,8 +98,8 @@ LEGEND: Final = """
 
 
 class DashApp(App[None]):
-    """``trex-dash``. ``open_feed`` makes what it draws from; without ``admin`` nothing can be done
-    to the cluster; ``act`` does what the operator confirmed."""
+    """The application ``trex-dash``. ``open_feed`` opens its source of events. Without ``admin`` it
+    is read-only. ``act`` performs the actions that the operator has confirmed."""
 
     CSS_PATH = Path(__file__).with_name("trex.tcss")
     TITLE = "trex-dash"
@@ -126,12 +126,12 @@ class DashApp(App[None]):
     ) -> None:
         super().__init__()
         self.delay = Delay()
-        """How late pictures arrive at the terminal."""
+        """Measures how late frames arrive at the terminal."""
         self.write_to_terminal: Callable[[str], None] | None = None
         self.view = View()
         self.feed: Feed | None = None
         self.failure: BaseException | None = None
-        """What the feed failed of, if it did."""
+        """The error that ended the feed, if any."""
         self._open_feed = open_feed
         self._admin = admin
         self._act = act
@@ -145,7 +145,7 @@ class DashApp(App[None]):
     # --- the frame ------------------------------------------------------------------------------
 
     def get_driver_class(self) -> type[Driver]:
-        """The usual driver, which lets the terminal be asked how far it is."""
+        """Textual's usual driver, extended so that the application can query the terminal."""
         usual = super().get_driver_class()
 
         class AskingDriver(usual):  # type: ignore[misc, valid-type]  # a class known at run time
@@ -163,7 +163,7 @@ class DashApp(App[None]):
         return AskingDriver
 
     def compose(self) -> ComposeResult:
-        """The verdict, the tabs, the panes, the keys."""
+        """Create the verdict, the tabs, the panes and the footer."""
         panes = tuple(make() for make in PANES)
         yield Top(id="top")
         yield TroubleBanner(id="trouble")
@@ -176,14 +176,14 @@ class DashApp(App[None]):
         yield Static(id="small")
 
     def on_mount(self) -> None:
-        """Open the feed, and begin to take from it."""
-        self._ask_terminal()  # before the first picture: whether it answers at all
+        """Open the feed and start polling it."""
+        self._ask_terminal()  # before the first frame, to learn whether it answers at all
         self._live = self.run_worker(self._follow(), name="feed", exit_on_error=False)
         self.set_interval(FOLD_S, self.fold)
         self.show()
 
     def on_resize(self, event: events.Resize) -> None:
-        """Below the smallest size, say so instead of drawing rubbish."""
+        """Show a notice in place of the screen if the window is too small."""
         width, height = event.size
         small = width < WIDTH_MIN or height < HEIGHT_MIN
         self._main.set_class(small, "-small")
@@ -197,12 +197,12 @@ class DashApp(App[None]):
 
     @property
     def pane(self) -> Pane:
-        """The visible one."""
+        """The visible pane."""
         return self._panes()[self._tabs.active]
 
     @property
     def _main(self) -> Screen[None]:
-        """Under whatever lies over it."""
+        """The main screen, below any dialog."""
         return self.screen_stack[0]
 
     @property
@@ -223,14 +223,14 @@ class DashApp(App[None]):
             self.feed = None
 
     def on_worker_state_changed(self, event: Worker.StateChanged) -> None:
-        """A feed that cannot be opened, or breaks, ends the dashboard: ``run`` says of what."""
+        """Exit if the feed cannot be opened or fails. ``run`` then raises its error."""
         if event.worker is self._live and event.state is WorkerState.ERROR:
             self.feed = None
             self.failure = event.worker.error
             self.exit(return_code=1)
 
     def fold(self) -> None:
-        """Take what the feed heard, and show it."""
+        """Apply the feed's new events to the view, and draw it."""
         if self.feed is None:
             return
         for event in self.feed.take():
@@ -244,11 +244,11 @@ class DashApp(App[None]):
             self.write_to_terminal(QUESTION)
 
     def on_cursor_position(self) -> None:
-        """The terminal has drawn everything up to the question."""
+        """Note that the terminal has drawn everything up to the cursor query."""
         self.delay.answered(monotonic())
 
     def tell(self, event: Event) -> None:
-        """Fold an event of our own."""
+        """Apply an event that the dashboard itself created, and draw the view."""
         self.view = reduce(self.view, event)
         self.show()
 
@@ -260,14 +260,14 @@ class DashApp(App[None]):
         top, trouble = self._main.query_one(Top), self._main.query_one(TroubleBanner)
         width = max(20, self.size.width)
         if feed is None:
-            top.put(told_picture("note", "opening: joining the stream of the voters …", width))
+            top.put(message_picture("note", "opening: joining the stream of the voters …", width))
             self._tabs.show(())
             return
         verdict = advice.verdict(view)
         top.put(verdict_picture(verdict, width))
         trouble.set_class(bool(view.trouble), "-so")
         if view.trouble:
-            trouble.put(told_picture("bad", f"here: {visible(view.trouble)}", width))
+            trouble.put(message_picture("bad", f"here: {visible(view.trouble)}", width))
         heard_ms = max((each.heard_ms for each in view.voters if each.heard_ms), default=None)
         age_ms = None if heard_ms is None else max(0, view.now_ms - heard_ms)
         stale = age_ms is not None and age_ms > STALE_MS
@@ -282,8 +282,8 @@ class DashApp(App[None]):
     # --- keys -----------------------------------------------------------------------------------
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Under an open box only leaving is possible; of a replay's keys a live screen has none.
-        Keys that were typed after ``q`` do nothing."""
+        """Whether a key is enabled. While a dialog is open, the keys of the main screen are off,
+        except for quitting. The replay keys work only in a replay. No key works after ``q``."""
         if self._leaving.is_set():
             return False
         if action in ("pause", "speed"):
@@ -293,7 +293,7 @@ class DashApp(App[None]):
         return super().check_action(action, parameters)
 
     def action_tab(self, at: int) -> None:
-        """To tab ``at``, from 0."""
+        """Switch to tab ``at``, counted from 0."""
         panes = self._panes()
         if at >= len(panes) or at == self._tabs.active:
             return
@@ -305,7 +305,7 @@ class DashApp(App[None]):
         self.call_after_refresh(self.show)
 
     def on_tabs_chosen(self, event: Tabs.Chosen) -> None:
-        """A tab was clicked."""
+        """Switch to the tab that was clicked."""
         self.action_tab(event.at)
 
     def action_explain(self) -> None:
@@ -313,25 +313,26 @@ class DashApp(App[None]):
         self.explain(self.pane.subject())
 
     def explain(self, subject: Subject | None) -> None:
-        """Explain ``subject``, by what the tab knows of it or by the view; None: the cluster."""
+        """Explain ``subject``, or the cluster if it is None. The tab's own text takes
+        precedence."""
         pane = self.pane
 
         def words() -> str:
-            told = None
+            own = None
             if subject is not None and self.feed is not None:
-                told = pane.explain(subject, self.view, self.feed)
-            return told or explain(self.view, subject)
+                own = pane.explain(subject, self.view, self.feed)
+            return own or explain(self.view, subject)
 
         self.push_screen(Words(words))
 
     def action_help(self) -> None:
-        """The keys, what this tab shows, and the signs."""
+        """Show the help: this tab, the keys and the symbols."""
         pane = self.pane
         words = f"# {pane.TITLE}\n\n{pane.HELP}\n\n## Keys\n{KEYS}\n## Signs\n{LEGEND}"
         self.push_screen(Words(lambda: words))
 
     def action_go_to(self) -> None:
-        """Ask for something by name, and explain it."""
+        """Ask for the name of a ballot, slot or voter, and explain it."""
 
         def found(subject: Subject | None) -> None:
             if subject is not None:
@@ -340,7 +341,7 @@ class DashApp(App[None]):
         self.push_screen(GoTo(), found)
 
     def action_pause(self) -> None:
-        """Stop a replay, or let it go on."""
+        """Pause or resume a replay."""
         if self.feed is not None:
             if self.feed.speed > 0:
                 self._speed, self.feed.speed = self.feed.speed, 0.0
@@ -349,7 +350,7 @@ class DashApp(App[None]):
             self.fold()
 
     def action_speed(self, by: int) -> None:
-        """A replay faster or slower; a paused one stays so."""
+        """Change the speed of a replay. A paused replay stays paused."""
         if self.feed is None:
             return
         paused = self.feed.speed <= 0
@@ -363,7 +364,7 @@ class DashApp(App[None]):
         self.fold()
 
     async def action_quit(self) -> None:
-        """Leave; the feed is given a moment to close."""
+        """Quit, after giving the feed a moment to close."""
         self._leaving.set()
         if self._live is not None and self._live.is_running:
             try:
@@ -374,7 +375,7 @@ class DashApp(App[None]):
         self.exit()
 
     def get_system_commands(self, screen: Screen[object]) -> Iterable[SystemCommand]:
-        """Every action by name, whatever ``screen`` is on top."""
+        """The entries of the command palette, which are the same on every screen."""
         del screen
         for at, pane in enumerate(self._panes()):
             yield SystemCommand(pane.TITLE, "To this tab", partial(self.action_tab, at))
@@ -395,22 +396,22 @@ class DashApp(App[None]):
         yield SystemCommand("Quit", "Leave; the cluster does not notice", self.action_quit)
 
     def action_toggle_theme(self) -> None:
-        """Dark or light."""
+        """Switch between the dark and the light theme."""
         self.theme = "textual-light" if self.current_theme.dark else "textual-dark"
 
     def action_save(self) -> None:
-        """Save what is on the screen, without the palette."""
+        """Save a screenshot, once the palette has closed."""
         self.set_timer(0.2, self.deliver_screenshot)
 
     # --- what is done to the cluster ------------------------------------------------------------
 
     def action_hand_over(self) -> None:
-        """Ask to whom, then do it."""
+        """Ask which voter should lead, then hand leadership over."""
         if self._may_act():
             self.push_screen(confirm.hand_over(self.view), self._do)
 
     def action_snapshot(self) -> None:
-        """Ask of which voters, then do it."""
+        """Ask which voters should take a snapshot, then request it."""
         if self._may_act():
             self.push_screen(confirm.take_snapshot(self.view), self._do)
 
@@ -431,12 +432,12 @@ class DashApp(App[None]):
 
     async def _perform(self, cluster: ClusterConfig, action: actions.Action) -> None:
         try:
-            assert self._act is not None, "who may act was given the means"
+            assert self._act is not None, "an admin's dashboard has `act`"
             words, good = await self._act(cluster, action), True
         except (TrexError, ConfigError, OSError) as error:
             words, good = f"{actions.title(action)} failed: {visible(str(error))}", False
         self.notify(words, severity="information" if good else "error", markup=False)
-        self.fold()  # it happened after all that is known by now
+        self.fold()  # so that the action is logged after all events so far
         self.tell(Did(self.view.now_ms, good, words))
 
 
@@ -447,11 +448,11 @@ def run(
     act: actions.Act | None = None,
     theme: str = "textual-dark",
 ) -> None:
-    """Show the dashboard until the operator leaves. Raises what the feed raised."""
+    """Show the dashboard until the operator quits. Raises the error that ended the feed, if any."""
     app = DashApp(open_feed, admin=admin, act=act, theme=theme)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         loop = runner.get_loop()
-        for number in (signal.SIGTERM, signal.SIGHUP):  # the terminal is left as it was found
+        for number in (signal.SIGTERM, signal.SIGHUP):  # exit cleanly, to restore the terminal
             loop.add_signal_handler(number, app.exit)
         app.run(loop=loop)
     error = app.failure

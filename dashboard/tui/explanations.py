@@ -1,4 +1,4 @@
-"""The texts of the key Explain: a voter, a ballot, a slot or a listener, as Markdown."""
+"""The Markdown texts of the Explain key, for a voter, a ballot, a slot or a listener."""
 
 from __future__ import annotations
 
@@ -59,8 +59,7 @@ _ROLES: Final = {
 
 
 def explain_voter(view: View, voter: int) -> str:
-    """What is wrong with this voter and what to do, what it is doing, and what its numbers mean, as
-    Markdown."""
+    """Explain a voter in Markdown: its problems with advice, its role, and its numbers."""
     known = view.voter(voter)
     if known is None:
         return f"# Voter {voter}\n\nThere is no such voter today."
@@ -83,8 +82,8 @@ def explain_voter(view: View, voter: int) -> str:
     span = _open_span(view, voter)
     if span is not None and span.why:
         since_ms = led_since_ms(view, known) if span.role == "leader" else span.from_ms
-        so_long = fmt.age(view.now_ms - since_ms)
-        lines.append(f"It has had this role for {so_long}. Reason: {as_markdown(span.why)}.")
+        duration = fmt.age(view.now_ms - since_ms)
+        lines.append(f"It has had this role for {duration}. Reason: {as_markdown(span.why)}.")
     if judged.leader == voter and digest.quorum_age_ms >= 0:
         lines.append(
             f"A majority answered it {fmt.age(digest.quorum_age_ms)} ago. A commit takes "
@@ -111,7 +110,7 @@ def explain_voter(view: View, voter: int) -> str:
 
 
 def _restart_words(judged: Health, voter: int) -> str:
-    """Is it safe to stop this one now?"""
+    """A paragraph on whether it is safe to stop this voter now."""
     if judged.leader == 0:
         return "**Safe to restart?** No: there is no leader now."
     if judged.voter(voter).may_stop and voter == judged.leader:
@@ -125,7 +124,8 @@ def _restart_words(judged: Health, voter: int) -> str:
 
 
 def explain_ballot(view: View, ballot: str) -> str:
-    """Who led under this ballot ("era.round.voter") and when, and what a ballot is, as Markdown."""
+    """Explain a ballot ("era.round.voter") in Markdown: which voter led under it and when, and what
+    a ballot is."""
     lines = [f"# Ballot {as_markdown(ballot)}"]
     spans = [each for each in view.spans if str(each.ballot) == ballot]
     story = []
@@ -166,7 +166,8 @@ def explain_ballot(view: View, ballot: str) -> str:
 
 
 def explain_slot(view: View, slot: int) -> str:
-    """Whether this slot is fixed, who has accepted it and what it holds, as Markdown."""
+    """Explain a slot in Markdown: whether it is fixed, which voters have accepted it, and its
+    content."""
     lines = [f"# Slot {fmt.count(slot)}"]
     held = [each.voter for each in view.voters if each.digest and each.digest.last_accepted >= slot]
     if slot <= view.tip_slot:
@@ -200,7 +201,7 @@ def explain_slot(view: View, slot: int) -> str:
 
 
 def explain_listener(view: View, name: str, instance: int) -> str:
-    """What is wrong with this listener and what to do, and how it is doing, as Markdown."""
+    """Explain a listener in Markdown: its problems with advice, and its numbers."""
     lines = [f"# Listener {as_markdown(name)}"]
     known = view.listeners.get((name, instance))
     if known is None:

@@ -1,11 +1,10 @@
-"""Where the dashboard's truth comes from: the live stream, or a recording of it.
+"""The dashboard's source of events: the :class:`Feed` interface, and the live feed.
 
-This module alone turns what a listener hears into the events of ``health.view``.  A replay is a
-real listener whose network is a recording: its state, its ring and its SQL are as they were.  The
-file itself is ``recording``'s.
+A feed turns what a listener receives into the events of ``health.view``. ``replay`` is the feed for
+recordings.
 
-A feed outlives its listener: should that fail (a full disk, a slot of a newer feature level), what
-it knew stays to be seen, and a ``Trouble`` says what happened.
+A feed outlives its listener. If the listener fails (a full disk, a slot of a newer feature level),
+its last state stays visible, and a ``Trouble`` event reports the failure.
 """
 
 from __future__ import annotations
@@ -63,33 +62,34 @@ from trex_paxos.listeners.store.schema import describe_value
 from trex_paxos.runtime.process import product_version
 
 PENDING_MAX: Final = 8_192
-"""Most events kept until they are taken; above it every second one of a kind is forgotten."""
+"""Maximum number of queued events. Above it, every second event of each kind is dropped."""
 PENDING_BYTES_MAX: Final = 8 << 20
-"""Most bytes of slots kept to tell their details when they are taken."""
+"""Maximum bytes of slots kept so that their details can be added to the queued events."""
 MOVES_MAX: Final = 50
-"""Most changes of members told one by one at a time; more are one line."""
+"""Maximum number of member changes reported singly in one batch. More become one summary line."""
 FOLLOWED_MS: Final = 1_000
-"""So often is told where the own listener is."""
+"""The interval at which the progress of the dashboard's own listener is reported."""
 PAST_MAX: Final = 500
-"""Most leaderships of before that are told."""
+"""Maximum number of past leaderships read from the store."""
 
 
 class Feed(Protocol):
-    """What the application draws from. All calls on one event loop."""
+    """The source of the application's data. All calls must come from one event loop."""
 
     cluster: ClusterConfig
     source: str
-    """"live", or the name of the recording."""
+    """The name of the recording, or "live"."""
     listener: Listener
-    """State, ring and SQL."""
+    """The listener that provides the state, the ring and SQL."""
 
     def take(self) -> tuple[Event, ...]:
-        """The events since the last call, in order, a ``Clock`` last. Neither waits nor raises."""
+        """The events since the last call, in order, ending with a ``Clock``. Never waits or
+        raises."""
         ...
 
     # A replay only (live: ``speed`` is 1 and setting it does nothing):
     speed: float
-    """Times real time; 0 is paused."""
+    """The speed as a multiple of real time; 0 is paused."""
 
     @property
     def progress(self) -> tuple[int, int] | None:
@@ -97,46 +97,46 @@ class Feed(Protocol):
         ...
 
 
-# --- what was heard, until it is taken --------------------------------------------------------
+# --- the queue of events ----------------------------------------------------------------------
 
 
 class Inbox:
-    """An observer that keeps what it is told as events, within bounds, until they are taken.
-    ``now_ms`` is the feed's clock."""
+    """A listener's observer that queues its callbacks as events, within bounds, until they are
+    taken. ``now_ms`` is the feed's clock."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._events: list[Event] = []
         self._first = self._last = 0
-        """Slots delivered and not yet an event; none while ``_first`` is 0."""
+        """The delivered slots that are not in an event yet; none while ``_first`` is 0."""
         self._runs: deque[FixedRun] = deque()
-        """The newest delivered: enough for the details of SLOTS_MAX slots."""
+        """The most recently delivered runs: enough for the details of SLOTS_MAX slots."""
         self._slots = self._bytes = 0
         self._changes: Subscription | None = None
         self._troubles: dict[str, str] = {}
 
     def add(self, event: Event) -> None:
-        """Keep ``event``."""
+        """Queue ``event``."""
         self._events.append(event)
         if len(self._events) > PENDING_MAX:
             self._events = _thinned(self._events)
 
     def trouble(self, who: str, text: str) -> None:
-        """``who`` is in trouble (or no longer: ``text`` is empty)."""
+        """Report a problem of the part named ``who``. An empty ``text`` clears it."""
         if self._troubles.get(who, "") != text:
             self._troubles[who] = text
             self.add(Trouble(self._now_ms(), "; ".join(filter(None, self._troubles.values()))))
 
     def heard(self, voter: int, message: StreamTip) -> None:
-        """A heartbeat."""
+        """Queue a voter's heartbeat."""
         self.add(Tipped(self._now_ms(), voter, message))
 
     def reported(self, report: ListenerReport) -> None:
-        """A listener's report."""
+        """Queue a listener's report."""
         self.add(Reported(self._now_ms(), report))
 
     def delivered(self, run: FixedRun) -> None:
-        """Slots were applied. They become one event when somebody looks."""
+        """Note applied slots. They become one event at the next :meth:`look` or :meth:`take`."""
         if not self._first:
             self._first = run.first
         self._last = run.last
@@ -152,18 +152,18 @@ class Inbox:
             self._bytes -= sum(map(len, oldest.values))
 
     def jumped(self, from_slot: int, to_slot: int) -> None:
-        """The own listener jumped."""
+        """Note that the listener skipped slots by installing a snapshot."""
         self._close_slots()
         self.add(Jumped(self._now_ms(), from_slot, to_slot))
 
     def look(self, listener: Listener) -> None:
-        """Make events of what was delivered and of what it changed up to now."""
+        """Queue events for the slots delivered so far and for the member changes in them."""
         self._close_slots()
         for moved in self._moves(listener):
             self.add(moved)
 
     def take(self) -> tuple[Event, ...]:
-        """All events, the details of the newest slots filled in. What is kept begins anew."""
+        """Empty the queue and return its events, with the details of the newest slots filled in."""
         self._close_slots()
         events, self._events = self._events, []
         seen = [_seen(slot, data) for slot, data in self._newest()]
@@ -194,7 +194,8 @@ class Inbox:
             self._first = 0
 
     def _moves(self, listener: Listener) -> Iterable[MemberMoved]:
-        """What changed of members since the last look; from when the listener was up to date."""
+        """The member changes since the last call. Tracking starts once the listener has caught
+        up."""
         if self._changes is None:
             if listener.ready:
                 self._changes = listener.changes()
@@ -223,8 +224,8 @@ class Inbox:
 
 
 def _thinned(events: Sequence[Event]) -> list[Event]:
-    """Every second event of each kind, the newest of it always; slots delivered are all told, two
-    events of them as one."""
+    """Drop every second event of each kind, but never the newest. No delivered slot is dropped:
+    pairs of ``Fixed`` events are merged instead."""
     kept: list[Event] = []
     kinds: dict[Hashable, bool] = {}
     joinable: int | None = None
@@ -248,7 +249,7 @@ def _thinned(events: Sequence[Event]) -> list[Event]:
 
 
 def _seen(slot: int, data: bytes) -> SlotSeen:
-    """What a line of the screen needs of a fixed slot: kind and key as in ``commits``."""
+    """Decode a fixed slot for display. Kind and key are as in the table ``commits``."""
     value = decode_value(data)
     kind, key = describe_value(value)
     return SlotSeen(slot, kind, key or "", len(value.command), value.ballot)
@@ -263,7 +264,7 @@ def _moved(change: Change, *, lapsed: bool) -> str:
         zone = f" in zone {new.zone}" if new.zone else ""
         return f"joined{zone}, {new.state}, weight {new.weight}"
     words = [
-        f"{name} {_told(before)} → {_told(after)}"
+        f"{name} {_or_none(before)} → {_or_none(after)}"
         for name, before, after in (
             ("state", old.state, new.state),
             ("zone", old.zone, new.zone),
@@ -284,19 +285,20 @@ def _moved(change: Change, *, lapsed: bool) -> str:
     return ", ".join(words) or "written again"
 
 
-def _told(value: object) -> str:
+def _or_none(value: object) -> str:
     return "none" if value is None else str(value)
 
 
-# --- the listener beside it -------------------------------------------------------------------
+# --- running the listener ---------------------------------------------------------------------
 
 
 @asynccontextmanager
 async def following(
     opened: AbstractAsyncContextManager[Listener], inbox: Inbox
 ) -> AsyncIterator[tuple[Listener, anyio.abc.TaskGroup]]:
-    """The listener, run in a task of its own, so that its failure is a trouble of the feed and not
-    its end; and the group of tasks that end with the feed. Raises what opening it raises."""
+    """Run a listener in its own task, so that its failure becomes a ``Trouble`` and does not end
+    the feed. Yields the listener, and a task group that is cancelled when the feed ends. Raises any
+    error of opening the listener."""
     stop, stopped = anyio.Event(), anyio.Event()
     raised: Exception | None = None
 
@@ -331,24 +333,24 @@ async def following(
 
 
 class _WallClock:
-    """Wall-clock milliseconds at the start, moved on by the monotonic clock."""
+    """A clock in milliseconds that starts at the wall-clock time and advances monotonically."""
 
     def __init__(self) -> None:
         self.start_ms: Final = time.time_ns() // 1_000_000
         self._start_ns = time.monotonic_ns()
 
     def now_ms(self) -> int:
-        """Now."""
+        """The current time."""
         return self.start_ms + self.passed_ms()
 
     def passed_ms(self) -> int:
-        """Since the start."""
+        """The time since the start."""
         return (time.monotonic_ns() - self._start_ns) // 1_000_000
 
 
 class _Tap:
-    """An observer that records what it is told, and tells the inbox. It records from
-    :meth:`begin` on, so that what is applied by then is in the snapshot it begins with."""
+    """An observer that records each callback and passes it on to the inbox. Recording starts at
+    :meth:`begin`, with a snapshot of everything applied until then."""
 
     def __init__(self, inbox: Inbox, clock: _WallClock) -> None:
         self._inbox = inbox
@@ -363,26 +365,26 @@ class _Tap:
             self._snapshot(-1)
 
     def heard(self, voter: int, message: StreamTip) -> None:
-        """A heartbeat."""
+        """Record a voter's heartbeat."""
         if self._recorder is not None:
             self._recorder.add(TipFrame(self._clock.passed_ms(), voter, message))
         self._inbox.heard(voter, message)
 
     def reported(self, report: ListenerReport) -> None:
-        """A listener's report."""
+        """Record a listener's report."""
         if self._recorder is not None:
             self._recorder.add(ReportFrame(self._clock.passed_ms(), report))
         self._inbox.reported(report)
 
     def delivered(self, run: FixedRun) -> None:
-        """Slots were applied."""
+        """Record applied slots."""
         if self._recorder is not None:
             frame = RunFrame(self._clock.passed_ms(), run.first, run.chain_before, run.values)
             self._recorder.add(frame)
         self._inbox.delivered(run)
 
     def jumped(self, from_slot: int, to_slot: int) -> None:
-        """The listener jumped: where to is recorded whole."""
+        """Record the whole state that the listener jumped to."""
         self._snapshot(from_slot)
         self._inbox.jumped(from_slot, to_slot)
 
@@ -396,7 +398,7 @@ class _Tap:
 
 
 class _Live:
-    """The stream, as it comes."""
+    """The feed of the live stream."""
 
     source = "live"
     progress = None
@@ -423,7 +425,7 @@ class _Live:
 
     @speed.setter
     def speed(self, value: float) -> None:
-        del value  # nobody hurries the present
+        del value  # a live feed has a fixed speed
 
     def take(self) -> tuple[Event, ...]:
         """The events since the last call."""
@@ -441,8 +443,8 @@ class _Live:
         if self._recorder is not None:
             self._recorder.add(EventFrame(self._clock.passed_ms(), event))
 
-    async def tell_past(self) -> None:
-        """Once it is up to date: who led before it was watched, out of the store."""
+    async def load_past(self) -> None:
+        """Once the listener has caught up, read the past leaderships from its store."""
         try:
             await self.listener.wait_ready(float("inf"))
             result = await self.listener.sql(
@@ -453,7 +455,7 @@ class _Live:
                 deadline_s=60.0,
             )
         except Exception:  # noqa: BLE001 - it may be whatever stopped the listener
-            return  # another tells of that, and without the past it goes as well
+            return  # `following` reports that, and the dashboard works without the past
         now_ms = self._clock.now_ms()
         for ballot, first, last, from_ms, to_ms in reversed(result.rows):
             era, round_, voter = map(int, ballot.split("."))
@@ -483,14 +485,14 @@ async def open_feed(
     record: Path | None = None,
     keep: Keep | None = None,
 ) -> AsyncIterator[Feed]:
-    """Follow ``cluster`` live as listener ``name``; its store is in ``directory``, its certificate
-    and keys in ``credentials``. With ``record``, everything heard is written there too. ``keep`` is
-    the test seam of ``listeners.source.receiver``.
+    """Follow ``cluster`` live as listener ``name``, with its store in ``directory`` and its
+    certificate and keys in ``credentials``. With ``record``, everything received is also written to
+    that file. ``keep`` is the test hook of ``listeners.source.receiver``.
 
-    It opens at once, whether anybody is heard or not. Raises ``ConfigError`` for a bad name,
+    Opens at once, even if no voter is reachable. Raises ``ConfigError`` for a bad name,
     ``SourceError`` if the group cannot be joined, ``StoreError`` if the directory cannot be used
-    and :class:`~dashboard.tui.recording.RecordingError` if ``record`` cannot be made. What goes
-    wrong later is told as ``Trouble``.
+    and :class:`~dashboard.tui.recording.RecordingError` if ``record`` cannot be created. Later
+    failures are reported as ``Trouble`` events.
     """
     clock = _WallClock()
     inbox = Inbox(clock.now_ms)
@@ -509,12 +511,12 @@ async def open_feed(
         recorder: Recorder | None = None
         if tap is not None and record is not None:
             header = Header(product_version(), cluster, name, clock.start_ms)
-            # Not in a thread: meanwhile the listener would apply what the recording then lacks.
+            # Not in a thread: slots applied in the meantime would be missing from the recording.
             recorder = Recorder(record, header)
             tap.begin(recorder, listener)
             tasks.start_soon(recorder.run)
         feed = _Live(cluster, listener, inbox, clock, recorder)
-        tasks.start_soon(feed.tell_past)
+        tasks.start_soon(feed.load_past)
         try:
             yield feed
         finally:

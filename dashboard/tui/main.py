@@ -1,9 +1,7 @@
-"""The command ``trex-dash``: the dashboard at a terminal, live or of a recording.
+"""The command ``trex-dash``: its options, its check of the terminal and its exit codes.
 
-This module alone is that process: its options, its terminal, its exit codes.
-
-Exit codes: 0 done, 1 refused (configuration, name, group, recording), 2 usage, or no terminal,
-3 disk, store, or a slot of a newer feature level.
+Exit codes: 0 done; 1 refused (configuration, name, group, recording); 2 wrong usage or no terminal;
+3 a failure of the disk or the store, or a slot of a newer feature level.
 """
 
 from __future__ import annotations
@@ -34,12 +32,13 @@ REFUSED: Final = 1
 USAGE: Final = 2
 BROKEN: Final = 3
 MEMORY_MARGIN_BYTES: Final = 2 << 30
-"""What the process may map beyond what it has at the start, in bytes: screen, state, queries."""
+"""The memory that the process may map beyond its initial size, for screen, state and queries."""
 GC_OBJECTS: Final = 50_000
-"""Young objects between two collections of garbage. What lives long is frozen at the start."""
+"""New objects between two garbage collections. Long-lived objects are frozen at the start."""
 HOST_CHARS_MAX: Final = 64
 DRIVER_VARIABLE: Final = "TEXTUAL_DRIVER"
-"""Set where something else than a terminal shows the screen: a browser (``textual-serve``)."""
+"""The environment variable that is set if a browser (``textual-serve``) or another driver shows the
+screen in place of a terminal."""
 DEFAULT_THEME: Final = "textual-dark"
 
 app = typer.Typer(
@@ -49,7 +48,7 @@ app = typer.Typer(
 )
 
 
-def _tell_version(asked: bool) -> None:
+def _print_version(asked: bool) -> None:
     if asked:
         print(f"trex-dash {VERSION}")
         raise typer.Exit
@@ -133,7 +132,7 @@ def dash(
     ] = DEFAULT_THEME,
     version: Annotated[
         bool,
-        typer.Option("--version", callback=_tell_version, is_eager=True, help="Show the version."),
+        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
     """Show the cluster, as a listener that the voters do not notice, until q is pressed."""
@@ -165,7 +164,7 @@ def dash(
                 opened = _live(cluster, folder, called, place, record)
                 act = performer(folder) if admin else None
             show(opened, act=act, theme=theme)
-    except Exception as error:  # noqa: BLE001 - told in one line, or raised again as it is
+    except Exception as error:  # noqa: BLE001 - reported in one line, or raised again
         _end(*told(error))
 
 
@@ -197,8 +196,8 @@ def themes() -> tuple[str, ...]:
 
 
 def default_name(*, kept: bool) -> str:
-    """The name of a dashboard as a listener: of this process, or one that a ``kept`` store can go
-    by at the next start."""
+    """The dashboard's default name as a listener. It includes the process id, unless the store is
+    ``kept`` and so needs the same name at the next start."""
     host = "".join(each for each in socket.gethostname() if each.isascii() and each.isprintable())
     name = f"dash-{host[:HOST_CHARS_MAX] or 'here'}"
     return name if kept else f"{name}-{os.getpid()}"
@@ -210,9 +209,10 @@ def show(
     act: Act | None = None,
     theme: str = DEFAULT_THEME,
 ) -> None:
-    """Show what ``opened`` feeds until the operator leaves. Raises what opening it raised.
+    """Show the feed that ``opened`` opens, until the operator quits. Raises any error of opening
+    it.
 
-    For a process that began with ``use_frugal_allocators``.
+    The process must have called ``use_frugal_allocators`` first.
     """
     from trex_paxos.dashboard.tui.app import run
 
@@ -226,7 +226,7 @@ def show(
 
 @asynccontextmanager
 async def _frugal(opened: AbstractAsyncContextManager[Feed]) -> AsyncIterator[Feed]:
-    """A feed in a process of its own: memory is bounded, garbage is rare."""
+    """Open a feed and tune the process for it: limit its memory, and collect garbage rarely."""
     from trex_paxos.listeners.sql.memory import contain_memory
 
     async with opened as feed:
@@ -238,7 +238,8 @@ async def _frugal(opened: AbstractAsyncContextManager[Feed]) -> AsyncIterator[Fe
 
 
 def told(error: BaseException) -> tuple[int, str]:
-    """Exit code and line for what ended the dashboard; raises ``error`` if it is a bug."""
+    """The exit code and message for the error that ended the dashboard. Raises ``error`` if it is a
+    bug."""
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.stream.proof import ContradictionError
     from trex_paxos.dashboard.tui.recording import RecordingError
@@ -258,7 +259,7 @@ def told(error: BaseException) -> tuple[int, str]:
 
 
 def performer(credentials: Path) -> Act:
-    """Performs an admin's actions with ``credentials``."""
+    """A function that performs an admin's actions with ``credentials``."""
     from trex_paxos.dashboard.tui.actions import perform
 
     return functools.partial(perform, credentials)
@@ -283,7 +284,7 @@ def _replayed(
 
 @contextmanager
 def _place(directory: Path | None) -> Iterator[Path]:
-    """Where the store lies."""
+    """The directory of the store: ``directory``, or a temporary one."""
     if directory is not None:
         yield directory
         return

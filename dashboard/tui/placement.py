@@ -1,11 +1,10 @@
-"""Who owns what of the ring, and what moves: this module alone works that out for the screen.
+"""Ring ownership and data movement, computed for the Members tab.
 
-Pure.  A ring of a hundred thousand tokens takes about a second to look at whole, a change of one
-member about a millisecond: :func:`place` follows the change where it is told what was before.
+Pure. Analysing a whole ring of 100,000 tokens takes about a second, and a change of one member
+about a millisecond. :func:`place` works incrementally if it is given the previous layout.
 
-``joining`` and ``draining`` members own nothing yet or any more, so the moves in progress are: what
-each draining one has to hand over (it would hold it, were it up), and what each joining one will
-take once it is up.
+``joining`` and ``draining`` members own nothing. The moves in progress are therefore what each
+draining member would hold if it were up, and what each joining member will take once it is up.
 """
 
 from __future__ import annotations
@@ -36,20 +35,20 @@ from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
 
 SPACE: Final = 1 << 64
-"""How many tokens there are."""
+"""The size of the token space."""
 WHO_MAX: Final = 4
-"""So many of those who made a change are named."""
+"""Maximum number of members and settings named as the cause of a change."""
 STEP_MEMBERS: Final = 64
-"""So many members are put into a new ring at once."""
+"""The number of members added to a new ring in one step."""
 FLOWS_MAX: Final = 200
-"""Most flows that are kept of one move."""
+"""Maximum number of flows kept for one change."""
 WHOLE_SHARE: Final = 4
-"""If a change touches more than one in so many ranges, all are looked at: it is cheaper."""
+"""If a change touches more than one in this many ranges, a full recount is cheaper."""
 
 
 class Holding(msgspec.Struct, frozen=True, gc=False):
-    """What a member has of the ring, in tokens of SPACE: ``owned`` as the first of the replicas, in
-    ``ranges`` ranges; ``held`` as any of them."""
+    """A member's part of the ring, in tokens out of SPACE. It is the first replica of ``owned``
+    tokens, in ``ranges`` ranges, and any replica of ``held`` tokens."""
 
     owned: int = 0
     ranges: int = 0
@@ -60,8 +59,9 @@ NOTHING_HELD: Final = Holding()
 
 
 class Flow(msgspec.Struct, frozen=True, gc=False):
-    """``tokens`` in ``ranges`` ranges pass from member ``giver`` to member ``taker`` ("" if nobody
-    takes or gives them). If nobody loses them, ``giver`` is the owner that they are copied from."""
+    """A transfer of ``tokens`` in ``ranges`` ranges from member ``giver`` to member ``taker`` (""
+    if there is none). If no member loses the ranges, ``giver`` is the owner that they are copied
+    from."""
 
     giver: str
     taker: str
@@ -70,8 +70,9 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
 
 
 class Passing(msgspec.Struct, frozen=True):
-    """What a change of the ring moves: ``tokens`` have to be copied, in ``ranges`` ranges; the
-    largest ``flows`` first, FLOWS_MAX at most of ``pairs`` pairs of members."""
+    """The data that a change of the ring moves: ``tokens`` must be copied, in ``ranges`` ranges,
+    between ``pairs`` pairs of members. ``flows`` has the largest transfers first, at most
+    FLOWS_MAX."""
 
     tokens: int = 0
     ranges: int = 0
@@ -83,8 +84,8 @@ NOTHING_PASSES: Final = Passing()
 
 
 class RingChange(msgspec.Struct, frozen=True):
-    """A change of the ring that was seen: made in slots ``first``..``last``, by ``who``
-    (``members`` members and settings in all)."""
+    """An observed change of the ring, made in slots ``first``..``last``. ``members`` is the number
+    of members and settings that changed, and ``who`` names the first few."""
 
     first: int
     last: int
@@ -94,12 +95,12 @@ class RingChange(msgspec.Struct, frozen=True):
 
 
 class RingLayout(msgspec.Struct, frozen=True):
-    """The ring of ``state``, and what of it a person wants to know."""
+    """The ring of ``state``, with the figures that the Members tab shows."""
 
     state: MetadataState
     ring: Ring
     holdings: Mapping[str, Holding]
-    """By member; those that hold nothing are missing."""
+    """The holding of each member. Members that hold nothing are left out."""
     zones: Mapping[str, int]
     """Tokens owned in each zone; "" for members without one."""
     leaving: Passing
@@ -107,25 +108,25 @@ class RingLayout(msgspec.Struct, frozen=True):
     joining: Passing
     """What joining members will take."""
     newest: RingChange | None
-    """The last change of the ring that was seen; None: none since we look."""
+    """The last observed change of the ring; None if there was none since watching began."""
     by_share: tuple[str, ...]
-    """All members, those that own most first."""
+    """The ids of all members, the largest share first."""
     states: Mapping[str, int]
     """How many members there are in each state."""
 
     def of(self, member: str) -> Holding:
-        """What ``member`` has."""
+        """The holding of ``member``."""
         return self.holdings.get(member, NOTHING_HELD)
 
 
 NOWHERE: Final = RingLayout(
     EMPTY, EMPTY_RING, Map(), Map(), NOTHING_PASSES, NOTHING_PASSES, None, (), Map()
 )
-"""The placement of a state with nothing in it."""
+"""The layout of the empty state."""
 
 
 def current(placement: RingLayout, state: MetadataState) -> bool:
-    """Whether ``placement`` is that of ``state``, as far as the ring and its members go. Cheap."""
+    """Whether ``placement`` matches the members and the ring settings of ``state``. Cheap."""
     before = placement.state
     if before.members is not state.members:
         return False
@@ -133,7 +134,7 @@ def current(placement: RingLayout, state: MetadataState) -> bool:
 
 
 def place(state: MetadataState, before: RingLayout | None = None) -> RingLayout:
-    """The placement of ``state``; follows the difference to ``before``, if that is given."""
+    """Compute the layout of ``state``, incrementally if the previous layout ``before`` is given."""
     if before is None:
         ring = _ring_in_steps(state)
         return _placed(state, ring, _tally(ring.ranges()), None)
@@ -153,8 +154,8 @@ def place(state: MetadataState, before: RingLayout | None = None) -> RingLayout:
 
 
 def _ring_in_steps(state: MetadataState) -> Ring:
-    """The ring of ``state``, made in steps short enough to let other threads have their turn: at
-    once, its tokens are sorted in one go."""
+    """Build the ring of ``state`` in short steps, so that other threads can run. Building it at
+    once would sort all tokens in a single call."""
     settings = settings_of(state.config)
     ring = Ring.of((), settings.replication_factor, settings.spread, settings.tokens_per_weight)
     members = iter(state.members.items())
@@ -205,7 +206,7 @@ def _tally(
 
 
 def _changes(before: MetadataState, after: MetadataState) -> list[Change]:
-    """What of members and ring settings differs."""
+    """The differences in members and ring settings."""
     old, new = before.members, after.members
     changes = []
     if old is not new:
@@ -246,14 +247,14 @@ def _newest(
 
 
 def _laid(row: Row | None) -> object:
-    """What of a member the ring depends on; None if it owns nothing."""
+    """The fields of a member that the ring depends on; None if it owns nothing."""
     if not isinstance(row, Member) or row.state not in ("up", "down"):
         return None
     return row.zone, row.weight, row.tokens
 
 
 def passing_of(moved: Iterable[Move]) -> Passing:
-    """Who gives how much to whom in ``moved``."""
+    """Sum up ``moved`` by pairs of giving and taking members."""
     sums: dict[tuple[str, str], list[int]] = {}
     tokens = ranges = 0
     for move in moved:
@@ -305,8 +306,8 @@ def _as_up(members: Iterable[Member]) -> list[Change]:
 
 
 def share(tokens: int) -> str:
-    """So many tokens as a part of the ring: "17.20 %", "0.008 %", "-" for none; copies in several
-    places may be more than 100 %."""
+    """A number of tokens as a share of the ring: "17.20 %", "0.008 %", or "-" for none. With
+    several copies it may exceed 100 %."""
     percent = tokens * 100 / SPACE
     if not tokens:
         return "-"
@@ -323,7 +324,8 @@ def token_text(token: int) -> str:
 
 
 def ranges_of(member: Member, ring: Ring) -> tuple[Range, ...]:
-    """The ranges that ``member`` owns, ascending. Cost follows its tokens, not the ring."""
+    """The ranges that ``member`` owns, in ascending order. The cost depends on its number of
+    tokens, not on the size of the ring."""
     rows = []
     for token in sorted(member_tokens(member, ring.settings.tokens_per_weight)):
         row = ring.range_ending(token)
@@ -349,7 +351,7 @@ MEANING: Final = {
 
 
 def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
-    """Who this member is, what it owns, what its state means and what to do, as Markdown."""
+    """Explain a member in Markdown: what it owns, what its state means, and what to do."""
     member = state.members.get(member_id)
     name = as_markdown(member_id)
     if member is None:
@@ -382,8 +384,8 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
             partners[other] = partners.get(other, 0) + row.end - row.start + 1
     if partners:
         best = sorted(partners.items(), key=lambda each: (-each[1], each[0]))[:6]
-        told = ", ".join(f"{as_markdown(other)} ({share(size)})" for other, size in best)
-        lines.append(f"Copies of what it owns are at: {told}.")
+        copies = ", ".join(f"{as_markdown(other)} ({share(size)})" for other, size in best)
+        lines.append(f"Copies of what it owns are at: {copies}.")
     elif rows:
         lines.append("**There is no other copy of what it owns.**")
     lines.append("## Its life")

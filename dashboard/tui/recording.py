@@ -1,14 +1,15 @@
-"""The recording file: this module alone knows its format.
+"""The file format of recordings, with its writer and reader.
 
-What a listener heard and delivered, so that another can live through it again.  Big endian::
+A recording holds what a listener received and delivered, so that another listener can replay it.
+Numbers are big endian::
 
     file     6 magic "TxReco", 2 format version (1), frames
     frame    4 length of the body, 4 CRC-32 of these four bytes, 4 CRC-32 of the body, body: one
              MessagePack value; the first is a :class:`Header`, the others are a :data:`Frame`, the
              last is :class:`EndFrame`
 
-A file without its end was cut off: what is whole before it counts.  Any other damage is an error
-that names the offset.  A recording may be compressed with gzip, and is read all the same.
+A file without an end frame was truncated, and its complete frames are used. Any other damage is an
+error that names the offset. The reader also accepts recordings compressed with gzip.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ from trex_paxos.dashboard.health.view import Followed, PastLed
 MAGIC: Final = b"TxReco"
 FORMAT_VERSION: Final = 1
 FRAME_BYTES_MAX: Final = 1 << 30
-"""Longest body of a frame: far above the largest state."""
+"""Maximum size of a frame's body, far above the largest state."""
 WAITING_BYTES_MAX: Final = 64 << 20
-"""Recording stops when the disk is so many bytes late; one snapshot may come on top."""
+"""Recording stops when more than this many bytes wait for the disk. One snapshot may exceed it."""
 WRITE_S: Final = 1.0
-"""So often what was recorded is written, in seconds."""
+"""The interval at which recorded frames are written, in seconds."""
 
 _HEAD: Final = struct.Struct(">6sH")
 _LENGTH: Final = struct.Struct(">I")
@@ -47,12 +48,13 @@ _GZIP: Final = b"\x1f\x8b"
 
 
 class RecordingError(Exception):
-    """A recording that cannot be written or read; the text says which file, why, and what to do."""
+    """A recording cannot be written or read. The message names the file, the cause and what to
+    do."""
 
 
 class Header(msgspec.Struct, frozen=True):
-    """What a recording begins with: who made it, of which cluster, as which listener, and when
-    (wall clock, milliseconds since 1970). The times of all frames count from there."""
+    """The first frame: the version of TRex, the cluster, the listener's name and the start time
+    (wall clock, milliseconds since 1970). The times of all other frames count from that start."""
 
     version: str
     cluster: ClusterConfig
@@ -61,8 +63,8 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class SnapshotFrame(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The whole state after ``slot`` (``trex_core.snapshot``): the listener began with it
-    (``from_slot`` -1) or jumped to it from ``from_slot``."""
+    """The whole state after ``slot`` (``trex_core.snapshot``). The listener started with it
+    (``from_slot`` is -1) or jumped to it from ``from_slot``."""
 
     at_ms: int
     from_slot: int
@@ -80,7 +82,7 @@ class RunFrame(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class TipFrame(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """``voter``'s heartbeat was heard."""
+    """A heartbeat of ``voter`` arrived."""
 
     at_ms: int
     voter: int
@@ -88,21 +90,21 @@ class TipFrame(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class ReportFrame(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A listener's report was heard."""
+    """A listener's report arrived."""
 
     at_ms: int
     report: ListenerReport
 
 
 class EventFrame(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """What cannot be found again from the rest."""
+    """An event that cannot be derived from the other frames."""
 
     at_ms: int
     event: Followed | PastLed
 
 
 class EndFrame(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The recording was ended in order."""
+    """The recording was closed cleanly."""
 
     at_ms: int
 
@@ -125,13 +127,12 @@ def _framed(value: Header | Frame) -> bytes:
 
 
 class Recorder:
-    """A recording under way. :meth:`add` neither waits nor raises; the writing is done by
-    :meth:`run`, in a thread. ``trouble`` says why it stopped before its end ("": it did not):
-    what was written until then can be played."""
+    """Writes a recording. :meth:`add` never waits or raises, and :meth:`run` does the writing in a
+    thread. ``trouble`` is the reason why recording stopped early ("": it did not). What was written
+    until then can be played."""
 
     def __init__(self, path: Path, header: Header) -> None:
-        """Make the file. Raises :class:`RecordingError` if it is there already or cannot be
-        made."""
+        """Create the file. Raises :class:`RecordingError` if it exists or cannot be created."""
         self.path: Final = path
         self.trouble = ""
         self._ended = anyio.Event()
@@ -148,7 +149,7 @@ class Recorder:
         self._file: Final = open(handle, "wb", buffering=0)  # noqa: SIM115, PTH123 - run()
 
     def add(self, frame: Frame) -> None:
-        """Record ``frame``, at the next write."""
+        """Queue ``frame`` for the next write."""
         if self.trouble or self._ended.is_set():
             return
         if self._waiting_bytes > WAITING_BYTES_MAX:
@@ -159,7 +160,7 @@ class Recorder:
         self._waiting_bytes += len(data)
 
     def end(self, at_ms: int) -> None:
-        """Record nothing more: the recording is complete. :meth:`run` then writes the rest."""
+        """Complete the recording. :meth:`run` then writes the remaining frames."""
         self.add(EndFrame(at_ms))
         self._ended.set()
 
@@ -168,7 +169,8 @@ class Recorder:
         self._waiting, self._waiting_bytes = [], 0
 
     async def run(self) -> None:
-        """Write each WRITE_S what was added, until the end or cancelled; write the rest, close."""
+        """Write the queued frames every WRITE_S. At the end, or when cancelled, write the rest and
+        close the file."""
         try:
             while not self._ended.is_set():
                 with anyio.move_on_after(WRITE_S):
@@ -204,11 +206,11 @@ def _why(error: Exception) -> str:
 
 
 class Recording:
-    """A recording that was read through and found whole: ``duration_ms`` long, or ``cut_off`` (by
-    the death of who recorded it) after so long."""
+    """A recording that has been read and checked. It is ``duration_ms`` long. ``cut_off`` is true
+    if it has no end frame, because the recording process died."""
 
     def __init__(self, path: Path) -> None:
-        """Read all of it: a second for some 100 MB. Raises :class:`RecordingError`."""
+        """Read the whole file, at about 100 MB a second. Raises :class:`RecordingError`."""
         self.path: Final = path
         self.cut_off = True
         self.duration_ms = 0
@@ -255,7 +257,8 @@ def _decoded(path: Path, offset: int, body: bytes) -> Frame:
 
 
 def _bodies(path: Path) -> _Bodies:
-    """(offset, body) of each whole frame, checked; ends where the file was cut off."""
+    """The offset and the checked body of each complete frame, up to where the file was
+    truncated."""
     try:
         with path.open("rb") as plain:
             start = plain.read(len(_GZIP))

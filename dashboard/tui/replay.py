@@ -59,26 +59,26 @@ from trex_paxos.listeners.store.database import Store
 from trex_paxos.runtime.aio.waker import Waker
 
 GRID_MS: Final = 250
-"""What a replay delivers is told as of multiples of so many recorded milliseconds."""
+"""A replay groups delivered slots into events at multiples of this recorded time."""
 TICK_S: Final = 0.05
-"""So often a replay that runs moves on, in seconds."""
+"""The interval at which a running replay advances, in seconds."""
 STEP_S_MAX: Final = 0.5
-"""A replay that cannot keep up becomes slower instead of jumping further than this."""
+"""The longest step of a replay, in seconds. A replay that cannot keep up slows down."""
 FRAMES_MAX: Final = 512
-"""Most frames handed to the replaying listener at once."""
+"""Maximum number of frames handed to the replaying listener at once."""
 JUMP_DEADLINE_S: Final = 120.0
-"""Longest a recorded snapshot may take to be installed, in seconds."""
+"""Time limit for installing a recorded snapshot, in seconds."""
 SPEED_MAX: Final = 1_000.0
 
 
 class _Tape:
-    """A network that is a recording: the listener takes from it what the player puts there.
-    ``now_ms`` is the time of what was taken last."""
+    """A listener's network that is fed from a recording: the player puts messages in, and the
+    listener takes them out. ``now_ms`` is the time of the last message taken."""
 
     def __init__(self, inbox: Callable[[Event], None], now_ms: int) -> None:
         self.now_ms = now_ms
         self.closed = False
-        self._tell = inbox
+        self._add_event = inbox
         self._queue: deque[tuple[int, Heard | Event]] = deque()
         self._idle = anyio.Event()
         self._waker = Waker()
@@ -88,12 +88,12 @@ class _Tape:
     # -- the player's side --
 
     def put(self, at_ms: int, what: Heard | Event) -> None:
-        """Something that came at ``at_ms``."""
+        """Queue a message or event that was recorded at ``at_ms``."""
         self._queue.append((at_ms, what))
 
     async def settle(self, at_ms: int) -> None:
-        """Wait until all that was put is taken and applied; it is ``at_ms`` then. Raises
-        :class:`ListenerStoppedError` if the listener does not take any more."""
+        """Wait until everything queued is applied, then advance the time to ``at_ms``. Raises
+        :class:`ListenerStoppedError` if the listener has stopped."""
         if not self.closed and self._queue:
             self._idle = anyio.Event()
             self.wake()
@@ -103,7 +103,7 @@ class _Tape:
         self.now_ms = max(self.now_ms, at_ms)
 
     def offer(self, slot: int, chain: bytes, data: bytes) -> None:
-        """Answer the next question for entries with this snapshot, and have it asked."""
+        """Make the listener start a catch-up, and answer it with this snapshot."""
         digest = hashlib.blake2b(data, digest_size=32).digest()
         self._offer = SnapshotOffer(slot, chain, len(data), digest), data
         self._offered.set()
@@ -117,39 +117,39 @@ class _Tape:
     helps = ""
 
     def withdraw(self) -> None:
-        """The snapshot is installed."""
+        """Withdraw the offer, once the snapshot is installed."""
         self._offer = None
         self._offered = anyio.Event()
 
     # -- the listener's side: Network, Stream, Archives --
 
     def stream(self, counters: Counter[str]) -> _Tape:
-        """Itself."""
+        """The tape also acts as the stream."""
         del counters
         return self
 
     def archives(self, counters: Counter[str], revoked: Revoked) -> _Tape:
-        """Itself."""
+        """The tape also acts as the archives."""
         del counters, revoked
         return self
 
     async def help(self, revoked: Revoked) -> None:
-        """Nobody is there to be helped."""
+        """Do nothing: a replay serves no other listener."""
 
     async def wait(self, until_s: float | None) -> None:
-        """Wait until something is put, or woken, or ``until_s``."""
+        """Wait until a message is queued, :meth:`wake` is called, or ``until_s`` is reached."""
         if not (self._waker.woken or self._queue):
             self._idle.set()
         await self._waker.wait(until_s, is_ready=bool(self._queue))
 
     def take(self) -> Heard | None:
-        """The next message; what else was recorded on the way goes to the inbox."""
+        """The next message. Recorded events before it go to the inbox."""
         while self._queue:
             at_ms, what = self._queue.popleft()
             self.now_ms = max(self.now_ms, at_ms)
             if isinstance(what, tuple):
                 return what
-            self._tell(what)
+            self._add_event(what)
         return None
 
     def wake(self) -> None:
@@ -157,27 +157,27 @@ class _Tape:
         self._waker.wake()
 
     def done(self, slot: int) -> None:
-        """A recording holds only what was proven."""
+        """Do nothing: a recording holds only proven slots."""
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """A recording does not contradict itself."""
+        """Do nothing: a recording does not contradict itself."""
 
     def delivered(self, run: FixedRun) -> None:
-        """Nobody is there to be helped."""
+        """Do nothing: a replay serves no other listener."""
 
     def request(self, wanted: RepairRequest) -> None:
-        """Nobody is there to ask: what was repaired is in the recording."""
+        """Do nothing: repaired slots are already in the recording."""
 
     def report(self, report: ListenerReport) -> None:
-        """Nobody is there to hear."""
+        """Do nothing: a replay sends no reports."""
 
     def close(self) -> None:
-        """The listener ends."""
+        """Note that the listener has stopped."""
         self.closed = True
         self._idle.set()
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
-        """Entries come of themselves; a snapshot, once it was recorded."""
+        """Wait for a recorded snapshot and offer it. Entries arrive by the stream."""
         del helper
         while self._offer is None or self._offer[0].slot < first:
             await self._offered.wait()
@@ -194,7 +194,7 @@ class _Tape:
 
 
 class _Replay:
-    """A recording, at the speed asked for."""
+    """The feed that plays a recording at an adjustable speed."""
 
     def __init__(
         self,
@@ -216,23 +216,23 @@ class _Replay:
         self._delivered = listener.applied
         self._speed = 0.0
         self._over = False
-        self._turned = anyio.Event()
+        self._speed_changed = anyio.Event()
         self._since_s = 0.0
 
     @property
     def speed(self) -> float:
-        """Times real time."""
+        """The speed as a multiple of real time."""
         return self._speed
 
     @speed.setter
     def speed(self, value: float) -> None:
         if not self._over:
             self._speed = min(max(0.0, value), SPEED_MAX)
-            self._turned.set()
+            self._speed_changed.set()
 
     @property
     def progress(self) -> tuple[int, int]:
-        """(played, whole), in milliseconds."""
+        """The time played and the length of the recording, in milliseconds."""
         return self._reached_ms, self._recording.duration_ms
 
     def take(self) -> tuple[Event, ...]:
@@ -241,16 +241,16 @@ class _Replay:
         return (*self._inbox.take(), Clock(self._tape.now_ms))
 
     async def run(self) -> None:
-        """Play on, as fast as :attr:`speed` says."""
+        """Play at :attr:`speed` until the recording ends."""
         self._since_s = anyio.current_time()
         try:
             while not self._over:
                 if self._speed <= 0:
-                    await self._turn()
+                    await self._wait_for_speed()
                     self._since_s = anyio.current_time()
                     continue
                 with anyio.move_on_after(TICK_S):
-                    await self._turn()
+                    await self._wait_for_speed()
                 now_s = anyio.current_time()
                 step_ms = min(now_s - self._since_s, STEP_S_MAX) * 1000 * self._speed
                 self._since_s = now_s
@@ -259,15 +259,15 @@ class _Replay:
             self._over, self._speed = True, 0.0
             self._inbox.trouble("replay", str(error))
 
-    async def _turn(self) -> None:
-        """Wait until the speed is turned."""
-        await self._turned.wait()
-        self._turned = anyio.Event()
+    async def _wait_for_speed(self) -> None:
+        """Wait until the speed is changed."""
+        await self._speed_changed.wait()
+        self._speed_changed = anyio.Event()
 
     async def play(self, to_ms: int) -> None:
-        """Play on to ``to_ms`` at once: when it returns, all of it is applied.
+        """Play up to ``to_ms`` without delay, and return once everything is applied.
 
-        Raises :class:`RecordingError` if the recording does not fit together.
+        Raises :class:`RecordingError` if the recording is inconsistent.
         """
         to_ms = min(to_ms, self._recording.duration_ms)
         grid_ms = (self._reached_ms // GRID_MS + 1) * GRID_MS
@@ -297,7 +297,7 @@ class _Replay:
         return self._recording.header.started_ms
 
     async def _settle(self, at_ms: int) -> None:
-        """All before ``at_ms`` is applied and made events."""
+        """Wait until everything before ``at_ms`` is applied, and queue its events."""
         await self._tape.settle(self._start_ms + at_ms)
         if self.listener.applied < self._delivered:
             raise RecordingError(
@@ -305,7 +305,7 @@ class _Replay:
                 " does not follow from the one before"
             )
         self._inbox.look(self.listener)
-        self._inbox.add(Clock(self._tape.now_ms))  # what silence means is told when it was so
+        self._inbox.add(Clock(self._tape.now_ms))  # so that silence is noticed at the recorded time
         self._reached_ms = at_ms
 
     async def _put(self, frame: Frame) -> None:
@@ -313,7 +313,7 @@ class _Replay:
         tape = self._tape
         match frame:
             case RunFrame(first=first, chain_before=chain, values=values):
-                # Only what was delivered is known: it is its own tip.
+                # Only delivered slots were recorded, so the run's last slot serves as the tip.
                 last = first + len(values) - 1
                 tape.put(at_ms, (tape.voter, StreamRun(NO_BALLOT, first, chain, values, last, b"")))
                 self._delivered = max(self._delivered, last)
@@ -322,8 +322,8 @@ class _Replay:
             case ReportFrame(report=report):
                 tape.put(at_ms, (0, report))
             case EventFrame(event=event):
-                # At the frame's time, as all else: that is later than the event's own, and a grid
-                # of times may lie between.
+                # Use the frame's time, as for all other frames. It is later than the event's own,
+                # and a multiple of GRID_MS may lie between the two.
                 tape.put(at_ms, msgspec.structs.replace(event, at_ms=at_ms))
             case SnapshotFrame(from_slot=from_slot, slot=slot, data=data):
                 if from_slot >= 0:
@@ -342,11 +342,11 @@ class _Replay:
 async def open_replay(
     recording: Path, *, directory: Path, speed: float = 1.0, at_ms: int = 0
 ) -> AsyncIterator[Feed]:
-    """Play a recording: up to ``at_ms`` (milliseconds from its start) at once, all of it applied
-    and stored when this opens; then on at ``speed``. ``directory`` must not hold a store yet.
+    """Play a recording. The part up to ``at_ms`` (milliseconds from its start) is applied and
+    stored before this opens. The rest plays at ``speed``. ``directory`` must not hold a store yet.
 
-    Raises :class:`~dashboard.tui.recording.RecordingError` if it cannot be read, ``ConfigError``
-    and ``StoreError`` as :func:`open_feed`.
+    Raises :class:`~dashboard.tui.recording.RecordingError` if the recording cannot be read, and
+    ``ConfigError`` and ``StoreError`` like :func:`~dashboard.tui.feed.open_feed`.
     """
     read = await anyio.to_thread.run_sync(Recording, recording)
     header = read.header
@@ -385,7 +385,7 @@ async def open_replay(
 
 
 def _prepare(recording: Recording, directory: Path) -> None:
-    """Make the store that the recorded listener began with. Raises :class:`RecordingError`."""
+    """Create the store that the recorded listener started with. Raises :class:`RecordingError`."""
     with closing(recording.frames()) as frames:
         first = next((each for each in frames if isinstance(each, SnapshotFrame | RunFrame)), None)
     if not isinstance(first, SnapshotFrame) or first.from_slot >= 0:

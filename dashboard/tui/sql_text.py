@@ -1,8 +1,8 @@
-"""The words of the SQL prompt: this module alone takes a query apart, completes and remembers it.
+"""Text handling of the SQL prompt: tokens, completion, formatting of values, and history.
 
-No Textual and no database: what may be completed is a :class:`Schema` somebody asked for.  The two
-names that the prompt knows besides SQL's are ``$slot``, the slot that the slider shows, and
-``$now``, the newest stored one; both become plain numbers, nowhere but where SQL takes a number.
+It uses neither Textual nor a database: the caller supplies the :class:`Schema` for completion. The
+prompt adds two variables to SQL: ``$slot``, the slot of the slider, and ``$now``, the newest stored
+slot. Both are replaced by plain numbers, except in strings, quoted names and comments.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ import msgspec
 from trex_paxos.dashboard.fmt import visible
 
 HISTORY_MAX: Final = 500
-"""So many queries are remembered."""
+"""Maximum number of queries in the history."""
 HISTORY_BYTES_MAX: Final = 1 << 20
-"""Of a longer history file only the end is read."""
+"""Only this many bytes are read from the end of the history file."""
 COMPLETE_CHARS_MAX: Final = 8_000
-"""In a longer query nothing is completed."""
+"""Completion is off in queries longer than this."""
 CANDIDATES_MAX: Final = 40
-"""Most completions offered at once."""
+"""Maximum number of completions offered at once."""
 FUNCTION_CHARS: Final = 2
-"""Functions are many: they are offered from so many typed characters on."""
+"""Functions are offered only after this many typed characters, because there are many."""
 LINE_CHARS_MAX: Final = 4_000
-"""Of a longer value a line has only the beginning."""
+"""A value shown on one line is truncated to this length."""
 VALUE_CHARS_MAX: Final = 100_000
-"""Of a longer value only the beginning is shown and copied: terminals take no more either."""
+"""A value is truncated to this length for display and copying. Terminals accept no more."""
 
 _KEYWORDS: Final = """
     ALL AND ANY AS ASC BETWEEN BY CASE CAST CROSS DESC DISTINCT ELSE END EXCEPT EXISTS FALSE FILTER
@@ -40,7 +40,7 @@ _KEYWORDS: Final = """
     SHOW TABLES THEN TRUE UNION UNNEST USING VALUES WHEN WHERE WINDOW WITH
 """
 KEYWORDS: Final = frozenset(_KEYWORDS.split())
-"""What is shown as a keyword, and completed to."""
+"""The words that are highlighted and completed as keywords."""
 _FROM: Final = frozenset({"FROM", "JOIN"})
 _CLAUSES: Final = frozenset(
     {"SELECT", "FROM", "WHERE", "GROUP", "ORDER", "HAVING", "LIMIT", "ON", "QUALIFY", "WINDOW"}
@@ -62,8 +62,8 @@ _TOKENS: Final = re.compile(
 
 
 class Token(msgspec.Struct, frozen=True):
-    """A piece of a query: ``kind`` is "comment", "string", "quoted" (a name), "variable",
-    "number", "keyword", "word" or "mark"; ``start`` its offset."""
+    """A token of a query, at offset ``start``. ``kind`` is "comment", "string", "quoted" (a name),
+    "variable", "number", "keyword", "word" or "mark"."""
 
     kind: str
     text: str
@@ -76,7 +76,7 @@ class Token(msgspec.Struct, frozen=True):
 
 
 def tokens(sql: str) -> Iterator[Token]:
-    """The pieces of ``sql``, in order, without the space between them. Total."""
+    """The tokens of ``sql`` in order, without whitespace. Accepts any text."""
     for match in _TOKENS.finditer(sql):
         kind = next(
             name for name, text in match.groupdict().items() if text is not None and name != "tag"
@@ -91,12 +91,12 @@ def tokens(sql: str) -> Iterator[Token]:
 
 
 def uses_slot(sql: str) -> bool:
-    """Whether the answer depends on where the slider is."""
+    """Whether the query uses ``$slot``, and so depends on the slider."""
     return any(each.kind == "variable" and each.text.lower() == "$slot" for each in tokens(sql))
 
 
 def filled(sql: str, slot: int, now: int) -> str:
-    """``sql`` with numbers for ``$slot`` and ``$now``, but in texts, names and comments."""
+    """Replace ``$slot`` and ``$now`` by numbers, except in strings, quoted names and comments."""
     parts, at = [], 0
     for each in tokens(sql):
         if each.kind == "variable" and each.text.lower() in ("$slot", "$now"):
@@ -109,8 +109,8 @@ def filled(sql: str, slot: int, now: int) -> str:
 
 
 class Schema(msgspec.Struct, frozen=True):
-    """What there is to ask for. ``columns`` are those of each table, view and table macro;
-    ``macros`` the parameters of each table macro."""
+    """The names available for completion. ``columns`` has the columns of each table, view and table
+    macro, and ``macros`` the parameters of each table macro."""
 
     columns: Mapping[str, tuple[str, ...]] = {}
     macros: Mapping[str, tuple[str, ...]] = {}
@@ -118,20 +118,20 @@ class Schema(msgspec.Struct, frozen=True):
 
     @property
     def sources(self) -> tuple[str, ...]:
-        """What may stand after FROM, as it is typed."""
+        """The names that may follow FROM, as they are typed."""
         tables = (name for name in self.columns if name not in self.macros)
         return (*sorted(tables), *(f"{name}(" for name in sorted(self.macros)))
 
 
 class Completion(msgspec.Struct, frozen=True):
-    """What the word that begins at ``start`` may become, the likeliest first."""
+    """The completions of the word that begins at ``start``, the most likely first."""
 
     start: int
     candidates: tuple[str, ...] = ()
 
 
 def complete(schema: Schema, sql: str, at: int) -> Completion:
-    """What may stand at offset ``at`` of ``sql``, where the cursor is."""
+    """The completions for a cursor at offset ``at`` of ``sql``."""
     if len(sql) > COMPLETE_CHARS_MAX:
         return Completion(at)
     every = list(tokens(sql))
@@ -162,7 +162,7 @@ def complete(schema: Schema, sql: str, at: int) -> Completion:
 
 
 def _open(token: Token) -> bool:
-    """Whether what is typed next still belongs to it."""
+    """Whether a string or comment is still unterminated."""
     if token.text.startswith("--"):
         return True
     if token.kind == "comment":
@@ -175,7 +175,7 @@ def _open(token: Token) -> bool:
 
 
 def _asks(before: list[Token]) -> bool:
-    """Whether even nothing typed has completions worth showing: after FROM, JOIN and a dot."""
+    """Whether to offer completions before anything is typed: after FROM, JOIN or a dot."""
     return bool(before) and (before[-1].text.upper() in _FROM or before[-1].text == ".")
 
 
@@ -202,7 +202,7 @@ def _offered(schema: Schema, every: list[Token], before: list[Token], typed: str
         yield from ("$slot", "$now")
         return
     if before and before[-1].text.upper() == "AS":
-        return  # a name of one's own
+        return  # an alias cannot be completed
     named = _named(schema, every)
     if before and before[-1].text == ".":
         owner = before[-2].text.strip('"').lower() if len(before) > 1 else ""
@@ -248,15 +248,15 @@ def _named(schema: Schema, every: list[Token]) -> dict[str, tuple[str, ...]]:
 
 
 def whole(value: object, sql_type: str = "") -> tuple[str, int]:
-    """A value of a result as text, and how many characters beyond VALUE_CHARS_MAX are left out:
-    bytes in hex, JSON and nested values compact, what would steer a terminal spelled out; lines
-    remain lines."""
+    """A result value as text, and the number of characters cut off beyond VALUE_CHARS_MAX. Bytes
+    are in hex, JSON and nested values are compact, and control characters other than line breaks
+    are escaped."""
     text = _text(value, sql_type)
     return visible(text[:VALUE_CHARS_MAX]), max(0, len(text) - VALUE_CHARS_MAX)
 
 
 def one_line(value: object, sql_type: str = "") -> str:
-    """As :func:`whole`, on one line and cut to LINE_CHARS_MAX: what a cell shows."""
+    """The text of a cell: like :func:`whole`, but on one line and cut to LINE_CHARS_MAX."""
     text = _text(value, sql_type)
     if len(text) > LINE_CHARS_MAX:
         text = text[:LINE_CHARS_MAX] + "…"
@@ -306,18 +306,19 @@ def _strange(value: Any) -> str:  # noqa: ANN401 - whatever a database holds
 
 
 def history_path() -> Path:
-    """Where the queries of this user are remembered, by the XDG base directories."""
+    """The path of this user's history file, following the XDG base directories."""
     state = os.environ.get("XDG_STATE_HOME", "")
     base = Path(state) if state.startswith("/") else Path.home() / ".local" / "state"
     return base / "trex" / "sql_history"
 
 
 class History:
-    """The queries typed, the oldest first; ``trouble`` says in words why they are not kept on disk
-    ("": they are).
+    """The history of queries, the oldest first. ``trouble`` is the reason why it is not saved to
+    disk ("": it is saved).
 
-    In the file each line is a query as a JSON string, so a query may have lines. It is its user's
-    alone (0600, in a directory made 0700); what is in it that is no query is passed over.
+    Each line of the file is one query as a JSON string, so a query may span lines. The file is
+    private to its user (mode 0600, in a directory created with 0700). Lines that hold no query are
+    skipped.
     """
 
     def __init__(self, path: Path | None = None) -> None:
@@ -329,7 +330,7 @@ class History:
 
     @property
     def entries(self) -> tuple[str, ...]:
-        """What is remembered."""
+        """The queries in the history."""
         return tuple(self._entries)
 
     def load(self) -> None:
@@ -339,7 +340,7 @@ class History:
         try:
             self._load(self._path)
         except OSError as error:
-            self._excuse(error)
+            self._note_failure(error)
 
     def _load(self, path: Path) -> None:
         try:
@@ -358,7 +359,8 @@ class History:
             beside.replace(path)
 
     def add(self, query: str) -> bool:
-        """Remember ``query``, in memory; whether it is new: :meth:`save` it then."""
+        """Add ``query`` in memory. Returns whether it is new; the caller should then :meth:`save`
+        it."""
         self._at = None
         if not query.strip() or (self._entries and self._entries[-1] == query):
             return False
@@ -372,7 +374,7 @@ class History:
         try:
             self._append(self._path, [query])
         except OSError as error:
-            self._excuse(error)
+            self._note_failure(error)
 
     def _append(self, path: Path, queries: list[str]) -> None:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -382,7 +384,7 @@ class History:
             os.fchmod(descriptor, 0o600)
             file.write(b"".join(msgspec.json.encode(query) + b"\n" for query in queries))
 
-    def _excuse(self, error: OSError) -> None:
+    def _note_failure(self, error: OSError) -> None:
         why = error.strerror or type(error).__name__
         self.trouble = f"history is kept until you leave only: {self._path}: {why}"
 
@@ -397,7 +399,7 @@ class History:
         return self._entries[self._at]
 
     def newer(self) -> str | None:
-        """The query after the one shown, at last the draft; None if that is shown."""
+        """The query after the one shown, and finally the draft; None if the draft is shown."""
         if self._at is None:
             return None
         self._at += 1
@@ -408,7 +410,7 @@ class History:
 
 
 def _query_of(line: bytes) -> str:
-    """The query of a line of the file, nothing in it but what can be typed; "" if it holds none."""
+    """The query in a line of the file, without control characters; "" if the line holds none."""
     try:
         query = msgspec.json.decode(line, type=str)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -417,7 +419,7 @@ def _query_of(line: bytes) -> str:
 
 
 def typeable(text: str) -> str:
-    """``text`` less what nobody types: control characters; tabs are spaces."""
+    """``text`` without control characters other than line breaks. Tabs become spaces."""
     text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\t", "    ")
     if text.isprintable():
         return text

@@ -1,8 +1,7 @@
-"""What "settled" means to a pilot here: nothing queued, nothing left to lay out or to draw.
+"""Fixtures that make Textual's pilot wait until nothing is queued, laid out or drawn any more.
 
-Textual's own pilot takes a process that uses no CPU for 20 ms for one that has nothing to do; on
-a loaded machine it may merely not have been given a core, and a test then looks at a screen that
-is half laid out.
+Textual's own pilot treats a process as idle after 20 ms without CPU use. On a loaded machine the
+process may just not have been scheduled, and a test would then see a half-finished screen.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Screens kept as SVG: a test compares, and says in lines of text where they differ.
+"""Comparison of screens with stored SVG files. Differences are reported as lines of text.
 
-``TREX_PICTURES=update`` writes them anew; look at each before it is kept.
+``TREX_PICTURES=update`` rewrites the files. Check each one before you commit it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The pictures of README and docs: screens of recorded runs of real clusters, as SVG.
+"""The screenshots in README and docs: SVG screens of recorded runs of real clusters.
 
-``just screenshots`` makes them anew in ``docs/screenshots``.
+``just screenshots`` regenerates them in ``docs/screenshots``.
 """
 
 import os

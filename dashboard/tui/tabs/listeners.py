@@ -1,7 +1,8 @@
-"""The tab Listeners: this module alone draws how the followers of the stream are doing.
+"""The Listeners tab: the state of every listener.
 
-A table by lag for a few, a heat map of one character each for hundreds.  What is shown of each is
-what it last said of itself, directly or through a voter, and how long ago that was.
+A few listeners are shown in a table sorted by lag, hundreds in a heat map with one character each.
+The data is each listener's last report, received directly or through a voter, together with its
+age.
 """
 
 from __future__ import annotations
@@ -37,21 +38,21 @@ from trex_paxos.dashboard.tui.widgets.rows import (
 from trex_paxos.dashboard.tui.widgets.table import cursor_style
 
 Key: TypeAlias = tuple[str, int]
-"""A listener: (name, instance)."""
+"""The identity of a listener: (name, instance)."""
 
 MAP_LISTENERS: Final = 40
-"""From so many listeners on, the heat map is shown unless the operator chose."""
+"""With more listeners than this, the heat map is the default."""
 BEHIND_BAD_MS: Final = 10_000
-"""Behind for longer does not mend itself by repair."""
+"""A listener that has been behind for longer than this will not recover by repairs."""
 STARTING_S: Final = 10
-"""Not ready in its first seconds is starting, not behind."""
+"""Within this uptime, a listener that is not ready counts as starting, not as behind."""
 STALE_INTERVALS: Final = 2
-"""What is older than so many mean times between two reports is shown as stale."""
+"""A report is shown as stale after this many mean reporting intervals."""
 
 
 class Standing(msgspec.Struct, frozen=True, gc=False):
-    """How a listener is doing: ``rank`` ascends with severity, ``mark`` is its one character on
-    the map, ``stale`` says that what is known is old."""
+    """A listener's state for display. ``rank`` rises with severity, ``mark`` is its character on
+    the map, and ``stale`` means that its report is old."""
 
     rank: int
     mark: str
@@ -74,12 +75,12 @@ LEGEND: Final = (
 
 
 def silent_ms(known: int) -> int:
-    """After how many milliseconds without word one of ``known`` listeners counts as silent."""
+    """The milliseconds without a report after which one of ``known`` listeners is silent."""
     return SILENT_INTERVALS * mean_interval_ms(known)
 
 
 def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
-    """How ``listener`` is doing at ``now_ms``; silent after ``limit_ms`` without word."""
+    """The state of ``listener`` at ``now_ms``. It is silent after ``limit_ms`` without a report."""
     report = listener.report
     unheard_ms = now_ms - listener.heard_ms
     stale = unheard_ms * SILENT_INTERVALS > limit_ms * STALE_INTERVALS
@@ -100,7 +101,7 @@ def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
 
 
 def lag_slots(listener: ListenerView) -> int:
-    """How many slots it lacked when it said so."""
+    """The number of slots that it lacked at its last report."""
     return max(0, listener.report.tip - listener.report.applied)
 
 
@@ -127,8 +128,8 @@ def ordered(
     *,
     reverse: bool = False,
 ) -> list[Key]:
-    """The keys of ``standings``, by ``order``, a column of the tab's ORDERS: the worst, the most or the longest
-    first, names and versions from A to Z; ``reverse`` turns it round."""
+    """The keys of ``standings``, sorted by the column ``order``. The worst, highest or oldest come
+    first; names and versions run from A to Z. ``reverse`` reverses the order."""
 
     def rank(key: Key) -> tuple[Any, ...]:
         listener = listeners[key]
@@ -149,7 +150,7 @@ def ordered(
 
 
 class HeatMap(ScrollView, can_focus=True):
-    """One character for each listener, by name, so that each keeps its place."""
+    """A map with one character for each listener. It is sorted by name, so positions are stable."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1, 0)", "Left", show=False),
@@ -239,24 +240,24 @@ class HeatMap(ScrollView, can_focus=True):
         self._go(len(self._keys) - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:
-        """The cursor goes where was clicked."""
+        """Move the cursor to the clicked listener."""
         offset = event.get_content_offset(self)
         if offset is not None:
             line = offset.y + self.scroll_offset.y
             self._go(line * self._across + min(self._across - 1, offset.x // self._pitch))
 
     def on_resize(self) -> None:
-        """More or fewer fit into a line now."""
+        """Lay the map out for the new width."""
         self._lay_out()
         self.refresh()
 
     def watch_has_focus(self, focused: bool) -> None:
-        """The cursor is bright where the keys go."""
+        """Redraw, because the style of the cursor depends on the focus."""
         super().watch_has_focus(focused)
         self.refresh()
 
     def render_line(self, y: int) -> Strip:
-        """One line of cells: runs of one tone, and the one under the cursor."""
+        """Render one line, with one segment for each run of a style and one for the cursor."""
         width = self.size.width
         base = self.rich_style
         first = (y + self.scroll_offset.y) * self._across
@@ -283,7 +284,7 @@ class HeatMap(ScrollView, can_focus=True):
 
 
 class ListenersPane(ListPane):
-    """How every follower of the stream is doing."""
+    """The tab that shows the state of every listener."""
 
     TITLE = "Listeners"
     ORDERS = ("lag", "name", "repairs", "version", "heard")
@@ -346,16 +347,16 @@ One character for each listener, in order of name, so that each keeps its place:
         self._standings: dict[Key, Standing] = {}
         self._twice: frozenset[str] = frozenset()
         self._here = ""
-        """The name of the dashboard's own."""
+        """The name of the dashboard's own listener."""
         self._version = ""
-        """What most run."""
+        """The version that most listeners run."""
         self._chosen: bool | None = None
-        """Whether the operator wants the map; None: by their number."""
+        """Whether the operator chose the map; None: the number of listeners decides."""
         self._mapped = False
         self._seen: tuple[object, ...] = ()
 
     def compose(self) -> ComposeResult:
-        """Summary, filter, table or map, details."""
+        """Create the summary, the filter, the table, the map and the details."""
         yield self._summary
         yield self._filter
         yield self._table
@@ -367,14 +368,14 @@ One character for each listener, in order of name, so that each keeps its place:
         self._map.display = False
 
     def on_resize(self) -> None:
-        """Other words fit now."""
+        """Redraw the texts for the new width."""
         if self._seen:
             self.call_after_refresh(self._draw)
 
     # --- what is shown
 
     def show(self, view: View, feed: Feed) -> None:
-        """Draw ``view``; nothing is done in a second in which nothing was heard."""
+        """Draw ``view``. Without new reports, draw at most once a second."""
         seen = (view.listeners, view.voters, view.now_ms // 1000)
         unchanged = (
             len(self._seen) == len(seen)
@@ -406,7 +407,7 @@ One character for each listener, in order of name, so that each keeps its place:
             if prefix
             else everyone
         )
-        self._tell_summary(everyone, versions)
+        self._draw_summary(everyone, versions)
         mapped = len(everyone) > MAP_LISTENERS if self._chosen is None else self._chosen
         if mapped != self._mapped:
             self._swap(mapped=mapped)
@@ -415,7 +416,7 @@ One character for each listener, in order of name, so that each keeps its place:
         else:
             order = ordered(view.listeners, self._standings, self._order, reverse=self._reverse)
             self._table.show(order, self._cells, order=self._sorted_by)
-        self._tell_detail()
+        self._draw_detail()
 
     def _swap(self, *, mapped: bool) -> None:
         selected = self._selected
@@ -465,10 +466,10 @@ One character for each listener, in order of name, so that each keeps its place:
 
     def _heard(self, listener: ListenerView) -> str:
         seconds = max(0, self._view.now_ms - listener.heard_ms) // 1000
-        told = "now" if not seconds else f"{seconds} s" if seconds < 120 else age(seconds * 1000)
-        return told if listener.direct else f"{told} via"
+        ago = "now" if not seconds else f"{seconds} s" if seconds < 120 else age(seconds * 1000)
+        return ago if listener.direct else f"{ago} via"
 
-    def _tell_summary(self, everyone: Mapping[Key, Standing], versions: Mapping[str, int]) -> None:
+    def _draw_summary(self, everyone: Mapping[Key, Standing], versions: Mapping[str, int]) -> None:
         width = max(20, self.size.width)
         self._summary.put(
             (
@@ -479,7 +480,7 @@ One character for each listener, in order of name, so that each keeps its place:
 
     def _counts(self, everyone: Mapping[Key, Standing]) -> str:
         if not everyone:
-            return "no listener was heard of yet" + self._told_by_voters(0)
+            return "no listener was heard of yet" + self._voter_totals(0)
         ranks = Counter(each.rank for each in everyone.values())
         text = f"{plural(len(everyone), 'listener')}: {count(ranks[1])} at tip"
         text += f", {count(ranks[3] + ranks[4] + ranks[5])} behind"
@@ -488,7 +489,7 @@ One character for each listener, in order of name, so that each keeps its place:
         text += f", {count(ranks[6])} silent"
         if ranks[2]:
             text += f", {count(ranks[2])} starting"
-        text += self._told_by_voters(len(everyone))
+        text += self._voter_totals(len(everyone))
         listeners = self._view.listeners
         worst = max(everyone, key=lambda key: lag_slots(listeners[key]))
         if lag_slots(listeners[worst]):
@@ -496,14 +497,15 @@ One character for each listener, in order of name, so that each keeps its place:
             text += f"; largest lag {lag}, {line_of(worst[0])}"
         return text
 
-    def _told_by_voters(self, here: int) -> str:
-        """What voters know beyond what was heard here: their digests show a few at a time."""
-        told = [voter.digest.listeners for voter in self._view.voters if voter.digest is not None]
-        known = max((digest.known for digest in told), default=0)
+    def _voter_totals(self, here: int) -> str:
+        """The voters' totals, if they know more listeners than are known here. A digest lists only
+        a few listeners at a time."""
+        totals = [voter.digest.listeners for voter in self._view.voters if voter.digest is not None]
+        known = max((digest.known for digest in totals), default=0)
         if known <= here:
             return ""
-        behind = max(digest.behind for digest in told)
-        silent = max(digest.silent for digest in told)
+        behind = max(digest.behind for digest in totals)
+        silent = max(digest.silent for digest in totals)
         return f"; voters know {count(known)}, {count(behind)} behind, {count(silent)} silent"
 
     def _oddities(self, versions: Mapping[str, int]) -> str:
@@ -518,10 +520,10 @@ One character for each listener, in order of name, so that each keeps its place:
             names = ", ".join(line_of(name) for name in sorted(self._twice)[:3])
             words.append(f"! same name twice: {names}")
         if self._filter.value:
-            words.append(self._filter.told(len(self._standings), "name begins", "names begin"))
+            words.append(self._filter.summary(len(self._standings), "name begins", "names begin"))
         return "   ".join(words)
 
-    def _tell_detail(self) -> None:
+    def _draw_detail(self) -> None:
         width = max(20, self.size.width)
         lines: list[Line] = []
         if self._mapped:
@@ -564,15 +566,15 @@ One character for each listener, in order of name, so that each keeps its place:
     @on(RowTable.Moved)
     @on(HeatMap.Moved)
     def _moved(self) -> None:
-        self._tell_detail()
+        self._draw_detail()
 
     def action_map(self) -> None:
-        """Map instead of table, or back."""
+        """Switch between the map and the table."""
         self._chosen = not self._mapped
         self._draw()
 
     def action_unfilter(self) -> None:
-        """All names again."""
+        """Clear the filter."""
         self._filter.forget()
         self._focus_list()
         self._draw()

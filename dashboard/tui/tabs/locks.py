@@ -1,4 +1,4 @@
-"""The tab Locks: who holds which lock or election, and who waits for it."""
+"""The Locks tab: the holders of locks and elections, and the clients that wait for them."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ COLUMNS: Final = (
     Column("lease", "lease", 7, rank=3, right=True),
     Column("since", "since slot", 10, rank=1, right=True),
 )
-NOBODY: Final = "Nobody holds a lock or an election."
+NO_HOLDERS: Final = "Nobody holds a lock or an election."
 
 
 class LocksPane(Pane):
-    """All claims by name, each queue in the order of its turns."""
+    """The tab that lists all claims by name, each queue in the order in which it is served."""
 
     TITLE = "Locks"
     HELP = """\
@@ -47,12 +47,13 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         self._table: Final[RowTable[int]] = RowTable(COLUMNS)
         self._claims: Claims = NO_CLAIMS
         self._turns: dict[int, int] = {}
-        """Of each claim: 0 if it holds, else how many are served before it, and one."""
+        """The position of each claim: 0 if it holds the lock, else its place in the queue from
+        1."""
         self._rows: tuple[int, ...] = ()
         self._words = ""
 
     def compose(self) -> ComposeResult:
-        """How many there are, and the table."""
+        """Create the summary line and the table."""
         yield self._summary
         yield self._table
 
@@ -67,7 +68,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
             waiting = len(self._turns) - holding
             self._words = f"{plural(holding, 'holder')}, {count(waiting)} waiting"
         self._table.show(self._rows, self._cells)
-        words = self._words if self._rows else NOBODY
+        words = self._words if self._rows else NO_HOLDERS
         self._summary.put((((cut(words, self.size.width), "dim"),),))
 
     def _cells(self, number: int) -> tuple[Cell, ...]:
@@ -83,7 +84,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         return None if number is None else Subject("claim", str(number))
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """A claim; from the state, not from the view."""
+        """Explain a claim, using the listener's state rather than the view."""
         if subject.kind != "claim":
             return None
         claim = feed.listener.state.claims.rows.get(int(subject.name))
@@ -93,7 +94,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
 
 
 def _turns(claims: Claims) -> dict[int, int]:
-    """The turn of each claim, by name and in the order of the turns."""
+    """The position of each claim in its queue, ordered by name and then by position."""
     turns = {}
     for chunk in claims.names.chunks:
         for place in chunk:
@@ -112,9 +113,9 @@ def _explained(claim: Claim) -> str:
         state = f"holds it since slot {count(claim.token)}. That is its fencing token"
     else:
         state = "waits for its turn"
-    told = f"It tells others: {as_markdown(claim.value)}\n\n" if claim.value else ""
+    value = f"It tells others: {as_markdown(claim.value)}\n\n" if claim.value else ""
     return (
-        f"# {what}\n\nThe client that asked in slot {count(claim.id)} {state}.\n\n{told}"
+        f"# {what}\n\nThe client that asked in slot {count(claim.id)} {state}.\n\n{value}"
         f"It is on lease {claim.lease}. If the client dies, the lease ends, and the next one "
         f"follows. To end it now: `trex lease revoke {claim.lease}`."
     )

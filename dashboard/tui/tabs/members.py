@@ -1,7 +1,7 @@
-"""The tab Members: this module alone shows who is a member, who owns what and what moves.
+"""The Members tab: the members, their shares of the ring, and the data that moves.
 
-The ring is worked out in a thread, from the immutable state, so that a hundred thousand tokens
-never hold up the screen; only what a change touches is worked out again.
+The ring is computed in a thread from the immutable state, so that even 100,000 tokens never block
+the screen. Only the parts that a change touches are recomputed.
 """
 
 from __future__ import annotations
@@ -41,21 +41,21 @@ from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 PAUSE_SHARE: Final = 20
-"""After working out a placement, so many times as long passes before the next."""
+"""The pause after computing a layout, as a multiple of the time that this took."""
 PAUSE_S_MAX: Final = 5.0
-"""But never longer, in seconds."""
+"""The longest such pause, in seconds."""
 FLOWS_SHOWN: Final = 3
-"""Largest flows told of each move."""
+"""The number of flows shown for each move, the largest first."""
 RANGES_SHOWN: Final = 3
 LEGEND_LINES: Final = 3
 DETAIL_LINES: Final = 7
-ROOMY_COLUMNS: Final = 110
-"""From so many columns on the picture takes a third of them."""
+WIDE_COLUMNS: Final = 110
+"""From this screen width on, the picture takes a third of it."""
 
 SIGNS: Final = {"up": "●", "joining": "◌", "draining": "◐", "down": "✗"}
 STYLES_OF_STATES: Final = {"up": "ok", "joining": "note", "draining": "warn", "down": "bad"}
 STATES: Final = ("down", "draining", "joining", "up")
-"""The one to look at first is first."""
+"""The states of members, the most urgent first."""
 
 COLUMNS: Final = (
     Column("letter", "", 1),
@@ -73,8 +73,9 @@ COLUMNS: Final = (
 
 
 def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
-    """The ids of the members that begin with ``prefix``, by ``order``, a column of the tab's ORDERS: the largest
-    share first, ids from A to Z, what is not up first; ``reverse`` turns it round."""
+    """The ids of the members that begin with ``prefix``, sorted by the column ``order``: the
+    largest share first, ids from A to Z, or members that are not up first. ``reverse`` reverses the
+    order."""
     members = placement.state.members
     ids: Sequence[str] = placement.by_share
     if order != "share":
@@ -88,7 +89,7 @@ def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) ->
 
 
 class MembersPane(ListPane):
-    """Members, the ring that they make, and what moves on it."""
+    """The tab that shows the members, their ring and the moves on it."""
 
     TITLE = "Members"
     ORDERS = ("share", "id", "state")
@@ -163,13 +164,13 @@ the band selects its owner.
         self._working = False
         self._thread: Final = Workers("trex-placement")
         self._next_s = 0.0
-        """Monotonic: not before is another placement worked out."""
+        """The monotonic time before which no new layout is computed."""
         self._rows: Sequence[str] = ()
         self._ordered_of: RingLayout | None = None
         self._ordered_as: tuple[object, ...] = ()
 
     def compose(self) -> ComposeResult:
-        """The picture and what moves; the table and the one selected."""
+        """Put the picture and the moves on the left, the table and the details on the right."""
         with Horizontal():
             yield self._left
             with Vertical(classes="members-right"):
@@ -182,24 +183,24 @@ the band selects its owner.
     # --- what is shown
 
     def on_unmount(self) -> None:
-        """Its thread is not needed any more."""
+        """Stop the worker thread."""
         self._thread.close()
 
     def show(self, view: View, feed: Feed) -> None:
-        """Draw the members and the ring of the newest state, as soon as that is worked out."""
+        """Draw the members and the ring of the newest state, as soon as its layout is computed."""
         self._view = view
         if feed.listener.state is not self._state:
             self._state = feed.listener.state
-            self._tell_summary()
+            self._draw_summary()
         self._work()
 
     @property
     def placement(self) -> RingLayout:
-        """The newest that was worked out; see :func:`dashboard.tui.placement.current`."""
+        """The newest computed layout; see :func:`dashboard.tui.placement.current`."""
         return self._placement
 
     def _work(self) -> None:
-        """Work out the placement of the newest state in a thread, if it is another one."""
+        """Compute the layout of the newest state in a thread, if the state has changed."""
         if self._working or current(self._placement, self._state):
             return
         if time.monotonic() < self._next_s:
@@ -224,9 +225,9 @@ the band selects its owner.
             return
         self._draw_picture()
         self._fill_table()
-        self._tell_summary()
-        self._tell_moves()
-        self._tell_detail()
+        self._draw_summary()
+        self._draw_moves()
+        self._draw_detail()
 
     def _fill_table(self) -> None:
         wanted = (self._order, self._reverse, self._filter.value)
@@ -274,7 +275,7 @@ the band selects its owner.
             )
         )
 
-    def _tell_summary(self) -> None:
+    def _draw_summary(self) -> None:
         placement = self._placement
         known = plural(len(self._state.members), "member")
         states = [
@@ -296,7 +297,7 @@ the band selects its owner.
                 return "working out the ring…"
             return f"shown as of slot {count(placement.state.slot)}; working out the newest…"
         if self._filter.value:
-            return self._filter.told(len(self._rows), "id begins", "ids begin")
+            return self._filter.summary(len(self._rows), "id begins", "ids begin")
         ring = placement.ring
         zones = plural(sum(1 for zone in placement.zones if zone), "zone")
         copies = plural(ring.settings.replication_factor, "copy", "copies")
@@ -309,7 +310,7 @@ the band selects its owner.
 
     # --- what moves
 
-    def _tell_moves(self) -> None:
+    def _draw_moves(self) -> None:
         if not self._left.display:
             return
         width = max(20, self._moves.size.width or self._left.size.width)
@@ -338,7 +339,7 @@ the band selects its owner.
 
     # --- the one selected, or a key
 
-    def _tell_detail(self) -> None:
+    def _draw_detail(self) -> None:
         width = self._right_width
         lines = self._key_lines(width) if self._key.display else self._member_lines(width)
         self._detail.put(tuple(((text, style),) for text, style in lines[:DETAIL_LINES]))
@@ -384,14 +385,14 @@ the band selects its owner.
         lines = [(cut(head, width), "strong"), *((text, "") for text in wrap(words, width, 4))]
         rows = ranges_of(member, placement.ring)
         if rows:
-            told = ", ".join(
+            listed = ", ".join(
                 f"{token_text(row.start)[:6]}…-{token_text(row.end)[:6]}…"
                 for row in rows[:RANGES_SHOWN]
             )
-            lines.append((cut(f"first ranges {told}", width), "dim"))
+            lines.append((cut(f"first ranges {listed}", width), "dim"))
         if member.attributes:
-            told = ", ".join(f"{line_of(a)}={line_of(b)}" for a, b in member.attributes.items())
-            lines.append((cut(told, width), "dim"))
+            listed = ", ".join(f"{line_of(a)}={line_of(b)}" for a, b in member.attributes.items())
+            lines.append((cut(listed, width), "dim"))
         moved = [line for line in self._view.log if line.subject == f"member {member.id}"]
         if moved:
             lines.append((cut(f"last: {line_of(moved[-1].words)}", width), "dim"))
@@ -405,7 +406,7 @@ the band selects its owner.
         return None if name is None else Subject("member", name)
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """A member; from the state, not from the view."""
+        """Explain a member, using the listener's state rather than the view."""
         if subject.kind != "member":
             return None
         return explain_member(feed.listener.state, self._placement.ring, subject.name)
@@ -413,29 +414,29 @@ the band selects its owner.
     @on(RowTable.Moved)
     def _moved(self) -> None:
         self._draw_picture()
-        self._tell_detail()
+        self._draw_detail()
 
     @on(RingPicture.Picked)
     def _picked(self, event: RingPicture.Picked) -> None:
         self._table.select(event.member)
 
     def on_resize(self) -> None:
-        """Other words fit now."""
-        self.set_class(self.size.width >= ROOMY_COLUMNS, "-roomy")
+        """Redraw the texts for the new width."""
+        self.set_class(self.size.width >= WIDE_COLUMNS, "-roomy")
         self.call_after_refresh(self._draw)
 
     def action_key(self) -> None:
-        """Ask for a key."""
+        """Open the input line for looking up a key's owner."""
         self._key.ask()
-        self._tell_detail()
+        self._draw_detail()
 
     def action_picture(self) -> None:
-        """With or without the picture."""
+        """Show or hide the picture."""
         self._left.display = not self._left.display
         self.call_after_refresh(self._draw)
 
     def action_back(self) -> None:
-        """Leave what is asked: first the key, then the filter."""
+        """Close the key lookup if it is open; otherwise clear the filter."""
         if self._key.display:
             self._key.forget()
         else:
@@ -446,7 +447,7 @@ the band selects its owner.
     @on(Input.Changed)
     def _key_changed(self, event: Input.Changed) -> None:
         if event.input is self._key:
-            self._tell_detail()
+            self._draw_detail()
 
     def _focus_list(self) -> None:
         self._table.focus()

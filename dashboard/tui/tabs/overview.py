@@ -1,4 +1,4 @@
-"""The tab Overview: this module alone lays out the voters, what they are at and what happened."""
+"""The Overview tab: the voters, the ballot timeline, recent slots, rates and the event log."""
 
 from __future__ import annotations
 
@@ -36,21 +36,21 @@ COLUMNS: Final = (
     Column("free", "disk free", 9, rank=8, right=True),
     Column("up", "up for", 7, rank=9, right=True),
 )
-"""Of the voters' table; the highest rank goes first where there is no room."""
+"""The columns of the voters' table. On a narrow screen, the highest rank is dropped first."""
 ROLE_STYLES: Final = {"leader": "lead", "candidate": "stand", "polling": "poll"}
 LOG_LINES_MIN: Final = 3
-"""With less room for the log than this, the rest is told tersely."""
+"""If fewer lines than this remain for the log, the other parts use their compact form."""
 LOG_LINES_ROOMY: Final = 12
-"""With more room for the log than this, the parts stand apart."""
+"""If this many lines remain for the log, the parts are spaced apart."""
 
 
 def is_silent(view: View, voter: VoterView) -> bool:
-    """Whether nothing was heard of ``voter`` for too long."""
+    """Whether the heartbeat of ``voter`` is overdue."""
     return voter.heard_ms is None or view.now_ms - voter.heard_ms > silent_after_ms(voter)
 
 
 def voter_cells(view: View, voter: VoterView, level: Level) -> tuple[Cell, ...]:
-    """The row of ``voter``, a cell for each of COLUMNS. What a silent one said is dimmed."""
+    """The row of ``voter``, with a cell for each of COLUMNS. A silent voter's values are dimmed."""
     silent, digest = is_silent(view, voter), voter.digest
     tone = "dim" if silent else ""
     sign: Cell = (SIGNS[level], level)
@@ -58,8 +58,8 @@ def voter_cells(view: View, voter: VoterView, level: Level) -> tuple[Cell, ...]:
     if voter.heard_ms is None or digest is None:
         blank: Cell = ("", tone)
         heard: Cell = ("never", "warn")
-        said = {"sign": sign, "voter": name, "role": ("?", "dim"), "heard": heard}
-        return tuple(said.get(column.name, blank) for column in COLUMNS)
+        known = {"sign": sign, "voter": name, "role": ("?", "dim"), "heard": heard}
+        return tuple(known.get(column.name, blank) for column in COLUMNS)
     ago_ms = view.now_ms - voter.heard_ms
     heard_words = f"{whole_age(ago_ms)} ago" if silent or ago_ms >= NOW_MS else "now"
     role = "silent" if silent else digest.role
@@ -87,7 +87,7 @@ def voter_cells(view: View, voter: VoterView, level: Level) -> tuple[Cell, ...]:
 
 
 def voter_levels(view: View) -> Mapping[int, Level]:
-    """How each voter is: the worst of what is found about it."""
+    """The level of the most severe finding about each voter."""
     levels: dict[int, Level] = {each.voter: "ok" for each in view.voters}
     for finding in advice.findings(view):
         kind, _, name = finding.subject.partition(" ")
@@ -98,10 +98,10 @@ def voter_levels(view: View) -> Mapping[int, Level]:
 
 
 class VotersTable(RowTable[int]):
-    """A row per voter."""
+    """The table with one row for each voter."""
 
     def action_move(self, by: int) -> None:
-        """By so many rows; beyond the last the keys go to the next part."""
+        """Move the cursor by ``by`` rows. Past the last row, focus the next widget."""
         at = self._cursor + by
         if at >= self.row_count:
             self.screen.focus_next()
@@ -110,7 +110,7 @@ class VotersTable(RowTable[int]):
 
 
 class Overview(Pane):
-    """Voters, ballots, slots, rates and events."""
+    """The tab that shows voters, ballots, slots, rates and events."""
 
     TITLE: ClassVar[str] = "Overview"
     HELP: ClassVar[str] = """\
@@ -134,7 +134,8 @@ In a healthy cluster nearly all are fixed. ← → choose one.
 """
 
     def compose(self) -> ComposeResult:
-        """From the top: who, when, what, how fast, and what happened."""
+        """Create the voters' table, the timeline, the slots, the rates and the log, from the
+        top."""
         yield VotersTable(COLUMNS, id="voters")
         yield Timeline(id="timeline")
         yield SlotLane(id="slots")
@@ -142,12 +143,12 @@ In a healthy cluster nearly all are fixed. ← → choose one.
         yield EventLog(id="log")
 
     def on_mount(self) -> None:
-        """The keys go to the voters first."""
+        """Focus the voters' table."""
         self._voters = 0
         self.query_one(VotersTable).focus()
 
     def on_resize(self) -> None:
-        """What there is room for is laid out anew."""
+        """Lay the parts out for the new height."""
         self._lay_out()
 
     def show(self, view: View, feed: Feed) -> None:
@@ -167,7 +168,7 @@ In a healthy cluster nearly all are fixed. ← → choose one.
         self.query_one(EventLog).show(view)
 
     def subject(self) -> Subject | None:
-        """What is selected in the part that has the keys."""
+        """The selection in the widget that has the focus."""
         for part in (self.query_one(Timeline), self.query_one(SlotLane), self.query_one(EventLog)):
             if part.has_focus:
                 return part.subject()

@@ -1,9 +1,8 @@
-"""The tab SQL: this module alone asks the listener's own store, and travels through its past.
+"""The SQL tab: queries on the store of the dashboard's own listener, including its history.
 
-The prompt takes one SELECT; the answer is a table of which only the visible lines are ever drawn.
-The slider names a slot of the past: ``$slot`` in a query is that number, and a query that used it
-is asked again while the slider moves.  A query never holds the screen up and never outlives its
-deadline; who is impatient cancels it.
+The prompt takes one SELECT, and only the visible rows of the result are drawn. The slider selects a
+past slot, which a query can use as ``$slot``. Such a query runs again while the slider moves. A
+query never blocks the screen, ends at its deadline, and can be cancelled.
 """
 
 from __future__ import annotations
@@ -58,15 +57,15 @@ from trex_paxos.listeners.sql.queries import (
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 DEADLINE_S: Final = 10.0
-"""A query not done by then is interrupted, in seconds."""
+"""Time limit of a query, in seconds."""
 SCRUB_S: Final = 0.1
-"""Soonest after a move of the slider its query is asked again, in seconds."""
+"""The delay between a move of the slider and running the query again, in seconds."""
 TICK_S: Final = 0.1
-"""So often the time a running query has taken is told anew, in seconds."""
+"""The interval at which the elapsed time of a running query is updated, in seconds."""
 DETAIL_LINES: Final = 2
-"""The value of the selected cell is told in so many lines below the table."""
+"""The number of lines below the table for the value of the selected cell."""
 SCHEMA_FUNCTIONS: Final = 2_000
-"""Most functions that are completed to."""
+"""Maximum number of function names loaded for completion."""
 
 
 class Question(msgspec.Struct, frozen=True):
@@ -110,7 +109,7 @@ QUESTIONS: Final = (
     ),
     Question("where this listener is", "FROM listener"),
 )
-"""What F2 offers, each a query of its own."""
+"""The queries that F2 offers."""
 
 _SCHEMA_COLUMNS: Final = (
     "SELECT table_name, column_name FROM duckdb_columns()"
@@ -130,7 +129,7 @@ _OLDEST: Final = "SELECT history_from_slot FROM listener"
 _MOMENT: Final = "SELECT slot, time, ballot, kind, key FROM commits WHERE slot = $slot"
 
 _FAILURES: Final = (SqlError, NoStoreError, ListenerStoppedError, TimeoutError)
-"""What asking the listener raises."""
+"""The errors that a query on the listener can raise."""
 
 
 def advice_on(error: Exception) -> str:
@@ -163,23 +162,23 @@ def advice_on(error: Exception) -> str:
 
 
 class Questions(ModalScreen[Question | None]):
-    """Ready-made questions, one of which is asked."""
+    """The dialog for choosing a ready-made query."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,f2,q", "dismiss", "Close")]
 
     def compose(self) -> ComposeResult:
-        """The questions, and the SQL of the one chosen."""
+        """Create the list of queries and the preview of the highlighted one."""
         with Vertical(id="sql-questions"):
             yield OptionList(*(Option(each.title) for each in QUESTIONS), markup=False)
             yield Static(id="sql-question", markup=False)
         yield Label("Enter asks   ↑ ↓ choose   Esc closes", id="sql-questions-keys")
 
     def on_option_list_option_highlighted(self, event: OptionList.OptionHighlighted) -> None:
-        """Show what would be asked."""
+        """Preview the SQL of the highlighted query."""
         self.query_one("#sql-question", Static).update(QUESTIONS[event.option_index].sql)
 
     def on_option_list_option_selected(self, event: OptionList.OptionSelected) -> None:
-        """Leave with what was chosen."""
+        """Close the dialog with the chosen query."""
         self.dismiss(QUESTIONS[event.option_index])
 
 
@@ -187,7 +186,7 @@ class Questions(ModalScreen[Question | None]):
 
 
 class _Asked(msgspec.Struct, frozen=True):
-    """A query as it was typed, and the slots it was asked for."""
+    """A query as it was typed, with the values of ``$slot`` and ``$now``."""
 
     sql: str
     slot: int
@@ -195,7 +194,7 @@ class _Asked(msgspec.Struct, frozen=True):
 
 
 class SqlPane(Pane):
-    """SQL over what the dashboard's own listener stored."""
+    """The tab for SQL queries on the store of the dashboard's own listener."""
 
     TITLE = "SQL"
     HELP = """
@@ -255,22 +254,22 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self._oldest = 1
         self._resets = 0
         self._last: str | None = None
-        """The query asked last, as typed."""
+        """The last query, as it was typed."""
         self._work: Worker[None] | None = None
-        """The query that runs."""
+        """The running query."""
         self._begun_s = 0.0
         self._ticking: Timer | None = None
         self._scrubbing: Timer | None = None
         self._moved = False
-        """The slider moved, and nobody has looked yet."""
-        self._told: Line = ()
+        """Whether the slider has moved since the query last ran."""
+        self._outcome: Line = ()
         self._hints: Line = ()
         self._error = ""
         self._answered = False
         self._expanded = False
 
     def compose(self) -> ComposeResult:
-        """From above: the prompt, the slider, the status, the answer, the selected cell."""
+        """Create the prompt, the slider, the status line, the result and the cell, from the top."""
         yield Prompt(self._past)
         yield SlotSlider()
         yield Lines(id="sql-status")
@@ -279,26 +278,26 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         yield Lines(id="sql-cell")
 
     def on_mount(self) -> None:
-        """Remember what was asked before."""
+        """Load the history of queries."""
         self._prompt = self.query_one(Prompt)
         self._slider = self.query_one(SlotSlider)
         self._rows = self.query_one(ResultTable)
         self._rows.display = False
         self.run_worker(self._remember_past(), group="history")
-        self._tell()
+        self._draw_status()
 
     def on_unmount(self) -> None:
-        """Its thread is not needed any more."""
+        """Stop the worker thread."""
         self._thread.close()
 
     async def _remember_past(self) -> None:
         await self._thread.run(self._past.load)
-        self._tell()
+        self._draw_status()
 
     # --- the contract of a pane
 
     def show(self, view: View, feed: Feed) -> None:
-        """Follow the newest stored slot; nothing is asked for it."""
+        """Update the slider to the newest stored slot. This does not run the query again."""
         listener = feed.listener
         resets = listener.counters.get("resets", 0)
         if listener is not self._listener or resets != self._resets:
@@ -306,7 +305,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
                 self._slider.action_now()
             self._listener, self._resets = listener, resets
             self.run_worker(
-                self._learn(listener), group="schema", exclusive=True, exit_on_error=False
+                self._load_schema(listener), group="schema", exclusive=True, exit_on_error=False
             )
         self._slider.show(self._oldest - 1, listener.stored or 0, view.now_ms)
         if not self._answered and not self._error:
@@ -331,14 +330,14 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
 
     # --- what is known of the store
 
-    async def _learn(self, listener: Listener) -> None:
-        """Ask once what there is to ask for, and how far back it goes."""
+    async def _load_schema(self, listener: Listener) -> None:
+        """Load the schema and the oldest slot of the history, once."""
         with suppress(*_FAILURES):
             found = await listener.sql(_OLDEST, deadline_s=DEADLINE_S)
             if found.rows and isinstance(found.rows[0][0], int):
                 self._oldest = found.rows[0][0]
             self._prompt.schema = await _schema_of(listener)
-            self._tell()
+            self._draw_status()
 
     # --- asking
 
@@ -347,7 +346,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self.ask(event.sql)
 
     def ask(self, sql: str) -> None:
-        """Run ``sql`` now, instead of whatever runs; what comes of it is shown."""
+        """Run ``sql`` now, cancelling any running query, and show the result."""
         if not sql.strip():
             return
         if self._past.add(sql):
@@ -358,7 +357,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     async def _keep(self, sql: str) -> None:
         await self._thread.run(self._past.save, sql)
         if self._past.trouble:
-            self._tell()
+            self._draw_status()
 
     def _run(self, sql: str) -> None:
         self._stop()
@@ -367,9 +366,9 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self._fail("the stream of the voters is not joined yet", "Try again in a moment.")
             return
         self._begun_s = monotonic()
-        self._ticking = self.set_interval(TICK_S, self._tell)
+        self._ticking = self.set_interval(TICK_S, self._draw_status)
         self._work = self.run_worker(self._answer(listener, sql), group="sql")
-        self._tell()
+        self._draw_status()
 
     async def _answer(self, listener: Listener, sql: str) -> None:
         now = listener.stored or 0
@@ -384,7 +383,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             took_s = monotonic() - self._begun_s
             self._ended()
             self._show_result(asked, result, took_s)
-        self._look_again()
+        self._schedule_rerun()
 
     def _show_result(self, asked: _Asked, result: QueryResult, took_s: float) -> None:
         self._answered, self._error = True, ""
@@ -392,25 +391,25 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self._rows.show(result)
         self._draw_words()
         rows = plural(len(result.rows), "row") if result.rows else "no rows"
-        told: list[tuple[str, str]] = [
+        outcome: list[tuple[str, str]] = [
             (f" {rows}", "strong"),
             (f" in {_took(took_s)}, as of slot {count(result.slot)}", ""),
         ]
         if uses_slot(asked.sql):
-            told.append((f", $slot {count(asked.slot)}", "strong"))
+            outcome.append((f", $slot {count(asked.slot)}", "strong"))
             if not result.rows and asked.slot == asked.now:
-                told.append((" (now): move the slider into the past", "dim"))
+                outcome.append((" (now): move the slider into the past", "dim"))
         if result.lag > 0:
-            told.append((f", {plural(result.lag, 'slot')} behind the tip", "dim"))
-        self._told = tuple(told)
-        self._tell()
+            outcome.append((f", {plural(result.lag, 'slot')} behind the tip", "dim"))
+        self._outcome = tuple(outcome)
+        self._draw_status()
 
     def _fail(self, text: str, advice: str) -> None:
         self._error = f"{visible(text)}\n\n→ {advice}" if advice else visible(text)
-        self._told = ((" ✗ not answered", "bad"),)
+        self._outcome = ((" ✗ not answered", "bad"),)
         self._rows.display = False
         self._draw_words()
-        self._tell()
+        self._draw_status()
 
     def _ended(self) -> None:
         self._work = None
@@ -419,7 +418,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self._ticking = None
 
     def _stop(self) -> bool:
-        """Cancel the query that runs, if any: its engine is interrupted at once."""
+        """Cancel the running query, if any. The database is interrupted at once."""
         work = self._work
         if work is None:
             return False
@@ -432,18 +431,18 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     @on(SlotSlider.Moved)
     def _slid(self) -> None:
         self._moved = True
-        self._look_again()
+        self._schedule_rerun()
 
-    def _look_again(self) -> None:
-        """If the slider moved, ask again soon, once for all moves until then; not before what runs
-        is through."""
+    def _schedule_rerun(self) -> None:
+        """If the slider has moved, schedule one rerun for all moves so far, but only after the
+        running query has finished."""
         if self._moved and self._scrubbing is None and self._work is None:
             self._scrubbing = self.set_timer(SCRUB_S, self._scrub)
 
     def _scrub(self) -> None:
         self._scrubbing = None
         if self._work is not None or self._listener is None:
-            return  # when that is through, it looks again
+            return  # the end of that query schedules the rerun
         self._moved = False
         self.run_worker(self._ask_moment(self._listener), group="moment", exclusive=True)
         if self._last is not None and uses_slot(self._last):
@@ -452,16 +451,16 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     async def _ask_moment(self, listener: Listener) -> None:
         slot = self._slider.slot
         if slot is None:
-            self._slider.tell(None)
+            self._slider.set_moment(None)
             return
         with suppress(*_FAILURES):
             found = await listener.sql(filled(_MOMENT, slot, slot), deadline_s=DEADLINE_S)
-            self._slider.tell(_moment_of(slot, found))
+            self._slider.set_moment(_moment_of(slot, found))
 
     # --- words
 
-    def _tell(self) -> None:
-        """The status line."""
+    def _draw_status(self) -> None:
+        """Draw the status line."""
         status = self.query_one("#sql-status", Lines)
         if self._work is not None:
             took_ms = int((monotonic() - self._begun_s) * 1000)
@@ -470,11 +469,11 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             status.put((self._hints,))
         else:
             trouble = self._past.trouble
-            status.put(((*self._told, (f"   {visible(trouble)}" if trouble else "", "dim")),))
+            status.put(((*self._outcome, (f"   {visible(trouble)}" if trouble else "", "dim")),))
         self.refresh_bindings()
 
     def _draw_words(self) -> None:
-        """What stands where the answer would: what went wrong, or what can be asked."""
+        """Draw the text in place of a result: the error, or an introduction."""
         words = self.query_one("#sql-words", Lines)
         words.display = not self._rows.display
         if self._rows.display:
@@ -508,7 +507,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     @on(Prompt.Hinted)
     def _hinted(self, event: Prompt.Hinted) -> None:
         self._hints = _hints_picture(event.candidates, event.chosen, self.size.width)
-        self._tell()
+        self._draw_status()
 
     @on(ResultTable.Moved)
     def _cell_chosen(self) -> None:
@@ -529,7 +528,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         cell.put(_cell_picture(head, text, beyond, width, most))
 
     def on_resize(self) -> None:
-        """Words are broken anew."""
+        """Wrap the texts for the new width."""
         if self.is_mounted:
             self._draw_words()
             self._draw_cell()
@@ -537,7 +536,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     # --- keys
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Only what can be done now is offered."""
+        """Enable only the actions that are possible now."""
         if not self.is_mounted:
             return True
         match action:
@@ -553,32 +552,32 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
                 return super().check_action(action, parameters)
 
     def action_leave(self) -> None:
-        """Cancel the query that runs; else leave the prompt."""
+        """Cancel the running query; if there is none, leave the prompt."""
         took_s = monotonic() - self._begun_s
         if self._stop():
             self._moved = False
-            self._told = ((f" cancelled after {_took(took_s)}", "warn"),)
-            self._tell()
+            self._outcome = ((f" cancelled after {_took(took_s)}", "warn"),)
+            self._draw_status()
         elif self._rows.display:
             self._rows.focus()
         else:
             self._slider.focus()
 
     def action_prompt(self) -> None:
-        """Back into the prompt."""
+        """Focus the prompt."""
         self._prompt.focus()
 
     def action_slide(self, slots: int) -> None:
-        """Move the slider from wherever the keys go."""
+        """Move the slider, whichever widget has the focus."""
         self._slider.action_move(slots)
 
     def action_again(self) -> None:
-        """Ask the last query again."""
+        """Run the last query again."""
         if self._last is not None:
             self._run(self._last)
 
     def action_questions(self) -> None:
-        """Choose a ready-made question, and ask it."""
+        """Let the operator choose a ready-made query, and run it."""
 
         def chosen(question: Question | None) -> None:
             if question is not None:
@@ -588,23 +587,23 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self.app.push_screen(Questions(), chosen)
 
     def action_value(self) -> None:
-        """The whole value of the cell, or its beginning again."""
+        """Switch between the cell's whole value and its beginning."""
         self._expanded = not self._expanded
         self._draw_cell()
 
     def action_copy(self) -> None:
-        """Copy the value of the cell, what would steer a terminal spelled out."""
+        """Copy the value of the cell, with control characters escaped."""
         chosen = self._rows.selected
         if chosen is not None:
             text, beyond = whole(chosen[2], chosen[1])
             text = text.replace("\n", "\\n")
             self.app.copy_to_clipboard(text)
-            told = "the first " if beyond else ""
-            self.notify(f"copied {told}{plural(len(text), 'character')}", timeout=2)
+            part = "the first " if beyond else ""
+            self.notify(f"copied {part}{plural(len(text), 'character')}", timeout=2)
 
 
 async def _schema_of(listener: Listener) -> Schema:
-    """What there is to ask for. Raises what asking raises."""
+    """Query the listener's schema. Raises the errors of a query."""
     columns: dict[str, tuple[str, ...]] = {}
     found = await listener.sql(_SCHEMA_COLUMNS, deadline_s=DEADLINE_S)
     for table, column in found.rows:
@@ -617,8 +616,8 @@ async def _schema_of(listener: Listener) -> Schema:
         columns[str(name)] = ()
         with suppress(SqlError):  # one that is not about slots
             slots = ", ".join(now for _ in parameters)
-            told = await listener.sql(f"FROM {name}({slots}) LIMIT 0", deadline_s=DEADLINE_S)
-            columns[str(name)] = told.columns
+            empty = await listener.sql(f"FROM {name}({slots}) LIMIT 0", deadline_s=DEADLINE_S)
+            columns[str(name)] = empty.columns
     found = await listener.sql(_SCHEMA_FUNCTIONS, deadline_s=DEADLINE_S)
     return Schema(columns, macros, tuple(str(row[0]) for row in found.rows))
 
@@ -641,8 +640,8 @@ def _took(seconds: float) -> str:
 
 
 def _hints_picture(candidates: tuple[str, ...], chosen: int, width: int) -> Line:
-    """The completions, in one line of ``width`` columns; the one that is or will be inserted
-    stands out."""
+    """The completions in one line of ``width`` columns. The one that is or will be inserted is
+    highlighted."""
     pieces: list[tuple[str, str]] = []
     first = max(0, chosen - 2)
     for at, each in enumerate(candidates[first:], first):
@@ -655,7 +654,7 @@ def _hints_picture(candidates: tuple[str, ...], chosen: int, width: int) -> Line
 
 
 def _error_picture(error: str, width: int) -> tuple[Line, ...]:
-    """The error as it came, its lines kept so that marks stay under what they mark."""
+    """The error text. Its line breaks are kept, so that position markers stay aligned."""
     lines: list[Line] = []
     for number, line in enumerate(error.split("\n")):
         if line.startswith("→"):
@@ -668,15 +667,15 @@ def _error_picture(error: str, width: int) -> tuple[Line, ...]:
 
 
 def _cell_picture(head: str, text: str, beyond: int, width: int, lines_max: int) -> Sequence[Line]:
-    """A value, of which ``beyond`` characters are left out already, in at most ``lines_max`` lines;
-    what is left out is said."""
-    room = max(10, width - 1 - cell_len(head))
+    """A value in at most ``lines_max`` lines, with a note of how much is left out. ``beyond``
+    characters have been cut from ``text`` already."""
+    columns = max(10, width - 1 - cell_len(head))
     parts: list[str] = []
     at = 0
     while at < len(text) and len(parts) <= lines_max:
-        end = text.find("\n", at, at + room)
-        end = min(len(text), at + room) if end < 0 else end
-        while cell_len(text[at:end]) > room:
+        end = text.find("\n", at, at + columns)
+        end = min(len(text), at + columns) if end < 0 else end
+        while cell_len(text[at:end]) > columns:
             end -= 1
         parts.append(text[at:end])
         at = end + 1 if text[end : end + 1] == "\n" else end
@@ -684,7 +683,7 @@ def _cell_picture(head: str, text: str, beyond: int, width: int, lines_max: int)
     if beyond or len(parts) > lines_max:
         left = len(text) - sum(map(len, shown)) + beyond
         note = f"… {count(left)} more (v: all, y: copy)"
-        shown[-1] = cut(shown[-1], max(1, room - len(note))).rstrip("…") + note
+        shown[-1] = cut(shown[-1], max(1, columns - len(note))).rstrip("…") + note
     indent = " " * cell_len(head)
     return tuple(
         ((head if number == 0 else indent, "dim"), (part, ""))

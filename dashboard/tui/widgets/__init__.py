@@ -1,1 +1,1 @@
-"""The typed widgets of ``trex-dash``: each draws a view, none of them changes it."""
+"""The widgets of ``trex-dash``. They draw a view and never change it."""

@@ -1,6 +1,6 @@
-"""Before something is done to the cluster: this module alone asks the operator whether to do it.
+"""Confirmation dialogs for actions on the cluster.
 
-It says what will happen in words; nothing is done without Confirm, and Cancel is the default.
+A dialog describes what will happen. Nothing is done without Confirm, and Cancel is the default.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Lines
 
 Offer: TypeAlias = tuple[str, str, Action]
-"""(label, what will happen, what to do)."""
+"""One choice: (label, description of its effect, action)."""
 
 
 class Options(Lines, can_focus=True):
-    """One of several: ● is the chosen one."""
+    """A list of options, in which ● marks the chosen one."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "choose(-1)", show=False),
@@ -34,7 +34,7 @@ class Options(Lines, can_focus=True):
     ]
 
     class Chosen(Message):
-        """Another one was chosen."""
+        """Option ``at`` was chosen."""
 
         def __init__(self, at: int) -> None:
             super().__init__()
@@ -46,7 +46,7 @@ class Options(Lines, can_focus=True):
         self.at = 0
 
     def on_mount(self) -> None:
-        """The first is chosen."""
+        """Draw the list with the first option chosen."""
         self._draw()
 
     def _draw(self) -> None:
@@ -64,22 +64,22 @@ class Options(Lines, can_focus=True):
         self.post_message(self.Chosen(self.at))
 
     def action_choose(self, by: int) -> None:
-        """The next, or the one before."""
+        """Choose the next or the previous option."""
         self._choose(self.at + by)
 
     def on_click(self, event: events.Click) -> None:
-        """The one that was clicked."""
+        """Choose the clicked option."""
         if 0 <= event.y < len(self._labels):
             self._choose(event.y)
 
     def watch_has_focus(self, focused: bool) -> None:
-        """The chosen one is bright where the keys go."""
+        """Redraw, because the style of the chosen option depends on the focus."""
         super().watch_has_focus(focused)
         self._draw()
 
 
 class Choice(ModalScreen[Action | None]):
-    """Asks which of ``offers`` to do, if any."""
+    """A dialog that lets the operator confirm one of ``offers``, or cancel."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape", "dismiss", "Cancel"),
@@ -93,7 +93,7 @@ class Choice(ModalScreen[Action | None]):
         self._offers = offers
 
     def compose(self) -> ComposeResult:
-        """A title, the choices, what the chosen one does, and two buttons."""
+        """Create the title, the options, the description of the chosen one, and two buttons."""
         with Vertical(id="choice"):
             yield Label(self._title, id="choice-title", markup=False)
             yield Options(tuple(label for label, _, _ in self._offers), id="choices")
@@ -103,30 +103,30 @@ class Choice(ModalScreen[Action | None]):
                 yield Button("Confirm", id="confirm", variant="warning")
 
     def on_mount(self) -> None:
-        """Enter, pressed in haste, does nothing."""
+        """Focus Cancel, so that a hasty Enter does nothing."""
         self.query_one("#cancel", Button).focus()
 
     def on_options_chosen(self, event: Options.Chosen) -> None:
-        """Say what this choice would do."""
+        """Describe what the chosen option would do."""
         self.query_one("#choice-words", Label).update(self._offers[event.at][1])
 
     def on_button_pressed(self, event: Button.Pressed) -> None:
-        """Leave with the choice, or with nothing."""
+        """Close the dialog with the chosen action, or with None if it was cancelled."""
         chosen = self._offers[self.query_one(Options).at][2]
         self.dismiss(chosen if event.button.id == "confirm" else None)
 
     def action_choose(self) -> None:
-        """From the buttons to the choices."""
+        """Move the focus from the buttons to the options."""
         self.query_one(Options).focus()
 
     def action_other(self) -> None:
-        """To the other button."""
+        """Move the focus to the other button."""
         confirm, cancel = self.query_one("#confirm", Button), self.query_one("#cancel", Button)
         (cancel if self.focused is confirm else confirm).focus()
 
 
 def hand_over(view: View) -> Choice:
-    """To whom leadership may go."""
+    """The dialog for choosing the next leader."""
     calm = "The leader stops proposing, the new one stands at once; writes wait, none fails."
     best = f"The voter that is most up to date is to lead. {calm}"
     offers: list[Offer] = [("the most up to date", best, HandOverAction())]
@@ -140,11 +140,11 @@ def hand_over(view: View) -> Choice:
 
 
 def take_snapshot(view: View) -> Choice:
-    """Of which voters a snapshot may be taken."""
+    """The dialog for choosing the voters that take a snapshot."""
     what = "cut a snapshot of the applied state now and keep serving meanwhile"
-    everybody = tuple(voter.voter for voter in view.voters)
+    all_voters = tuple(voter.voter for voter in view.voters)
     offers: list[Offer] = [
-        ("all voters, one after the other", f"All voters {what}.", TakeSnapshot(everybody))
+        ("all voters, one after the other", f"All voters {what}.", TakeSnapshot(all_voters))
     ]
     for voter in view.voters:
         label = f"voter {voter.voter}: {_state(view, voter)}"

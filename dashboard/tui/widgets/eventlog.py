@@ -1,6 +1,6 @@
-"""What happened: this module alone draws the event log, the newest line at the bottom.
+"""The event log widget, with the newest event at the bottom.
 
-It follows what happens until a line is chosen; then it stays there, whatever comes.
+It follows new events until the operator selects one, and then stays at that one.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from trex_paxos.dashboard.tui.widgets.pane import Subject
 SIGNS: Final = {"info": "·", "good": "✓", "warn": "!", "bad": "✗"}
 STYLES: Final = {"info": "note", "good": "ok", "warn": "warn", "bad": "bad"}
 TIME_COLUMNS: Final = 12
-"""Before the words of a line: a gap, the time of day, the sign."""
+"""The width of a line's prefix: a gap, the time of day and the symbol."""
 WRAP_LINES_MAX: Final = 4
-"""Most screen lines of one event."""
+"""Maximum number of screen lines for one event."""
 
 
 def event_lines(event: LogLine, width: int, *, chosen: bool) -> Picture:
-    """One event: when, how good or bad, whom it is about, and what."""
+    """The lines of one event: its time, level, subject and text."""
     style = STYLES.get(event.level, "note")
-    room = max(10, width - TIME_COLUMNS - 1)
+    columns = max(10, width - TIME_COLUMNS - 1)
     subject = visible(event.subject).replace("\n", "\\n")
-    told = visible(event.words).replace("\n", " ")
-    words = told if told.startswith(subject) else f"{subject}: {told}"
-    first, *rest = wrap(words, room, WRAP_LINES_MAX)
+    text = visible(event.words).replace("\n", " ")
+    words = text if text.startswith(subject) else f"{subject}: {text}"
+    first, *rest = wrap(words, columns, WRAP_LINES_MAX)
     mark = " cursor" if chosen else ""
     head: Line = (
         (f" {moment(event.at_ms)} ", "dim"),
@@ -63,7 +63,7 @@ def log_picture(
 
 
 class EventLog(Lines, can_focus=True):
-    """The log of events; arrows, page keys and the wheel go through it."""
+    """The event log. The arrow keys, the page keys and the mouse wheel scroll it."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "move(-1)", "Older", show=False),
@@ -78,7 +78,7 @@ class EventLog(Lines, can_focus=True):
         super().__init__(id=id)
         self._log: Sequence[LogLine] = ()
         self._chosen: LogLine | None = None
-        """What is at the bottom; None: the newest."""
+        """The event at the bottom; None: the newest."""
         self._drawn: tuple[object, ...] = ()
 
     def show(self, view: View) -> None:
@@ -87,13 +87,13 @@ class EventLog(Lines, can_focus=True):
         self.draw()
 
     def draw(self) -> None:
-        """Draw what is known; cheap if nothing changed."""
+        """Draw the log. Cheap if nothing changed."""
         size = self.size
         state = (id(self._log), id(self._chosen), size, self.has_focus)
         if not size.width or state == self._drawn:
             return
         self._drawn = state
-        self._held = self._log  # as long as it is held, its id is its own
+        self._held = self._log  # keep a reference, so that its id is not reused
         chosen = self._chosen is not None and self.has_focus
         self.put(log_picture(self._log, self._last, size.width, size.height, chosen=chosen))
 
@@ -108,46 +108,46 @@ class EventLog(Lines, can_focus=True):
         return 0
 
     def subject(self) -> Subject | None:
-        """Whom the line at the bottom is about."""
+        """The subject of the event at the bottom."""
         if not self._log:
             return None
         kind, _, name = self._log[self._last].subject.partition(" ")
         return Subject(kind, name) if name and kind in ("voter", "member") else None
 
     def action_move(self, by: int) -> None:
-        """By so many events."""
+        """Scroll by ``by`` events."""
         at = max(0, self._last + by)
         self._chosen = self._log[at] if at < len(self._log) - 1 else None
         self.draw()
 
     def action_page(self, by: int) -> None:
-        """By so many screens."""
+        """Scroll by ``by`` screens."""
         self.action_move(by * max(1, self.size.height - 1))
 
     def action_oldest(self) -> None:
-        """To the oldest that is kept."""
+        """Scroll to the oldest event."""
         self.action_move(-len(self._log))
 
     def action_newest(self) -> None:
-        """To the newest, and follow."""
+        """Scroll to the newest event, and follow new ones."""
         self._chosen = None
         self.draw()
 
     def on_mouse_scroll_up(self, event: events.MouseScrollUp) -> None:
-        """Older."""
+        """Scroll to older events."""
         event.stop()
         self.action_move(-3)
 
     def on_mouse_scroll_down(self, event: events.MouseScrollDown) -> None:
-        """Newer."""
+        """Scroll to newer events."""
         event.stop()
         self.action_move(3)
 
     def on_resize(self) -> None:
-        """As many lines as there is room for now."""
+        """Redraw for the new size."""
         self.draw()
 
     def watch_has_focus(self, focused: bool) -> None:
-        """The chosen line is marked where the keys go."""
+        """Redraw, because the selected event is marked only while the log has the focus."""
         super().watch_has_focus(focused)
         self.draw()

@@ -1,6 +1,6 @@
-"""The boxes of text over the panes: Explain, Help and Go to.
+"""The text dialogs: Explain, Help and Go to.
 
-Their text is renewed each second while they are open.
+Their text is refreshed every second while they are open.
 """
 
 from __future__ import annotations
@@ -22,11 +22,12 @@ from trex_paxos.dashboard.tui import explanations
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 
 NEW_WORDS_S: Final = 1.0
-"""How often the text of an open box is renewed, in seconds."""
+"""The interval at which the text of an open dialog is refreshed, in seconds."""
 
 
 def explain(view: View, subject: Subject | None) -> str:
-    """What ``subject`` does, what it means and what to do, as Markdown; of None: the cluster."""
+    """Explain ``subject`` in Markdown: its state, the meaning and any advice. None is the
+    cluster."""
     if subject is None or subject.kind == "verdict":
         return _explain_all(view)
     name = subject.name
@@ -42,7 +43,7 @@ def explain(view: View, subject: Subject | None) -> str:
 
 
 def plain(text: str) -> str:
-    """``text`` from outside as Markdown that shows it as it is."""
+    """Escape untrusted ``text`` so that Markdown shows it literally."""
     return "".join(
         f"\\{each}" if each.isascii() and not each.isalnum() and each not in " \n" else each
         for each in visible(text)
@@ -59,8 +60,7 @@ def _explain_all(view: View) -> str:
 
 
 def subject_of(words: str) -> Subject | None:
-    """What an operator means by "0.17.3" (a ballot), "12486" (a slot) or "voter 3"; None if it
-    cannot be told."""
+    """Parse "0.17.3" (a ballot), "12486" (a slot) or "voter 3". None if it is none of these."""
     kind, _, name = words.strip().replace(",", "").lower().rpartition(" ")
     if not (name.isascii() and name.replace(".", "").isdigit()):
         return None
@@ -73,7 +73,7 @@ def subject_of(words: str) -> Subject | None:
 
 
 class Words(ModalScreen[None]):
-    """Markdown over the panes; Esc closes, the arrows scroll."""
+    """A dialog that shows Markdown. Esc closes it, and the arrow keys scroll."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape,q,e,enter,question_mark", "dismiss", "Close"),
@@ -91,13 +91,13 @@ class Words(ModalScreen[None]):
         self._text = make()
 
     def compose(self) -> ComposeResult:
-        """One box that scrolls."""
+        """Create the scrolling text and the line of keys."""
         with VerticalScroll(id="words", can_focus=False):
             yield Markdown(self._text, open_links=False)
         yield Label("Esc closes   ↑ ↓ scroll", id="words-keys")
 
     def on_mount(self) -> None:
-        """Keep the words true while they are read."""
+        """Start refreshing the text."""
         self.set_interval(NEW_WORDS_S, self._renew)
 
     async def _renew(self) -> None:
@@ -108,25 +108,26 @@ class Words(ModalScreen[None]):
                 await words.update(text)
 
     def action_scroll(self, lines: int) -> None:
-        """Scroll by so many lines. A key may come before the box is drawn, or after it is gone."""
+        """Scroll by ``lines``. A key may arrive before the dialog is drawn, or after it has
+        closed."""
         for words in self.query("#words").results(VerticalScroll):
             words.scroll_relative(y=lines, animate=False)
 
 
 class GoTo(ModalScreen[Subject | None]):
-    """Asks for a ballot, slot or voter by name."""
+    """A dialog that asks for a ballot, slot or voter by name."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape", "dismiss", "Cancel")]
 
     def compose(self) -> ComposeResult:
-        """One line to type in."""
+        """Create the question and the input line."""
         with Vertical(id="goto"):
             yield Label("Explain which ballot (0.17.3), slot (12486) or voter (voter 3)?")
             yield Input(placeholder="0.17.3 or 12486 or voter 3")
             yield Label("", id="goto-wrong")
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
-        """Leave with what was asked for, or say what was not understood."""
+        """Close with the subject that was typed, or show that it was not understood."""
         found = subject_of(event.value)
         if found is not None:
             self.dismiss(found)

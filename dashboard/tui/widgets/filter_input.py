@@ -1,7 +1,7 @@
-"""The one-line question of a list, alone: hidden until asked, then the beginning of names or a key.
+"""The input line of a list, for a name prefix or a key.
 
-It is shown as long as something is asked; Enter gives the focus back and keeps what was typed,
-the pane's Escape forgets it.
+It is hidden until it is opened. Enter returns the focus and keeps the text. Escape, which the pane
+handles, clears it.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from trex_paxos.dashboard.tui.widgets.rows import line_of
 
 
 class Ask(Input):
-    """An ``Input`` of one line above a list, hidden while it holds nothing and is not typed in."""
+    """A one-line ``Input`` beside a list, hidden while it is empty and not being edited."""
 
     def __init__(self, placeholder: str) -> None:
         super().__init__(placeholder=placeholder, compact=True)
         self.display = False
 
     def ask(self) -> None:
-        """Show the line and type in it."""
+        """Show the line and focus it."""
         self.display = True
         self.focus()
 
     def settle(self) -> None:
-        """What was typed holds; an empty line is hidden again."""
+        """Keep the typed text, or hide the line if it is empty."""
         self.display = bool(self.value)
 
     def forget(self) -> None:
-        """Empty and hidden again."""
+        """Clear and hide the line."""
         self.value = ""
         self.display = False
 
-    def told(self, shown: int, one: str, many: str) -> str:
-        """``3 names begin with 'a'``: how many of a list are left by what is asked."""
+    def summary(self, shown: int, one: str, many: str) -> str:
+        """Describe how many entries match: ``3 names begin with 'a'``."""
         return f"{plural(shown, one, many)} with {line_of(self.value)!r}"

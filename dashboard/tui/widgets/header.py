@@ -1,6 +1,6 @@
-"""What stands above every tab: this module alone draws the verdict, the tabs and the age of it all.
+"""The header above every tab: the verdict, the tab bar and the age of the data.
 
-The verdict is never cut: it takes a second and a third line where the words are long.
+A long verdict is wrapped onto a second and a third line.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ from trex_paxos.dashboard.tui.widgets.lines import (
 )
 
 LINES_MAX: Final = 3
-"""Most lines of a verdict."""
+"""Maximum number of lines of a verdict."""
 NOW_MS: Final = 1_500
-"""What is younger is called live: voters other than the leader speak each 900 ms."""
+"""Data younger than this counts as live. Followers send a heartbeat every 900 ms."""
 
 
 def whole_age(ms: int) -> str:
-    """An age in whole seconds, or more: "8 s", "12 min"; it changes once a second at most."""
+    """An age in seconds or larger units: "8 s", "12 min". It changes at most once a second."""
     if ms < 1_000:
         return "<1 s"
     return age(ms) if ms >= 10_000 else f"{ms // 1000} s"
 
 
 def verdict_picture(verdict: Verdict, width: int) -> Picture:
-    """Sign and words, in as many lines as they need."""
-    return told_picture(verdict.level, verdict.words, width)
+    """The verdict with its symbol, wrapped to ``width``."""
+    return message_picture(verdict.level, verdict.words, width)
 
 
-def told_picture(level: Level, words: str, width: int) -> Picture:
-    """``words`` behind the sign of ``level``, wrapped."""
+def message_picture(level: Level, words: str, width: int) -> Picture:
+    """``words`` after the symbol of ``level``, wrapped to ``width``."""
     first, *rest = wrap(words, width - 3, LINES_MAX)
     return (
         ((f" {SIGNS[level]} ", level), (first, level)),
@@ -60,9 +60,9 @@ def right_sides(
     replay: tuple[str, ...] = (),
     late_ms: int = 0,
 ) -> tuple[Line, ...]:
-    """The cluster's name, and how old what is shown is: "live", "2 s old" or "STALE 8 s"; of a
-    replay where it is. ``late_ms`` is how late pictures arrive over a slow connection. Each is
-    shorter than the one before."""
+    """The variants of the tab bar's right side, from the longest to the shortest. They show the
+    cluster's name, the age of the data ("live", "2 s old" or "STALE 8 s") and the position of a
+    replay. ``late_ms`` is how late frames arrive over a slow connection."""
     if age_ms is None:
         old: Piece = ("nothing heard yet ", "warn")
     elif stale:
@@ -74,15 +74,16 @@ def right_sides(
     else:
         old = ("" if replay else "live ", "dim")
     name: Piece = (f"{cut(cluster, 24)}  ", "strong")
-    told: list[Line] = [
+    positions: list[Line] = [
         ((f"{words} ", "key"), (" " if old[0] else "", ""), old) for words in replay
     ]
-    lines: list[Line] = [(name, *line) for line in told]
-    return (*lines, *(told[-1:] or [(name, old)]), (old,))
+    lines: list[Line] = [(name, *line) for line in positions]
+    return (*lines, *(positions[-1:] or [(name, old)]), (old,))
 
 
 def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[str, ...]:
-    """ "REPLAY file 00:12/00:31 ×2", or "paused"; and without the name."""
+    """The state of a replay, with and without the file name: "REPLAY file 00:12/00:31 ×2". The
+    speed reads "paused" if it is 0."""
     played, whole = (f"{ms // 60_000:02}:{ms // 1000 % 60:02}" for ms in progress)
     rate = "paused" if speed <= 0 else f"×{speed:g}"
     where = f"{played}/{whole} {rate}"
@@ -90,15 +91,16 @@ def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[st
 
 
 class Top(Lines):
-    """The verdict."""
+    """The widget that shows the verdict."""
 
 
 class TroubleBanner(Lines):
-    """What is wrong with the feed itself; hidden while nothing is."""
+    """The banner for problems of the feed itself, hidden while there are none."""
 
 
 class Tabs(Lines):
-    """One line: the tabs at the left, whose and how old it all is at the right."""
+    """The tab bar: the tabs on the left, the cluster's name and the age of the data on the
+    right."""
 
     class Chosen(Message):
         """The operator clicked on tab ``at``."""
@@ -114,8 +116,8 @@ class Tabs(Lines):
         self._rights: tuple[Line, ...] = ()
 
     def show(self, rights: Sequence[Line]) -> None:
-        """Draw the tabs, and beside them the longest of ``rights`` that there is room for; where
-        there is none, the other tabs are but their numbers."""
+        """Draw the tabs and the longest of ``rights`` that fits. If none fits, shorten the inactive
+        tabs to their numbers."""
         self._rights = tuple(rights)
         labels: list[Piece] = []
         for at, title in enumerate(self._titles):
@@ -134,11 +136,11 @@ class Tabs(Lines):
         ]
 
     def on_resize(self) -> None:
-        """The right side belongs to the right."""
+        """Redraw for the new width."""
         self.show(self._rights)
 
     def on_click(self, event: events.Click) -> None:
-        """A tab is chosen."""
+        """Post :class:`Chosen` for the clicked tab."""
         left = 0
         for at, (words, _) in enumerate(self.picture[0][: len(self._titles)]):
             if left <= event.x < left + len(words):

@@ -1,8 +1,8 @@
-"""Text drawn line by line, cheaply: this module alone turns styled words into Textual strips.
+"""Cheap line-based drawing: styled text turned into Textual strips.
 
-A picture is a tuple of lines, a line a tuple of pieces, a piece words and the name of a style
-("" is plain; "lead cursor" is two at once).  Pictures are values made by plain functions, so they
-are tested without a screen, and only lines that differ from those shown are drawn again.
+A picture is a tuple of lines, and a line is a tuple of pieces. A piece is a text and the name of a
+style ("" is plain; "lead cursor" combines two). Plain functions build pictures, so they can be
+tested without a screen. Only the lines that changed are redrawn.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ STYLES: Final = {
     "down": "$text-error",
     "chart": "$text-primary",
     "cursor": "reverse",
-    # Okabe and Ito's colours: told apart by everybody, on dark and on light.
+    # Okabe and Ito's colours: distinct despite colour blindness, on dark and on light.
     "owner-0": "#000000 on #e69f00",
     "owner-1": "#000000 on #56b4e9",
     "owner-2": "#000000 on #009e73",
@@ -49,14 +49,15 @@ STYLES: Final = {
     "owner-6": "#000000 on #cc79a7",
     "owner-7": "#000000 on #bbbbbb",
 }
-"""What each style looks like, by level, by role and by use, in the words of Textual. Colours with a
-"$" are the theme's. (Styles of the sheet would be worked out for each widget, used or not.)"""
+"""The named styles for levels, roles and other uses, in Textual's syntax. Colours with a "$" come
+from the theme. They are not in the style sheet, because Textual would compute those for every
+widget, used or not."""
 OWNERS: Final = sum(name.startswith("owner-") for name in STYLES)
-"""So many colours of owners there are."""
+"""The number of owner colours."""
 
 
 def look(widget: Widget, names: str) -> Style:
-    """How words in the style ``names`` look in ``widget``. "" is plain, "lead cursor" is both."""
+    """Resolve the styles ``names`` for ``widget``. "" is plain, and "lead cursor" combines two."""
     style = widget.visual_style
     for name in names.split():
         style += VisualStyle.parse(STYLES[name])
@@ -64,20 +65,20 @@ def look(widget: Widget, names: str) -> Style:
 
 
 def width_of(line: Iterable[Piece]) -> int:
-    """Columns a line takes."""
+    """The width of a line, in columns."""
     return sum(cell_len(words) for words, _ in line)
 
 
 def cut(words: str, width: int) -> str:
-    """``words`` in at most ``width`` columns, "…" for what is cut off."""
+    """Truncate ``words`` to at most ``width`` columns, ending with "…" if anything is cut off."""
     if cell_len(words) <= width:
         return words
     return set_cell_size(words, width - 1).rstrip() + "…" if width > 0 else ""
 
 
 def spread(left: Line, right: Line, width: int) -> Line:
-    """``left`` at the left and ``right`` at the right end of ``width`` columns; at least one column
-    apart, else the right one alone gives way."""
+    """Put ``left`` and ``right`` at the two ends of ``width`` columns. If no column would remain
+    between them, leave ``right`` out."""
     gap = width - width_of(left) - width_of(right)
     return (*left, (" " * gap, ""), *right) if gap > 0 else left
 
@@ -100,21 +101,21 @@ def wrap(words: str, width: int, lines_max: int) -> tuple[str, ...]:
 
 
 class Lines(Widget):
-    """A widget that shows a picture. Subclasses make one and :meth:`put` it."""
+    """A widget that shows a picture. Subclasses build one and pass it to :meth:`put`."""
 
     def __init__(self, *, id: str | None = None, classes: str | None = None) -> None:  # noqa: A002
         self._picture: Picture = ()
         self._looks: dict[str, Style] = {}
-        """Styles by name, as the theme has them."""
+        """A cache of the styles resolved for the current theme, by name."""
         super().__init__(id=id, classes=classes)
 
     @property
     def picture(self) -> Picture:
-        """What is shown."""
+        """The picture that is shown."""
         return self._picture
 
     def put(self, picture: Sequence[Line]) -> None:
-        """Show ``picture``; what did not change is not drawn again."""
+        """Show ``picture``, redrawing only the lines that changed."""
         before, self._picture = self._picture, tuple(picture)
         if len(before) != len(self._picture):
             self.refresh(layout=self.styles.auto_dimensions)
@@ -132,7 +133,7 @@ class Lines(Widget):
         return "\n".join("".join(words for words, _ in line) for line in self._picture)
 
     def get_content_height(self, container: Size, viewport: Size, width: int) -> int:
-        """As many lines as the picture has, where the height is left to the widget."""
+        """The number of lines in the picture, used if the widget's height is automatic."""
         del container, viewport, width
         return max(1, len(self._picture))
 
@@ -151,6 +152,6 @@ class Lines(Widget):
         return style
 
     def notify_style_update(self) -> None:
-        """Another theme, or the focus: the styles are looked up again."""
+        """Clear the style cache after a change of theme or focus."""
         super().notify_style_update()
         self._looks = {}

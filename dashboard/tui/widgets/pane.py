@@ -1,4 +1,4 @@
-"""What every tab of the dashboard is: a widget that is shown a view and says what is selected."""
+"""The base class of the dashboard's tabs: a widget that draws a view and has a selection."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from trex_paxos.dashboard.tui.feed import Feed
 
 
 class Subject(msgspec.Struct, frozen=True):
-    """What Explain is asked about. ``kind`` is "voter", "ballot", "slot", "listener", "member" or
-    "verdict"; ``name`` its id as text; ``instance`` a listener's instance, else 0."""
+    """The thing that Explain is asked about. ``kind`` is "voter", "ballot", "slot", "listener",
+    "member", "claim" or "verdict". ``name`` is its id as text. ``instance`` is a listener's
+    instance, else 0."""
 
     kind: str
     name: str
@@ -21,22 +22,22 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class Pane(Widget):
-    """One tab. The application calls :meth:`show` at most some four times a second, and only while
-    the tab is visible; and at once when it becomes visible."""
+    """One tab. The application calls :meth:`show` when the tab becomes visible, and then about four
+    times a second at most while it stays visible."""
 
     TITLE: ClassVar[str]
-    """On the tab: one or two words."""
+    """The label of the tab: one or two words."""
     HELP: ClassVar[str]
-    """What is to be seen here and how to read it, as Markdown: shown by ``?``."""
+    """The Markdown that ``?`` shows: what the tab contains and how to read it."""
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw ``view``. Cheap when nothing changed: only what changed is refreshed."""
         raise NotImplementedError
 
     def subject(self) -> Subject | None:
-        """What is selected here, for Explain; None: the verdict."""
+        """The selection, for Explain; None means the verdict."""
         return None
 
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
-        """What this tab itself knows of ``subject``, as Markdown; None: what ``advice`` says."""
+        """The tab's own explanation of ``subject`` in Markdown; None selects the standard one."""
         return None

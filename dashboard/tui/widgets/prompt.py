@@ -1,4 +1,4 @@
-"""Where SQL is typed: this widget alone edits, completes and remembers queries."""
+"""The SQL prompt: an editor with completion, highlighting and history."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trex_paxos.dashboard.tui.sql_text import (
 
 
 class Prompt(TextArea):
-    """Where SQL is typed: Enter runs it, Ctrl+J makes a new line, Tab completes."""
+    """The editor for SQL. Enter runs the query, Ctrl+J starts a new line, and Tab completes."""
 
     COMPONENT_CLASSES: ClassVar[set[str]] = {
         "prompt--keyword",
@@ -45,8 +45,8 @@ class Prompt(TextArea):
             self.sql: Final = sql
 
     class Hinted(Message):
-        """What the word at the cursor may become, changed. ``chosen`` is the one just inserted,
-        -1: none."""
+        """The completions of the word at the cursor have changed. ``chosen`` is the index of the
+        one just inserted, or -1."""
 
         def __init__(self, candidates: tuple[str, ...], chosen: int) -> None:
             super().__init__()
@@ -65,20 +65,21 @@ class Prompt(TextArea):
             for kind in reversed(type(self).__mro__)
             for binding in Binding.make_bindings(vars(kind).get("BINDINGS", ()))
         }
-        """What each key does, in a text area or here."""
+        """The action of each key, including the keys inherited from the text area."""
         self.past: Final = past
         self.schema = Schema()
         self._cycle: tuple[Completion, int, Location] | None = None
-        """The completion that Tab goes through, which of it is inserted, and where that ends."""
+        """The completion that Tab cycles through, the index of the inserted candidate, and where it
+        ends."""
         self._hinted: tuple[tuple[str, ...], int] = ((), -1)
         self._quiet = ""
-        """This text was not typed, or was run: nothing is offered until it changes."""
+        """A text that was loaded or run. No completions are offered until the text changes."""
         self._coloured: tuple[str, tuple[tuple[int, int, str], ...]] = ("", ())
 
     # --- what is typed
 
     def put(self, sql: str) -> None:
-        """Replace what is typed."""
+        """Replace the text."""
         self.load_text(typeable(sql))
         self.move_cursor(self.document.end)
         self._quiet = self.text
@@ -92,18 +93,17 @@ class Prompt(TextArea):
         *,
         maintain_selection_offset: bool = True,
     ) -> EditResult:
-        """As of any text area, but nothing gets in that steers a terminal."""
+        """Replace text like any text area, but drop control characters."""
         return super().replace(
             typeable(insert), start, end, maintain_selection_offset=maintain_selection_offset
         )
 
     async def on_key(self, event: events.Key) -> None:
-        """Enter runs the query. Keys of our own take effect here, not once they have bubbled to
-        the application: typed in one burst, they would be overtaken by the characters after them.
-        """
+        """Run the query on Enter, and handle the prompt's other keys at once. If they bubbled up to
+        the application first, later characters of the same burst would overtake them."""
         if event.key == "enter":
             self._quiet = self.text
-            self._look()
+            self._update_hints()
             self.post_message(self.Submitted(self.text))
         elif event.key in self._actions:
             await self.run_action(self._actions[event.key])
@@ -118,14 +118,14 @@ class Prompt(TextArea):
         self.replace("\n", start, end, maintain_selection_offset=False)
 
     def action_older(self) -> None:
-        """A line up; on the first one the query before."""
+        """Move up a line. On the first line, load the previous query."""
         if not self.cursor_at_first_line:
             self.action_cursor_up()
         elif (query := self.past.older(self.text)) is not None:
             self.put(query)
 
     def action_newer(self) -> None:
-        """A line down; on the last one the query after."""
+        """Move down a line. On the last line, load the next query."""
         if not self.cursor_at_last_line:
             self.action_cursor_down()
         elif (query := self.past.newer()) is not None:
@@ -134,8 +134,8 @@ class Prompt(TextArea):
     # --- completion
 
     def action_complete(self) -> None:
-        """Complete the word at the cursor; again: the next possibility. With nothing to complete,
-        Tab leaves the prompt."""
+        """Complete the word at the cursor, or cycle to the next candidate. If there is nothing to
+        complete, leave the prompt."""
         if self._cycle is not None:
             completion, chosen, _ = self._cycle
             chosen = (chosen + 1) % len(completion.candidates)
@@ -152,7 +152,7 @@ class Prompt(TextArea):
         self.move_cursor((start[0], start[1] + len(text)))
         if len(completion.candidates) > 1:
             self._cycle = (completion, chosen, self.cursor_location)
-        self._look()
+        self._update_hints()
 
     def _completion(self) -> Completion:
         if not self.selection.is_empty:
@@ -171,10 +171,10 @@ class Prompt(TextArea):
     @on(TextArea.SelectionChanged)
     @on(TextArea.Changed)
     def _typed(self) -> None:
-        self._look()
+        self._update_hints()
 
-    def _look(self) -> None:
-        """Tell what the word at the cursor may become."""
+    def _update_hints(self) -> None:
+        """Update the suggestion and the hints for the word at the cursor."""
         if self._cycle is not None and self._cycle[2] != self.cursor_location:
             self._cycle = None
         hinted: tuple[tuple[str, ...], int] = ((), -1)
@@ -197,16 +197,16 @@ class Prompt(TextArea):
 
     def on_focus(self) -> None:
         """Offer completions again."""
-        self._look()
+        self._update_hints()
 
     def on_blur(self) -> None:
-        """Nothing is offered to who is elsewhere."""
-        self._look()
+        """Hide the completions."""
+        self._update_hints()
 
     # --- colours
 
     def get_line(self, line_index: int) -> Text:
-        """A line of the query, with its keywords, texts and variables told apart."""
+        """A line of the query, with keywords, strings, variables and comments highlighted."""
         line = super().get_line(line_index)
         start = self._at(line_index)
         end = start + len(line)
@@ -218,9 +218,9 @@ class Prompt(TextArea):
 
     def _colours(self) -> tuple[tuple[int, int, str], ...]:
         if self._coloured[0] != self.text:
-            told = {"keyword", "string", "variable", "comment"}
+            kinds = {"keyword", "string", "variable", "comment"}
             self._coloured = (
                 self.text,
-                tuple((t.start, t.end, t.kind) for t in tokens(self.text) if t.kind in told),
+                tuple((t.start, t.end, t.kind) for t in tokens(self.text) if t.kind in kinds),
             )
         return self._coloured[1]

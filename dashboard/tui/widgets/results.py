@@ -1,6 +1,4 @@
-"""A table of any size of which only the visible lines are ever drawn: this widget alone shows the
-result of a query.
-"""
+"""The table for the result of a query. Only the visible rows are drawn, so it can have any size."""
 
 from __future__ import annotations
 
@@ -22,15 +20,15 @@ from trex_paxos.dashboard.tui.widgets.table import Table, cursor_style
 from trex_paxos.listeners.sql.queries import QueryResult
 
 CELL_COLUMNS: Final = 40
-"""Where a table does not fit, none of its columns is wider than this."""
+"""If the table is too wide, its columns are narrowed, but not below this width."""
 CELL_COLUMNS_MAX: Final = 200
-"""No column is ever wider."""
+"""Maximum width of a column."""
 WIDTH_ROWS: Final = 400
-"""The widths of columns come from so many rows, spread over the result."""
+"""The number of rows, spread over the result, from which the column widths are measured."""
 
 
 class ResultTable(Table):
-    """A result of any size, with a cursor on one of its cells."""
+    """A query result with a cursor on one cell."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up,k", "move(-1, 0)", "Up", show=False),
@@ -51,11 +49,11 @@ class ResultTable(Table):
         self._longest: tuple[int, ...] = ()
         self._widths: tuple[int, ...] = ()
         self._starts: tuple[int, ...] = ()
-        """Where each column begins; one more: where the last ends."""
+        """The start of each column, followed by the end of the last one."""
         self._column = 0
 
     def show(self, result: QueryResult) -> None:
-        """Show ``result``. The cursor stays where it is if the columns are those of before."""
+        """Show ``result``. The cursor keeps its position if the columns are unchanged."""
         if result.columns != self._result.columns:
             self._cursor = self._column = 0
             self.scroll_to(0, 0, animate=False, force=True)
@@ -70,7 +68,7 @@ class ResultTable(Table):
 
     @property
     def row_count(self) -> int:
-        """How many rows there are."""
+        """The number of rows."""
         return len(self._result.rows)
 
     @property
@@ -90,7 +88,7 @@ class ResultTable(Table):
     # --- where things are
 
     def _measured(self, result: QueryResult) -> tuple[int, ...]:
-        """The columns that the longest of the rows looked at needs."""
+        """The width of each column's longest value, in a sample of the rows."""
         step = max(1, len(result.rows) // WIDTH_ROWS)
         looked = result.rows[::step]
         return tuple(
@@ -105,16 +103,16 @@ class ResultTable(Table):
         )
 
     def _lay_out(self) -> None:
-        room = self.scrollable_content_region.width
+        space = self.scrollable_content_region.width
         cap = CELL_COLUMNS_MAX
-        while cap > CELL_COLUMNS and sum(min(each, cap) + 1 for each in self._longest) > room:
+        while cap > CELL_COLUMNS and sum(min(each, cap) + 1 for each in self._longest) > space:
             cap -= 1
         self._widths = tuple(max(1, min(each, cap)) for each in self._longest)
         self._starts = tuple(accumulate((width + 1 for width in self._widths), initial=0))
         self.virtual_size = Size(self._starts[-1], len(self._result.rows) + 1)
 
     def on_resize(self) -> None:
-        """Columns may be wider now."""
+        """Lay the columns out for the new width."""
         self._lay_out()
         self._reveal()
         self.refresh()
@@ -141,15 +139,15 @@ class ResultTable(Table):
         self._go_to_cell(self._cursor + rows, self._column + columns)
 
     def action_edge(self, end: int) -> None:
-        """To the first or the last column."""
+        """Move the cursor to the first or the last column."""
         self._go_to_cell(self._cursor, len(self._result.columns) - 1 if end else 0)
 
     def action_corner(self, end: int) -> None:
-        """To the first or the last row."""
+        """Move the cursor to the first or the last row."""
         self._go(self.row_count - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:
-        """The cursor goes where was clicked."""
+        """Move the cursor to the clicked cell."""
         offset = event.get_content_offset(self)
         if offset is None or not self._widths:
             return
@@ -161,7 +159,7 @@ class ResultTable(Table):
     # --- drawing
 
     def render_line(self, y: int) -> Strip:
-        """The heading, or a row: what of it is to be seen."""
+        """Render the visible part of the heading or of a row."""
         width = self.scrollable_content_region.width
         x = self.scroll_offset.x
         base = self.rich_style
@@ -176,12 +174,12 @@ class ResultTable(Table):
         for at in range(first, len(self._widths)):
             if self._starts[at] >= x + width:
                 break
-            room, right = self._widths[at], self._right[at]
+            space, right = self._widths[at], self._right[at]
             if values is None:
-                text, style = fitted(self._titles[at], room, right=right), head
+                text, style = fitted(self._titles[at], space, right=right), head
             else:
                 value = values[at]
-                text = fitted(one_line(value, self._result.types[at]), room, right=right)
+                text = fitted(one_line(value, self._result.types[at]), space, right=right)
                 style = base
                 if row == self._cursor and at == self._column:
                     style = cursor_style(self)
@@ -190,7 +188,7 @@ class ResultTable(Table):
                 elif row == self._cursor:
                     style = look(self, "strong")
             segments += [Segment(text, style), Segment(" ", head if values is None else base)]
-            shown += room + 1
+            shown += space + 1
         start = x - self._starts[first]
         fill = head if values is None else base
         return Strip(segments, shown).crop_extend(start, start + width, fill)

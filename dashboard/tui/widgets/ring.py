@@ -1,9 +1,9 @@
-"""The picture of the ring: this module alone draws who owns which part of the token space.
+"""The picture of the ring: which member owns which part of the token space.
 
-Tokens run clockwise from the top.  Where there is room to tell the ranges apart, each cell of the
-outer band is the letter, in the colour, of the member that owns the token at its angle; the band
-inside it is the zone's digit; innermost are marks where the selected member holds the data.  Where
-there is no room, the band shows shares instead: of members, or of zones, the largest first.
+Tokens run clockwise from the top. If the ranges are large enough to distinguish, each cell of the
+outer band has the letter and colour of the member that owns the token at its angle. The next band
+has the zone's digit, and the innermost band marks where the selected member holds data. Otherwise
+the band shows the shares of members or zones, the largest first.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ from trex_paxos.dashboard.tui.widgets.lines import OWNERS, cut, look
 from trex_paxos.dashboard.tui.widgets.rows import line_of
 
 LETTERS: Final = string.ascii_uppercase + string.ascii_lowercase
-"""So many members are told apart by a letter."""
+"""The letters for members. With more members than letters, none gets one."""
 NO_LETTER: Final = "·"
 OTHERS: Final = "…"
-"""The letter of all that have no own arc."""
+"""The symbol for all members or zones that have no arc of their own."""
 CROWDED: Final = 2
-"""With more ranges than so many for each cell of the band, shares are drawn instead."""
+"""With more ranges than this for each cell of the band, shares are drawn instead."""
 GROUPS_MAX: Final = 12
-"""Most members or zones whose shares are drawn one by one."""
+"""Maximum number of members or zones whose shares are drawn separately."""
 ROWS_MIN: Final = 5
-"""A circle of fewer lines is none: the largest shares are told in words."""
+"""With fewer lines than this, no circle is drawn."""
 WIDE_BAND_ROWS: Final = 13
-"""From so many lines on the outer band is two cells thick."""
+"""From this height on, the outer band is two cells thick."""
 
 Painted = tuple[str, str]
-"""(one character, its style)"""
+"""One character and its style."""
 
 
 class _Spot(msgspec.Struct, frozen=True, gc=False):
@@ -57,8 +57,8 @@ class _Spot(msgspec.Struct, frozen=True, gc=False):
 
 @functools.lru_cache(maxsize=8)
 def spots(width: int, height: int) -> tuple[_Spot, ...]:
-    """The cells of the four outermost bands of the largest circle in so many cells. A cell is
-    taken to be twice as high as wide."""
+    """The cells of the four outermost bands of the largest circle that fits this size. A cell is
+    assumed to be twice as high as it is wide."""
     radius = min(height / 2, width / 4)
     found = []
     for y in range(height):
@@ -72,14 +72,14 @@ def spots(width: int, height: int) -> tuple[_Spot, ...]:
 
 
 class Letters:
-    """A letter for each member that owns something, as long as there are letters. A member keeps
-    its letter."""
+    """Assigns a letter to each member that owns something, if there are enough letters. A member
+    keeps its letter."""
 
     def __init__(self) -> None:
         self._of: dict[str, str] = {}
 
     def give(self, members: Iterable[str]) -> None:
-        """Letters for ``members``; those of others are free again."""
+        """Assign letters to ``members``, and release those of all other members."""
         wanted = sorted(members)
         kept = set(wanted)
         self._of = {name: letter for name, letter in self._of.items() if name in kept}
@@ -103,13 +103,13 @@ class Letters:
 
 
 def colour(index: int) -> str:
-    """The style of the so-manieth owner."""
+    """The style of the owner with this index."""
     return f"owner-{index % OWNERS}"
 
 
 class Group(msgspec.Struct, frozen=True):
-    """An arc of shares: ``letter`` and ``style`` on the picture, ``name`` in words. ``kind`` is
-    "member", "zone" or "rest"."""
+    """One arc of a picture of shares. It is drawn with ``letter`` and ``style``, and ``name``
+    labels it in the legend. ``kind`` is "member", "zone" or "rest"."""
 
     kind: str
     letter: str
@@ -119,14 +119,14 @@ class Group(msgspec.Struct, frozen=True):
 
 
 def crowded(placement: RingLayout, width: int, height: int) -> bool:
-    """Whether the ranges cannot be told apart on a circle of that size."""
+    """Whether the ranges are too small to distinguish on a circle of this size."""
     cells = sum(spot.depth == 0 for spot in spots(width, height))
     return placement.ring.members > len(LETTERS) or placement.ring.tokens > CROWDED * cells
 
 
 def groups(placement: RingLayout, letters: Letters) -> tuple[Group, ...]:
-    """Shares to be drawn: of each member while they are few, else of zones, else of the members
-    that own most; then one for the others."""
+    """The shares to draw: one for each member if there are few, else one for each zone, or with a
+    single zone for the largest members. A last group holds the rest."""
     owners = len(placement.holdings)
     if owners <= GROUPS_MAX:
         return tuple(
@@ -227,7 +227,7 @@ def _words(placement: RingLayout, shares: int) -> list[str]:
 
 
 def _write(field: list[list[Painted]], words: Sequence[str], style: str = "") -> None:
-    """Put ``words`` into the middle where nothing is drawn; as many lines as fit."""
+    """Write as many lines of ``words`` as fit into the empty middle of the picture."""
     height, width = len(field), len(field[0]) if field else 0
     while words and not all(
         _clear(field, *place, word) for place, word in _places(words, width, height)
@@ -253,8 +253,8 @@ def _clear(field: list[list[Painted]], y: int, x: int, word: str) -> bool:
 def legend(
     placement: RingLayout, letters: Letters, width: int, height: int, lines_max: int, columns: int
 ) -> tuple[tuple[tuple[str, str], ...], ...]:
-    """What the letters or digits of the picture stand for, in at most ``lines_max`` lines of
-    ``columns``, and where it is a ring what its signs mean, as a picture of ``lines``."""
+    """The legend of the picture's letters or digits, in at most ``lines_max`` lines of ``columns``.
+    If ranges are drawn, one more line explains the symbols."""
     if not placement.ring.members:
         return ()
     if crowded(placement, width, height):
@@ -276,21 +276,21 @@ def legend(
     lines: list[list[tuple[str, str]]] = [[]]
     used = 0
     for letter, style, words in entries:
-        told = cut(words, columns - 3) + "  "
-        if used + 1 + len(told) > columns + 2 and lines[-1]:
+        label = cut(words, columns - 3) + "  "
+        if used + 1 + len(label) > columns + 2 and lines[-1]:
             if len(lines) == lines_max:
                 break
             lines.append([])
             used = 0
-        lines[-1] += [(letter, style), (told, "")]
-        used += 1 + len(told)
+        lines[-1] += [(letter, style), (label, "")]
+        used += 1 + len(label)
     if not crowded(placement, width, height):
         lines.append([("A owner · 1 zone · ● owns · ○ copy", "dim")])
     return tuple(tuple(line) for line in lines if line)
 
 
 class RingPicture(Widget):
-    """The picture, as large as its room. A click on the band selects an owner."""
+    """The widget that draws the ring as large as it fits. A click on the band selects an owner."""
 
     class Picked(Message):
         """The arc of ``member`` was clicked."""
@@ -308,7 +308,7 @@ class RingPicture(Widget):
         self._painted: RingLayout | None = None
         self._drawn: tuple[object, ...] = ()
         self._shares: dict[tuple[str, str], Painted] = {}
-        """Where shares are drawn: how, by kind and name."""
+        """While shares are drawn: the symbol and style of each group, by kind and name."""
 
     def show(self, placement: RingLayout, selected: str | None) -> None:
         """Show ``placement``, whose members were given letters; mark what ``selected`` holds. Only
@@ -339,12 +339,12 @@ class RingPicture(Widget):
             )
 
     def on_resize(self) -> None:
-        """A larger or smaller circle."""
+        """Redraw the circle for the new size."""
         self._paint()
         self.refresh()
 
     def on_click(self, event: events.Click) -> None:
-        """Whose arc it is."""
+        """Post :class:`Picked` for the owner of the clicked arc."""
         offset = event.get_content_offset(self)
         size = self.size
         if offset is None or crowded(self._placement, size.width, size.height):
@@ -356,7 +356,7 @@ class RingPicture(Widget):
                     self.post_message(self.Picked(replicas[0]))
 
     def mark(self, member: str) -> Painted:
-        """How the picture draws what ``member`` owns."""
+        """The symbol and style with which the picture draws the ranges of ``member``."""
         if not self._shares:
             return self.letters.of(member), self.letters.colour(member)
         row = self._placement.state.members.get(member)
@@ -377,8 +377,7 @@ class RingPicture(Widget):
         run, running = "", ""
         for letter, style in (*self._lines[y], ("", "end")):
             if style != running and run:
-                told = look(self, running)
-                segments.append(Segment(run, told))
+                segments.append(Segment(run, look(self, running)))
                 run = ""
             run, running = run + letter, style
         return Strip(segments).adjust_cell_length(self.size.width, base)

@@ -1,8 +1,8 @@
-"""Long tables, drawn line by line: this module alone knows how rows become lines of the screen.
+"""Tables with fixed columns and any number of rows.
 
-Only what is visible is ever worked out, and only lines that changed are drawn again, so a table of
-ten thousand rows costs what the screen costs.  Texts from outside are made visible and cut; a tone
-is a component class beside a sign or a word, never the only bearer of a meaning.
+Only the visible rows are computed and only the changed lines are redrawn, so ten thousand rows cost
+no more than one screen. Untrusted texts are escaped and truncated. A colour always accompanies a
+symbol or a word, and never carries a meaning alone.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ from trex_paxos.dashboard.tui.widgets.table import Table, cursor_style
 K = TypeVar("K", bound=Hashable)
 
 Cell: TypeAlias = tuple[str, str]
-"""(text, the name of a style of ``lines``)"""
+"""A text and the name of its style in ``lines``."""
 GUTTER: Final = "▸"
-"""Before the row under the cursor."""
+"""The mark in front of the selected row."""
 GAP_COLUMNS: Final = 1
-"""Between two columns."""
+"""The space between two columns."""
 
 
 class Column(msgspec.Struct, frozen=True):
-    """A column at least ``width`` cells wide. Where all do not fit, those of the highest ``rank``
-    go first; what room is left is given to columns up to ``grows`` more cells, in order."""
+    """A column that is at least ``width`` cells wide. If not all columns fit, those with the
+    highest ``rank`` are dropped first. Spare width goes to the columns in order, up to ``grows``
+    cells each."""
 
     name: str
     title: str
@@ -47,7 +48,7 @@ class Column(msgspec.Struct, frozen=True):
 
 
 def line_of(text: str) -> str:
-    """``text`` on one line, with nothing in it that steers a terminal."""
+    """``text`` on one line, with control characters escaped."""
     return text if text.isprintable() else visible(text).replace("\n", "\\n")
 
 
@@ -67,18 +68,18 @@ def arranged(columns: Sequence[Column], width: int) -> tuple[tuple[int, int], ..
         if needed <= width or not any(columns[at].rank for at in shown):
             break
         shown.remove(max(shown, key=lambda at: (columns[at].rank, at)))
-    room = width - sum(columns[at].width + GAP_COLUMNS for at in shown)
+    space = width - sum(columns[at].width + GAP_COLUMNS for at in shown)
     widths = []
     for at in shown:
-        more = max(0, min(columns[at].grows, room))
-        room -= more
+        more = max(0, min(columns[at].grows, space))
+        space -= more
         widths.append((at, columns[at].width + more))
     return tuple(widths)
 
 
 class RowTable(Table, Generic[K]):
-    """A table of rows named by keys. The cursor stays on its key while rows are sorted anew; on
-    the first row it stays on the first row."""
+    """A table whose rows are identified by keys. When the rows are reordered, the cursor follows
+    its key, except that a cursor on the first row stays there."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "move(-1)", "Up", show=False),
@@ -97,7 +98,7 @@ class RowTable(Table, Generic[K]):
 
         @property
         def control(self) -> RowTable[Any]:
-            """The table."""
+            """The table that sent the message."""
             return self.table
 
     def __init__(self, columns: Sequence[Column], *, id: str | None = None) -> None:  # noqa: A002
@@ -106,12 +107,12 @@ class RowTable(Table, Generic[K]):
         self._rows: Sequence[K] = ()
         self._cells: Callable[[K], Sequence[Cell]] = lambda _: ()
         self._lines: dict[int, Sequence[Cell]] = {}
-        """Cells of the rows drawn last, by index."""
+        """The cells of the rows that were last drawn, by index."""
         self._arranged: tuple[tuple[int, int], ...] = ()
         self._arranged_for = -1
         self._plain: Style | None = None
         self._key: K | None = None
-        """What the cursor is on; None: whatever is first."""
+        """The key that the cursor follows; None: it stays on the first row."""
         self._sorted = ("", False)
 
     # --- what is shown
@@ -123,8 +124,8 @@ class RowTable(Table, Generic[K]):
         *,
         order: tuple[str, bool] = ("", False),
     ) -> None:
-        """Show ``rows``, each as ``cells(key)`` says, one cell for each column. ``order`` names the
-        column they are sorted by, and whether descending."""
+        """Show ``rows``. ``cells(key)`` returns a row's cells, one for each column. ``order`` is
+        the column that the rows are sorted by, and whether the order is descending."""
         before = self.selected
         if rows is not self._rows:
             counted = len(rows) != len(self._rows)
@@ -141,8 +142,8 @@ class RowTable(Table, Generic[K]):
         drawn, self._lines = self._lines, {}
         top = self.scroll_offset.y
         for at in range(top, min(len(rows), top + self.size.height - 1)):
-            self._lines[at] = told = cells(rows[at])
-            if drawn.get(at) != told:
+            self._lines[at] = pieces = cells(rows[at])
+            if drawn.get(at) != pieces:
                 self._redraw(at)
         for at in drawn:
             if at >= len(rows):
@@ -155,7 +156,7 @@ class RowTable(Table, Generic[K]):
 
     @property
     def row_count(self) -> int:
-        """How many rows there are."""
+        """The number of rows."""
         return len(self._rows)
 
     def select(self, key: K) -> None:
@@ -185,7 +186,7 @@ class RowTable(Table, Generic[K]):
             self._key = self._rows[self._cursor] if self._cursor else None
 
     def action_move(self, by: int) -> None:
-        """Move the cursor by so many rows."""
+        """Move the cursor by ``by`` rows."""
         self._go(self._cursor + by)
 
     def action_edge(self, end: int) -> None:
@@ -193,7 +194,7 @@ class RowTable(Table, Generic[K]):
         self._go(len(self._rows) - 1 if end else 0)
 
     def on_click(self, event: events.Click) -> None:
-        """The cursor goes where was clicked; a heading says so."""
+        """Move the cursor to the clicked row, or post :class:`HeaderClicked` for a heading."""
         offset = event.get_content_offset(self)
         if offset is None:
             return
@@ -211,18 +212,18 @@ class RowTable(Table, Generic[K]):
     # --- drawing
 
     def on_resize(self) -> None:
-        """Other columns may fit now."""
+        """Redraw for the new size, and keep the cursor in sight."""
         self.virtual_size = Size(0, len(self._rows) + 1)
         self._go(self._cursor)
         self.refresh()
 
     def notify_style_update(self) -> None:
-        """Another theme, or the focus: the styles are looked up again."""
+        """Clear the cached style after a change of theme or focus."""
         super().notify_style_update()
         self._plain = None
 
     def render_line(self, y: int) -> Strip:
-        """The heading, or one row."""
+        """Render the heading or one row."""
         width = self.scrollable_content_region.width
         if width != self._arranged_for:
             self._arranged_for = width
@@ -238,13 +239,13 @@ class RowTable(Table, Generic[K]):
         if cells is None:
             cells = self._lines[at] = self._cells(self._rows[at])
         columns = self._columns
-        told = [
-            (fitted(line_of(cells[index][0]), room, right=columns[index].right), cells[index][1])
-            for index, room in self._arranged
+        pieces = [
+            (fitted(line_of(cells[index][0]), space, right=columns[index].right), cells[index][1])
+            for index, space in self._arranged
         ]
         if at == self._cursor:
-            return _strip([(GUTTER, ""), *told], width, lambda _: cursor_style(self))
-        return _strip([(" ", ""), *told], width, self._toned)
+            return _strip([(GUTTER, ""), *pieces], width, lambda _: cursor_style(self))
+        return _strip([(" ", ""), *pieces], width, self._toned)
 
     def _toned(self, tone: str) -> Style:
         if not tone:
@@ -253,29 +254,30 @@ class RowTable(Table, Generic[K]):
 
     def _heading(self, width: int) -> Strip:
         name, descending = self._sorted
-        told = [(" ", "head")]
-        for index, room in self._arranged:
+        pieces = [(" ", "head")]
+        for index, space in self._arranged:
             column = self._columns[index]
             title, style = column.title, "head"
             if column.name == name:
                 title, style = title + ("▾" if descending else "▴"), "strong"
-            told.append((fitted(title, room, right=column.right), style))
-        return _strip(told, width, self._headed)
+            pieces.append((fitted(title, space, right=column.right), style))
+        return _strip(pieces, width, self._headed)
 
     def _headed(self, style: str) -> Style:
         return look(self, style)
 
 
-def _strip(told: Sequence[Cell], width: int, style_of: Callable[[str], Style]) -> Strip:
-    """The gutter and fitted cells as one line of ``width``: one segment for each run of a tone."""
+def _strip(pieces: Sequence[Cell], width: int, style_of: Callable[[str], Style]) -> Strip:
+    """Join the gutter and the fitted cells into a line of ``width``, with one segment for each run
+    of a style."""
     segments: list[Segment] = []
-    run, running = told[0]
+    run, running = pieces[0]
     used = len(run)
-    for text, tone in told[1:]:
+    for text, tone in pieces[1:]:
         if tone != running:
             segments.append(Segment(run, style_of(running)))
             run, running = "", tone
         run += text + " " * GAP_COLUMNS
         used += cell_len(text) + GAP_COLUMNS
     segments.append(Segment(run, style_of(running)))
-    return Strip(segments, used).adjust_cell_length(width, style_of(told[0][1]))
+    return Strip(segments, used).adjust_cell_length(width, style_of(pieces[0][1]))

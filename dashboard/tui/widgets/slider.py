@@ -1,4 +1,4 @@
-"""The slot of the past that is looked at: this widget alone chooses it, by key, mouse or number."""
+"""The slider that selects a past slot, by keys, by mouse or by typing its number."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from trex_paxos.dashboard.fmt import age, count
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut
 
 PAGE_SLOTS: Final = 100
-"""PgUp and PgDn move the slider so far."""
+"""The number of slots by which PgUp and PgDn move the slider."""
 
 
 class Moment(msgspec.Struct, frozen=True):
-    """What the store says of a slot: when it was proposed (milliseconds; None: it does not say),
-    under which ballot, and what it is."""
+    """The stored facts about a slot: when it was proposed (milliseconds; None: unknown), under
+    which ballot, and what it holds."""
 
     slot: int
     time_ms: int | None
@@ -29,7 +29,8 @@ class Moment(msgspec.Struct, frozen=True):
 
 
 class SlotSlider(Lines, can_focus=True):
-    """A slot of the past, or "now", which follows: the slider, and below it which slot that is."""
+    """A slider that selects a past slot, or "now", which follows the newest slot. The line below it
+    describes the selection."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1)", "A slot back", show=False),
@@ -44,7 +45,7 @@ class SlotSlider(Lines, can_focus=True):
     ]
 
     class Moved(Message):
-        """Another slot is shown, or now."""
+        """The selection has changed."""
 
     def __init__(self) -> None:
         super().__init__(id="sql-slot")
@@ -60,7 +61,7 @@ class SlotSlider(Lines, can_focus=True):
 
     @property
     def slot(self) -> int | None:
-        """The slot of the past that is shown; None: now."""
+        """The selected past slot; None means "now"."""
         return self._slot
 
     @property
@@ -69,14 +70,14 @@ class SlotSlider(Lines, can_focus=True):
         return self._typing is not None
 
     def show(self, low: int, high: int, now_ms: int) -> None:
-        """The slots there are to go to, and the time."""
+        """Set the range of slots and the current time."""
         self._low, self._high, self._now_ms = min(low, high), high, now_ms
         if self._slot is not None and not self._low <= self._slot < self._high:
             self._to(self._slot)
         self._draw()
 
-    def tell(self, moment: Moment | None) -> None:
-        """What is known of the slot shown."""
+    def set_moment(self, moment: Moment | None) -> None:
+        """Set the facts about the selected slot."""
         self._moment = moment
         self._draw()
 
@@ -88,11 +89,11 @@ class SlotSlider(Lines, can_focus=True):
 
     def _bar(self, width: int) -> Line:
         left, right = f" {count(self._low)} ", f" {count(self._high)} now "
-        room = max(3, width - len(left) - len(right))
-        at = self._column_of(room)
-        knob = "◆" if self._slot is not None else "●"
+        track = max(3, width - len(left) - len(right))
+        at = self._column_of(track)
+        handle = "◆" if self._slot is not None else "●"
         tone = "cursor" if self.has_focus else "strong"
-        bar: Line = (("━" * at, "chart"), (knob, tone), ("─" * (room - 1 - at), "dim"))
+        bar: Line = (("━" * at, "chart"), (handle, tone), ("─" * (track - 1 - at), "dim"))
         return ((left, "dim"), *bar, (right, "dim" if self._slot is not None else "strong"))
 
     def _words(self, width: int) -> Line:
@@ -100,20 +101,20 @@ class SlotSlider(Lines, can_focus=True):
             words = f" go to slot: {self._typing}▏   "
             return ((words, "strong"), (cut("Enter goes, Esc does not", width - 20), "dim"))
         if self._slot is None:
-            told = f" now: $slot is the newest stored slot, {count(self._high)}"
+            text = f" now: $slot is the newest stored slot, {count(self._high)}"
             keys = "   ← → PgUp PgDn g move it" if self.has_focus else "   Esc, then [ ] move it"
             if self._high == 0:
-                told, keys = " nothing is stored yet", ": there is no past to go to"
-            return ((cut(told, width), "strong"), (cut(keys, width - cell_len(told)), "dim"))
+                text, keys = " nothing is stored yet", ": there is no past to go to"
+            return ((cut(text, width), "strong"), (cut(keys, width - cell_len(text)), "dim"))
         head = f" $slot {count(self._slot)}"
         moment = self._moment
         if moment is None or moment.slot != self._slot:
             return ((head, "strong"), (" …", "dim"))
-        told = self._when(moment) + (f" under {moment.ballot}" if moment.ballot else "")
+        text = self._when(moment) + (f" under {moment.ballot}" if moment.ballot else "")
         return (
             (head, "strong"),
-            (cut(f"  {told}", width - cell_len(head)), ""),
-            (cut(f"  {moment.what}", width - cell_len(head) - 2 - cell_len(told)), "dim"),
+            (cut(f"  {text}", width - cell_len(head)), ""),
+            (cut(f"  {moment.what}", width - cell_len(head) - 2 - cell_len(text)), "dim"),
         )
 
     def _when(self, moment: Moment) -> str:
@@ -121,19 +122,19 @@ class SlotSlider(Lines, can_focus=True):
             return "" if moment.ballot else "before the first slot kept here"
         ago_ms = self._now_ms - moment.time_ms
         shape = "%H:%M:%S" if abs(ago_ms) < 20 * 3_600_000 else "%Y-%m-%d %H:%M:%S"
-        told = strftime(shape, localtime(moment.time_ms / 1000))
-        return f"{told}, {age(ago_ms)} ago" if ago_ms > 0 else told
+        text = strftime(shape, localtime(moment.time_ms / 1000))
+        return f"{text}, {age(ago_ms)} ago" if ago_ms > 0 else text
 
-    def _column_of(self, room: int) -> int:
+    def _column_of(self, track: int) -> int:
         if self._slot is None or self._high <= self._low:
-            return room - 1
+            return track - 1
         share = (self._slot - self._low) / (self._high - self._low)
-        return max(0, min(room - 2, round(share * (room - 1))))
+        return max(0, min(track - 2, round(share * (track - 1))))
 
     # --- moving it
 
     def _to(self, slot: int | None) -> None:
-        """Go to ``slot``, as near as there is one; the newest is now."""
+        """Select the available slot nearest to ``slot``. The newest slot counts as "now"."""
         if slot is not None:
             slot = max(self._low, slot)
             if slot >= self._high:
@@ -144,28 +145,28 @@ class SlotSlider(Lines, can_focus=True):
             self.post_message(self.Moved())
 
     def action_move(self, slots: int) -> None:
-        """Move by so many slots."""
+        """Move by ``slots`` slots."""
         self._to((self._high if self._slot is None else self._slot) + slots)
 
     def action_move_share(self, percent: int) -> None:
-        """Move by so many hundredths of what there is, one slot at least."""
+        """Move by ``percent`` percent of the range, and by at least one slot."""
         self.action_move(percent * max(1, (self._high - self._low) // 100))
 
     def action_oldest(self) -> None:
-        """To the oldest state there is."""
+        """Select the oldest available state."""
         self._to(self._low)
 
     def action_now(self) -> None:
-        """To the newest, and follow it."""
+        """Select the newest slot, and follow it."""
         self._to(None)
 
     def action_type(self) -> None:
-        """Type the slot to go to."""
+        """Start typing a slot number."""
         self._typing = ""
         self._draw()
 
     def on_key(self, event: events.Key) -> None:
-        """Digits of a slot that is being typed."""
+        """Handle a key while a slot number is being typed."""
         if self._typing is None:
             return
         typed = event.character or ""
@@ -188,15 +189,15 @@ class SlotSlider(Lines, can_focus=True):
     def _pointed(self, event: events.MouseEvent) -> None:
         width = self.scrollable_content_region.width
         left, right = len(f" {count(self._low)} "), len(f" {count(self._high)} now ")
-        room = max(3, width - left - right)
+        track = max(3, width - left - right)
         x = event.get_content_offset_capture(self).x - left
-        if x >= room - 1:
+        if x >= track - 1:
             self._to(None)
         else:
-            self._to(self._low + round(max(0, x) / (room - 1) * (self._high - self._low)))
+            self._to(self._low + round(max(0, x) / (track - 1) * (self._high - self._low)))
 
     def on_mouse_down(self, event: events.MouseDown) -> None:
-        """The knob goes where was clicked, and with the mouse."""
+        """Move the handle to the click, and start dragging."""
         offset = event.get_content_offset(self)
         if offset is not None and offset.y == 0:
             self._dragged = True
@@ -204,22 +205,22 @@ class SlotSlider(Lines, can_focus=True):
             self._pointed(event)
 
     def on_mouse_move(self, event: events.MouseMove) -> None:
-        """The knob follows."""
+        """Drag the handle."""
         if self._dragged:
             self._pointed(event)
 
     def on_mouse_up(self) -> None:
-        """The knob stays."""
+        """Stop dragging."""
         if self._dragged:
             self._dragged = False
             self.release_mouse()
 
     def on_resize(self) -> None:
-        """The slider is as wide as there is room."""
+        """Redraw for the new width."""
         self._draw()
 
     def watch_has_focus(self, focused: bool) -> None:
-        """The knob is bright where the keys go."""
+        """Redraw the handle for the new focus. Losing the focus cancels typing."""
         super().watch_has_focus(focused)
         if not focused:
             self._typing = None

@@ -1,4 +1,4 @@
-"""What is being decided, and how fast: this module alone draws the slot lane and the sparklines."""
+"""The slot lane, which shows recent slots, and the sparklines of commit rate and latency."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ HALF: Final = "◑"
 MOST: Final = "◕"
 FIXED: Final = "●"
 QUIET_MS: Final = 2_000
-"""If nothing was fixed for so long, it is said."""
+"""After this time without a fixed slot, the lane shows how long it has been idle."""
 BARS: Final = "▁▂▃▄▅▆▇█"
 BARS_MIN: Final = 10
-"""Fewer bars tell less than what the highest is."""
+"""The maximum is left out if fewer bars than this would remain beside it."""
 SECONDS_SHOWN: Final = 300
-"""Most seconds that are drawn, and whose highest is told."""
+"""Maximum number of seconds that are drawn and searched for the maximum."""
 NOTHING: Final = "·"
-"""In place of a bar: a second in which nothing was fixed."""
+"""The symbol for a second in which nothing was fixed."""
 
 
 class Lane(Lines, can_focus=True):
-    """What the slot lane and its like share: a cursor along one line."""
+    """The base class of one-line widgets with a cursor. It holds their key bindings."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1)", "Older", show=False),
@@ -45,7 +45,7 @@ class Lane(Lines, can_focus=True):
 
 
 def accepted_by(view: View, slot: int) -> tuple[int, ...]:
-    """The voters that told of having accepted ``slot``."""
+    """The voters that have reported accepting ``slot``."""
     return tuple(
         each.voter
         for each in view.voters
@@ -59,13 +59,14 @@ def fixed_to(view: View) -> int:
 
 
 def proposed_to(view: View) -> int:
-    """The highest slot that anybody told of."""
+    """The highest slot that any voter has reported as proposed or accepted."""
     digests = [each.digest for each in view.voters if each.digest is not None]
     return max((max(each.proposed, each.last_accepted) for each in digests), default=0)
 
 
 def slot_sign(view: View, slot: int) -> str:
-    """How far ``slot`` is: ○ proposed, ◔ ◑ ◕ accepted by few, half, most voters, ● fixed."""
+    """The symbol for the state of ``slot``: ○ proposed, ◔ ◑ ◕ accepted by few, half or most voters,
+    ● fixed."""
     if slot <= fixed_to(view):
         return FIXED
     accepted, voters = len(accepted_by(view, slot)), len(view.voters)
@@ -88,8 +89,8 @@ def slot_words(view: View, slot: int) -> str:
     seen = _seen(view.slots, slot)
     if seen is None:
         return "fixed; its value did not pass here"
-    told = [seen.kind, visible(seen.key).replace("\n", "\\n") if seen.key else ""]
-    what = " ".join(filter(None, told))
+    parts = [seen.kind, visible(seen.key).replace("\n", "\\n") if seen.key else ""]
+    what = " ".join(filter(None, parts))
     return f"{what}, {size(seen.size_bytes)}, first proposed under {seen.ballot}"
 
 
@@ -101,18 +102,18 @@ def _seen(slots: Sequence[SlotSeen], slot: int) -> SlotSeen | None:
 
 
 def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]:
-    """The lane and the line of words below it, and the first slot of the lane. ``cursor`` is the
-    slot that is selected."""
+    """The picture of the lane with its description below, and the lane's first slot. ``cursor`` is
+    the selected slot."""
     newest = max(proposed_to(view), fixed_to(view))
     if not newest:
         nothing: Picture = ((("  slots  none is known yet", "dim"),), ())
         return nothing, 0
     right = f" {count(newest)} "
-    room = max(1, width - len("  slots ") - 2 * len(right))
-    first = max(1, newest - room + 1)
+    space = max(1, width - len("  slots ") - 2 * len(right))
+    first = max(1, newest - space + 1)
     if cursor is not None and cursor < first:
         first = max(1, cursor)
-    last = min(newest, first + room - 1)
+    last = min(newest, first + space - 1)
     kinds = {each.slot: each.kind for each in view.slots}
     fixed = fixed_to(view)
     pieces: list[tuple[str, str]] = []
@@ -131,8 +132,8 @@ def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]
         *pieces,
         (f" {count(last)}", "dim"),
     )
-    told = fixed or newest
-    chosen = told if cursor is None else cursor
+    default = fixed or newest
+    chosen = default if cursor is None else cursor
     words = slot_words(view, chosen)
     line = f"    {slot_sign(view, chosen)} {count(chosen)} {words}"
     quiet_ms = 0 if view.fixed_ms is None else view.now_ms - view.fixed_ms
@@ -142,7 +143,7 @@ def slot_lane(view: View, width: int, cursor: int | None) -> tuple[Picture, int]
 
 
 class SlotLane(Lane):
-    """The newest slots and how far each is."""
+    """The widget that shows the newest slots and the state of each."""
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
@@ -156,7 +157,7 @@ class SlotLane(Lane):
         self.draw()
 
     def draw(self) -> None:
-        """Draw what is known."""
+        """Draw the lane."""
         if self.size.width:
             cursor = self.selected if self.has_focus else None
             picture, self._first = slot_lane(self._view, self.size.width, cursor)
@@ -164,7 +165,7 @@ class SlotLane(Lane):
 
     @property
     def selected(self) -> int:
-        """The slot under the cursor; at first the newest fixed."""
+        """The slot under the cursor; initially the newest fixed slot."""
         newest = max(proposed_to(self._view), fixed_to(self._view))
         if self._cursor is None:
             return fixed_to(self._view) or newest
@@ -176,18 +177,18 @@ class SlotLane(Lane):
         return Subject("slot", str(self.selected)) if self.selected else None
 
     def action_move(self, by: int) -> None:
-        """The cursor by so many slots."""
+        """Move the cursor by ``by`` slots."""
         self._cursor = self.selected + by
         self._cursor = self.selected
         self.draw()
 
     def action_newest(self) -> None:
-        """To the newest fixed, and on with it."""
+        """Select the newest fixed slot, and follow it."""
         self._cursor = None
         self.draw()
 
     def on_click(self, event: events.Click) -> None:
-        """The slot that was clicked."""
+        """Select the clicked slot."""
         left = width_of(self.picture[0][:2]) if self.picture else 0
         if event.y == 0 and event.x >= left and self._first:
             self._cursor = self._first + event.x - left
@@ -195,17 +196,17 @@ class SlotLane(Lane):
             self.draw()
 
     def on_resize(self) -> None:
-        """As many slots as there is room for now."""
+        """Redraw for the new width."""
         self.draw()
 
     def watch_has_focus(self, focused: bool) -> None:
-        """The cursor is there where the keys go."""
+        """Redraw, because the cursor is shown only while the lane has the focus."""
         super().watch_has_focus(focused)
         self.draw()
 
 
 def bars(values: Sequence[int], highest: int) -> str:
-    """A bar for each value, the highest full; 0 is no bar at all."""
+    """One bar for each value, scaled so that ``highest`` is full. A value of 0 has no bar."""
     if highest <= 0:
         return NOTHING * len(values)
     return "".join(
@@ -217,15 +218,15 @@ def bars(values: Sequence[int], highest: int) -> str:
 def spark_line(
     label: str, now: str, values: Sequence[int], figure: Callable[[int], str], width: int
 ) -> Line:
-    """``label`` and what is so ``now``, bars that end at now, and what their highest is, if there
-    is room to say it."""
+    """One sparkline: ``label``, the current value ``now``, the bars with the newest on the right,
+    and their maximum if it fits."""
     left: Line = ((f"  {label} ", ""), (f"{now} ", "strong"))
-    room = width - width_of(left) - 1
+    space = width - width_of(left) - 1
     top = f" max {figure(max(values))}" if any(values) else ""
-    if room - len(top) < BARS_MIN:
+    if space - len(top) < BARS_MIN:
         top = ""
-    shown = list(values)[-(room - len(top)) :] if room > len(top) else []
-    chart = bars(shown, max(shown, default=0)).rjust(max(0, room - len(top)))
+    shown = list(values)[-(space - len(top)) :] if space > len(top) else []
+    chart = bars(shown, max(shown, default=0)).rjust(max(0, space - len(top)))
     return (*left, (chart, "chart"), (top, "dim"), (" ", ""))
 
 
@@ -248,7 +249,7 @@ def sparks(view: View, width: int, *, one_line: bool) -> Picture:
 
 
 class Sparks(Lines):
-    """Commit rate and latency."""
+    """The widget that shows the sparklines of commit rate and latency."""
 
     terse = False
     """Whether both share one line."""
@@ -261,7 +262,7 @@ class Sparks(Lines):
         self.draw()
 
     def draw(self) -> None:
-        """Draw what is known; cheap if nothing changed."""
+        """Draw the sparklines. Cheap if nothing changed."""
         whole = self._view.seconds[:-1]
         state = (len(whole), whole[-1:], self.size.width, self.terse)
         if self.size.width and state != self._drawn:
@@ -269,5 +270,5 @@ class Sparks(Lines):
             self.put(sparks(self._view, self.size.width, one_line=self.terse))
 
     def on_resize(self) -> None:
-        """As many seconds as there is room for now."""
+        """Redraw for the new width."""
         self.draw()

@@ -1,8 +1,8 @@
-"""Who led when: this module alone draws the lanes of the ballot timeline.
+"""The ballot timeline: the role of each voter over time.
 
-A lane per voter, time from left to right, a column a fixed stretch of it.  A column shows the most
-telling thing that happened in it: that somebody stood is never hidden by what followed.  Roles have
-characters of their own; colour only repeats them.
+Each voter has a lane. Time runs from left to right, and a column covers a fixed period. A column
+shows the most significant role in its period, so a candidacy is never hidden by what followed it.
+Each role has its own character, and colour only repeats that information.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ ZOOMS_MS: Final = (
     300_000,
     1_200_000,
 )
-"""Milliseconds a column."""
+"""The zoom levels, in milliseconds for each column."""
 ZOOM: Final = 3
-"""At first: a second a column."""
+"""The initial index into ZOOMS_MS: one second for each column."""
 RANKS: Final = {"follower": 0, "down": 1, "leader": 2, "polling": 3, "candidate": 4}
-"""What is drawn where several fall into one column."""
+"""The priority of each role. If several fall into one column, the highest is drawn."""
 GLYPHS: Final = {"follower": "·", "down": " ", "leader": "━", "polling": "░", "candidate": "▒"}
 STYLES: Final = {
     "follower": "follow",
@@ -59,19 +59,19 @@ DOES: Final = {
     "candidate": "stands for leadership",
 }
 TICK_COLUMNS_MIN: Final = 12
-"""Between two times of the axis."""
+"""The minimum distance between two labels of the time axis."""
 TICKS_MS: Final = (
     *(1_000, 2_000, 5_000, 10_000, 15_000, 30_000, 60_000, 120_000, 300_000, 600_000, 900_000),
     *(1_800_000, 3_600_000, 7_200_000, 14_400_000, 43_200_000, 86_400_000),
 )
-"""What is between them: whole moments of the day."""
+"""The possible intervals between two labels. They fall on round times of day."""
 
 
 def lane(
     spans: Sequence[Span], first: int, columns: int, now: int, column_ms: int
 ) -> list[Span | None]:
-    """What each of ``columns`` columns from absolute column ``first`` shows of one voter's
-    ``spans``; what lasts goes on to column ``now``."""
+    """The span that each of ``columns`` columns shows of one voter's ``spans``, starting at
+    absolute column ``first``. An open span extends to column ``now``."""
     cells: list[Span | None] = [None] * columns
     for span in spans:
         left = max(0, span.from_ms // column_ms - first)
@@ -85,8 +85,8 @@ def lane(
 
 
 def lane_pieces(cells: Sequence[Span | None], cursor: int | None) -> Line:
-    """A lane as characters; what a stretch is, is written into it where there is room. Column
-    ``cursor`` is marked."""
+    """Render a lane, with a label inside each span that is wide enough. Column ``cursor`` is
+    highlighted."""
     pieces: list[Piece] = []
     at = 0
     while at < len(cells):
@@ -145,7 +145,7 @@ def axis(first: int, columns: int, column_ms: int) -> str:
 
 
 def span_words(span: Span, now_ms: int) -> str:
-    """Who did what, when, under which ballot and why."""
+    """Describe a span: the voter, its role, the ballot, the time and the reason."""
     lasts = span.to_ms is None
     verb = (DOES if lasts else DID).get(span.role, span.role)
     under = "" if span.role in ("down", "polling") or not span.ballot.round else f" {span.ballot}"
@@ -159,7 +159,8 @@ def span_words(span: Span, now_ms: int) -> str:
 
 
 class Timeline(Lines, can_focus=True):
-    """The lanes, their axis, and a line of words about what is under the cursor."""
+    """The widget with the lanes, their time axis, and a description of the span under the
+    cursor."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("left", "move(-1)", "Earlier", show=False),
@@ -179,7 +180,7 @@ class Timeline(Lines, can_focus=True):
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
         self.terse = False
-        """Whether the line of words is spared unless the keys go here."""
+        """Whether the description is hidden unless the timeline has the focus."""
         self._view = View()
         self._zoom = ZOOM
         self._lane = 0
@@ -201,7 +202,7 @@ class Timeline(Lines, can_focus=True):
         self.draw()
 
     def draw(self) -> None:
-        """Draw what is known; cheap if nothing changed."""
+        """Draw the timeline. Cheap if nothing changed."""
         width, view = self.size.width, self._view
         if not width:
             return
@@ -212,7 +213,7 @@ class Timeline(Lines, can_focus=True):
         if state == self._drawn:
             return
         self._drawn = state
-        self._spans = view.spans  # as long as it is held, its id is its own
+        self._spans = view.spans  # keep a reference, so that its id is not reused
         self._lanes = self._lanes_of(view.spans)
         self.put(self._make(focused=focused, worded=worded))
 
@@ -237,8 +238,8 @@ class Timeline(Lines, can_focus=True):
             here = focused and index == self._lane
             label = f"{'▸' if here else ' '}{voter.voter:>{gutter - 2}} "
             cells = self._lanes[voter.voter]
-            told = lane_pieces(cells, at if here else None)
-            lines.append(((label, "strong" if here else ""), *told))
+            drawn = lane_pieces(cells, at if here else None)
+            lines.append(((label, "strong" if here else ""), *drawn))
         times = axis(self._first, self._columns, self._column_ms)
         lines.append(((" " * gutter, ""), (times, "dim")))
         if worded:
@@ -260,7 +261,7 @@ class Timeline(Lines, can_focus=True):
 
     @property
     def _leading(self) -> Span | None:
-        """The newest leadership that lasts."""
+        """The newest leadership that has not ended."""
         for span in reversed(self._view.spans):
             if span.role == "leader" and span.to_ms is None:
                 return span
@@ -300,7 +301,7 @@ class Timeline(Lines, can_focus=True):
 
     @property
     def span(self) -> Span | None:
-        """What is under the cursor."""
+        """The span under the cursor."""
         voters = self._view.voters
         if not voters:
             return None
@@ -319,7 +320,7 @@ class Timeline(Lines, can_focus=True):
     # --- moving ---------------------------------------------------------------------------------
 
     def _go(self, column: int) -> None:
-        """The cursor to an absolute column; the window follows."""
+        """Move the cursor to an absolute column, and scroll to it."""
         column = max(min(self._oldest, self._now), column)
         if column >= self._now:
             self._cursor = self._end = None
@@ -331,19 +332,19 @@ class Timeline(Lines, can_focus=True):
                 end = column + self._columns - 1
             self._end = None if end >= self._now else end
         if self._cursor is not None and self._end is None:
-            self._end = self._now  # what is looked at does not run away
+            self._end = self._now  # stop scrolling while the past is selected
         self.draw()
 
     def action_move(self, by: int) -> None:
-        """The cursor by so many columns."""
+        """Move the cursor by ``by`` columns."""
         self._go(self._cursor_at + by)
 
     def action_page(self, by: int) -> None:
-        """The cursor by so many half screens."""
+        """Move the cursor by ``by`` half screens."""
         self._go(self._cursor_at + by * max(1, self._columns // 2))
 
     def action_change(self, by: int) -> None:
-        """To the previous or next change of any voter, in its lane."""
+        """Move to the previous or next change of role of any voter, in that voter's lane."""
         at_ms = self._cursor_at * self._column_ms
         voters = [each.voter for each in self._view.voters]
         spans = [span for span in self._view.spans if span.voter in voters]
@@ -358,16 +359,16 @@ class Timeline(Lines, can_focus=True):
             self.action_newest()
 
     def action_oldest(self) -> None:
-        """To the oldest that is known."""
+        """Move to the oldest known time."""
         self._go(self._oldest)
 
     def action_newest(self) -> None:
-        """To now, and on with it."""
+        """Move to the current time, and follow it."""
         self._cursor = self._end = None
         self.draw()
 
     def action_lane(self, by: int) -> None:
-        """To another lane; beyond the last or first the keys go to the next part."""
+        """Move to another lane. Past the first or last one, focus the neighbouring widget."""
         at = self._lane + by
         if 0 <= at < len(self._view.voters):
             self._lane = at
@@ -378,7 +379,7 @@ class Timeline(Lines, can_focus=True):
             self.screen.focus_next()
 
     def action_zoom(self, by: int) -> None:
-        """More or less time a column; the cursor stays where it is in time."""
+        """Change the time that a column covers. The cursor stays at the same time."""
         at_ms = self._cursor_at * self._column_ms
         follows = self._cursor is None
         self._zoom = max(0, min(len(ZOOMS_MS) - 1, self._zoom + by))
@@ -391,24 +392,24 @@ class Timeline(Lines, can_focus=True):
         self._go(column)
 
     def on_click(self, event: events.Click) -> None:
-        """The cursor goes where was clicked."""
+        """Move the cursor to the clicked position."""
         if 0 <= event.y < len(self._view.voters) and event.x >= self._gutter:
             self._lane = event.y
             self._go(self._first + event.x - self._gutter)
 
     def on_mouse_scroll_up(self) -> None:
-        """Into the past."""
+        """Move back in time."""
         self.action_move(-5)
 
     def on_mouse_scroll_down(self) -> None:
-        """Towards now."""
+        """Move forward in time."""
         self.action_move(5)
 
     def on_resize(self) -> None:
-        """As many columns as there are now."""
+        """Redraw for the new width."""
         self.draw()
 
     def watch_has_focus(self, focused: bool) -> None:
-        """The cursor is there where the keys go."""
+        """Redraw, because the cursor is shown only while the timeline has the focus."""
         super().watch_has_focus(focused)
         self.draw()

@@ -1,4 +1,4 @@
-"""The dashboard's knowledge: what is said of each state, and that "healthy" is never false."""
+"""The dashboard's verdict, findings and explanations. A sick cluster is never called healthy."""
 
 from __future__ import annotations
 

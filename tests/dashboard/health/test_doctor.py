@@ -1,4 +1,4 @@
-"""What the doctor says of what was found out: no socket and no disk, only evidence."""
+"""``trex doctor``: its diagnosis of prepared evidence, its probes, and the command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The dashboard follows when the voters change, and says which of them to replace."""
+"""The dashboard follows changes of the voters, and names the voter to replace."""
 
 from __future__ import annotations
 

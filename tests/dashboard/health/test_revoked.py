@@ -1,4 +1,5 @@
-"""Which voters run with a certificate that was revoked: voters that are only gateways, over TLS."""
+"""Detection of voters with a revoked certificate, against fake voters that serve clients over
+TLS."""
 
 from __future__ import annotations
 

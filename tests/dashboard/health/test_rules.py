@@ -1,7 +1,7 @@
-"""The judgement of a cluster: following its advice never ends the writes.
+"""The judgement of a cluster: following its advice never stops writes.
 
-:class:`Truth` is a cluster as it really is. What its voters would report is judged, and the result
-is compared with what a simple model finds by trying all sets of voters.
+:class:`Truth` is the real state of a cluster. The tests judge what its voters would report, and
+compare the result with a simple model that tries all sets of voters.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``trex status``: what it says of a cluster, and that its advice never ends the writes."""
+"""``trex status``: its report on a cluster, and that following its advice never stops writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the stream comes, as ``trex init`` writes it and ``trex doctor`` judges it."""
+"""The stream mode, as ``trex init`` writes it and ``trex doctor`` checks it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pure view: what each event changes, that nothing raises, that everything stays bounded."""
+"""The view: the effect of each event. No event raises, and the view's size stays bounded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The frame: every key, every state of the screen, and leaving in any of them."""
+"""The dashboard application: every key, every state of the screen, and quitting in each state."""
 
 import re
 import time

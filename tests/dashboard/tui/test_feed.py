@@ -1,4 +1,4 @@
-"""The feed: what a listener hears as events; recordings, whole and broken; their replay."""
+"""The feed: events from a live listener, intact and damaged recordings, and their replay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A slow connection to the terminal: one picture on its way, and how late it arrives."""
+"""Frame pacing on a slow terminal connection: one frame in flight, and its measured delay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tab Locks: whose turn it is, and whose next."""
+"""The Locks tab: the holders, and the order of the waiting clients."""
 
 import msgspec
 import pytest
@@ -8,7 +8,7 @@ from tests.dashboard.tui.test_members_tab import after
 from trex_paxos.core.metadata.commands import ClaimEnd, ClaimPut, LeaseGrant
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.health.view import View
-from trex_paxos.dashboard.tui.tabs.locks import NOBODY, LocksPane
+from trex_paxos.dashboard.tui.tabs.locks import NO_HOLDERS, LocksPane
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.rows import RowTable
 
@@ -45,7 +45,7 @@ async def test_each_queue_is_shown_in_the_order_of_its_turns():
         assert ["▸●", "holds", "lock", "a", "1", "7"] in table(stage), "the cursor stays on it"
         stage.listener.state = EMPTY
         await shown(stage, pilot)
-        assert stage.query_one(RowTable).row_count == 0 and NOBODY in stage.text()
+        assert stage.query_one(RowTable).row_count == 0 and NO_HOLDERS in stage.text()
 
 
 async def test_a_claim_is_explained_and_its_words_stay_words():

@@ -1,4 +1,4 @@
-"""The Overview: every part drawn from views, its keys, and what it costs."""
+"""The Overview tab: how each part is drawn, its keys, and the cost of drawing."""
 
 import time
 from statistics import median

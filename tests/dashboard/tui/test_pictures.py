@@ -1,7 +1,7 @@
-"""Telling screens of recorded runs, kept as pictures: healthy, an election, voters lost, a lagging
-listener; dark and light, small and large.
+"""Screens of recorded runs, compared with stored pictures: a healthy cluster, an election, lost
+voters and a lagging listener; dark and light, small and large.
 
-The replay is paused and times are UTC, so a run's picture is always the same.
+The replay is paused and times are in UTC, so a run always gives the same picture.
 """
 
 import time

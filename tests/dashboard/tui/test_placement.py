@@ -1,4 +1,4 @@
-"""What the screen tells of the ring: shares, moves in progress, words; against plain twins."""
+"""The ring layout (shares, moves in progress, texts), compared with simple reference code."""
 
 import random
 

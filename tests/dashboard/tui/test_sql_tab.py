@@ -1,5 +1,5 @@
-"""The tab SQL against a real listener: its keys, its slider, its errors, and what it does not do:
-hold the screen up, or let a value steer the terminal."""
+"""The SQL tab against a real listener: its keys, slider and errors. It never blocks the screen, and
+never passes control characters in a value to the terminal."""
 
 from __future__ import annotations
 
