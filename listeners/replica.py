@@ -28,27 +28,22 @@ import anyio.abc
 import msgspec
 
 from trex_paxos.core.access import REVOKED_KEY, revoked_serials
-from trex_paxos.core.chain import FixedRun, genesis_of
+from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.eras import eras_after
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
 from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.state import (
-    EMPTY,
-    KeptRing,
+    MetadataMachine,
     MetadataState,
-    apply,
-    state_chunks,
     state_from,
 )
-from trex_paxos.core.sessions import NO_SESSIONS, deliver
+from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
     Snapshot,
     SnapshotError,
     decode_snapshot,
-    encode_snapshot,
 )
 from trex_paxos.core.stream.learner import (
     CatchupFrom,
@@ -56,7 +51,6 @@ from trex_paxos.core.stream.learner import (
     HelperFailed,
     HelperHeard,
     Installed,
-    LearnerConfig,
     LearnerEvent,
     RepairHeard,
     StreamIn,
@@ -72,23 +66,20 @@ from trex_paxos.core.wire.messages import (
     AskOther,
     CatchupEntries,
     Eras,
-    Genesis,
     ListenerReport,
-    OutcomeStatus,
     RepairRequest,
     SnapshotOffer,
     StreamRun,
     StreamTip,
-    decode_value,
 )
 from trex_paxos.listeners.changes import (
-    CHANGES_BYTES_MAX,
-    CHANGES_KEPT_MAX,
     ChangeLog,
     Reset,
     SlotChanges,
     difference,
 )
+from trex_paxos.listeners.options import ListenerOptions as ListenerOptions  # MOVED
+from trex_paxos.listeners.options import Observer
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
@@ -97,11 +88,8 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import command_id
 
 if TYPE_CHECKING:
-    from trex_paxos.listeners.sql.queries import Queries
-    from trex_paxos.listeners.store.backfill import Backfill
     from trex_paxos.listeners.store.database import Store
-    from trex_paxos.listeners.store.schema import AppliedSlot
-    from trex_paxos.listeners.store.writer import StoreWriter
+    from trex_paxos.listeners.store.storage import Storage
 
 TURN_SLOTS_MAX: Final = 256
 """After this many slots in one turn the owner lets the rest of the loop have its turn."""
@@ -114,59 +102,12 @@ EVIDENCE_FILE: Final = "contradiction.json"
 STORE_FILE: Final = "store.duckdb"
 
 LOG: Final = logging.getLogger("trex.listener")
-_NO_CHANGES: Final[tuple[Change, ...]] = ()
 
 
 def log(level: int, event: str, **fields: object) -> None:
     """Log ``event`` (part.noun.verb) with its fields."""
     if LOG.isEnabledFor(level):
         LOG.log(level, event, extra={"trex_fields": fields})
-
-
-class Observer(Protocol):
-    """Who looks over a listener's shoulder: a dashboard, a recorder.
-
-    It is called in the middle of the listener's own turn, so it must be quick (tens of
-    microseconds) and must not wait: what it costs, the listener pays. An exception out of it ends
-    the listener like any other failure: raised where the block of :func:`open_listener` ends.
-    What is to live on beside a faulty observer subscribes to :meth:`Listener.changes` instead.
-    """
-
-    def heard(self, voter: int, message: StreamTip) -> None:
-        """``voter``'s heartbeat came. Taken as it came: late, twice, or old ones too."""
-        ...
-
-    def reported(self, report: ListenerReport) -> None:
-        """Another listener's report came."""
-        ...
-
-    def delivered(self, run: FixedRun) -> None:
-        """``run`` was applied: ascending, no slot twice, none left out but by :meth:`jumped`."""
-        ...
-
-    def jumped(self, from_slot: int, to_slot: int) -> None:
-        """A snapshot brought the state from ``from_slot`` to ``to_slot``; what comes next is
-        ``to_slot + 1``."""
-        ...
-
-
-class ListenerOptions(msgspec.Struct, frozen=True):
-    """What an embedding program may tune. ``changes_kept_max`` and ``changes_bytes_max`` bound what
-    is kept for subscribers that are behind; ``learner`` replaces the learner's configuration (its
-    name and voters are filled in). With ``helps`` it serves repairs and catch-up to other listeners
-    from what it holds in memory, on a TCP port of its own of the stream's interface. Without
-    ``reports`` nobody hears of it: for what runs beside a listener that reports. ``history`` is how
-    much ``commits`` and ``history`` keep: "all", "none", or about so many of the newest slots."""
-
-    changes_kept_max: int = CHANGES_KEPT_MAX
-    changes_bytes_max: int = CHANGES_BYTES_MAX
-    learner: LearnerConfig = LearnerConfig("", ())
-    helps: bool = True
-    reports: bool = True
-    history: int | str = "all"
-
-
-DEFAULT_OPTIONS: Final = ListenerOptions()
 
 
 class _Jump(msgspec.Struct, frozen=True):
@@ -238,29 +179,6 @@ class SlotWaiters:
         self._waiting = []
 
 
-class Storage:
-    """The store of a listener, its writer, and the queries on it. Only what is opened with a
-    directory has one: this is where duckdb is imported."""
-
-    def __init__(self, store: Store, tip: Callable[[], int]) -> None:
-        from trex_paxos.listeners.sql.queries import Queries
-        from trex_paxos.listeners.store.database import StoreBatch, Stored
-        from trex_paxos.listeners.store.schema import AppliedSlot
-        from trex_paxos.listeners.store.writer import StoreWriter
-
-        self.store: Final = store
-        self.writer: Final[StoreWriter] = StoreWriter(store)
-        self.queries: Final[Queries] = Queries(store.connect, tip=tip)
-        self.row: Final = AppliedSlot
-        self.batch: Final = StoreBatch
-        self.whole: Final = Stored
-        self.rows: list[AppliedSlot] = []
-        """Applied in this turn."""
-        self.filler: Backfill | None = None
-        """Adds what the store skipped."""
-        store.relieve = self.queries.relieve
-
-
 class ReplicaCallbacks(Protocol):
     """A listener, as what follows the cluster for it sees it."""
 
@@ -306,30 +224,29 @@ class ListenerReplica:
         self._learner = msgspec.structs.replace(
             options.learner, name=name, voters=cluster.voter_ids, seed=seed
         )
-        self._sessions = NO_SESSIONS
-        self.state = EMPTY
-        """The metadata after the newest slot that is applied."""
-        self._genesis: Genesis | None = None
+        self._replica = MachineReplica(MetadataMachine(), chain_start(cluster.cluster_id_bytes))
         self._eras: Eras | None = None
-        self._learned = first_state(cluster.cluster_id_bytes)
+        """The eras that the learner, the network and the read barrier were given last."""
         self.keeper: Storage | None = None
+        """The storage; None for a listener without a directory."""
         if store is not None:
+            from trex_paxos.listeners.store.storage import Storage
+
             self.keeper = Storage(store, lambda: self.kept.tip)
             stored = store.load()
             if stored is not None:
-                self.state, self._sessions = stored.metadata, stored.sessions
-                self._genesis = None if stored.genesis == NOT_FORMED else stored.genesis
-                self._eras = stored.eras
+                self._replica = stored.replica()
                 self._voters = Voters(cluster, named=store.voters)
-                self._learned = first_state(cluster.cluster_id_bytes, stored.slot, stored.chain)
-        self._chain = self._learned.chain
+        replica = self._replica
+        self.state = replica.machine.state
+        """The metadata after the newest applied slot. Unlike the machine's own ``state``, any
+        thread may read this one."""
+        self._learned = first_state(cluster.cluster_id_bytes, replica.applied, replica.chain)
         self.kept: Final = ChangeLog(
             self._learned.slot, options.changes_kept_max, options.changes_bytes_max
         )
-        self._ring = KeptRing()
         self._plans = KeptPlans()
         self._plans_changed = False
-        self._slot_changes = _NO_CHANGES
         self.first_tip: int | None = None
         """The first tip that was heard."""
         self.ready: Final = anyio.Event()
@@ -358,20 +275,20 @@ class ListenerReplica:
             assert directory is not None
             from trex_paxos.listeners.store.backfill import Backfill
 
-            self.keeper.filler = Backfill(
+            self.keeper.backfill = Backfill(
                 cluster.cluster_id_bytes,
                 self.keeper.writer,
                 network.past(Counter(), self.revoked),
                 lambda: self._voters.ids,
                 directory,
             )
-        self.source.begin(self._learned.slot, self._chain)
-        self._follow(self._eras)
+        self.source.begin(replica.applied, replica.chain)
+        self._use_eras()
 
     @property
     def ring(self) -> Ring:
         """The ring of :attr:`state`."""
-        return self._ring.of(self.state)
+        return self._replica.machine.ring
 
     @property
     def plans(self) -> tuple[Plan, ...]:
@@ -382,16 +299,7 @@ class ListenerReplica:
         """All that is applied, as the bytes of a snapshot; None while nothing is."""
         if not self.kept.applied:
             return None
-        return b"".join(
-            encode_snapshot(
-                self.kept.applied,
-                self._chain,
-                self._genesis or NOT_FORMED,
-                self._sessions,
-                state_chunks(self.state),
-                self._eras,
-            )
-        )
+        return b"".join(self._replica.capture().encode())
 
     def revoked(self) -> frozenset[str]:
         """The serials of certificates that are no longer good, as of what is applied."""
@@ -439,22 +347,14 @@ class ListenerReplica:
             await source.wait(until_s)
             self._turn()
             if self.keeper is not None:
-                await self._keep(self.keeper)
+                await self._wait_for_store(self.keeper)
 
-    async def _keep(self, keeper: Storage) -> None:
-        """Wait while the store is too far behind. Meanwhile datagrams wait in the kernel, and what
-        is lost there is caught up. If its disk refuses, go on: it continues from a snapshot."""
-        if not await keeper.writer.room():
-            self._store_whole(keeper)
-
-    def _store_whole(self, keeper: Storage) -> None:
-        """Have all that is in memory stored in place of what the store holds."""
-        keeper.rows = []
-        genesis = self._genesis or NOT_FORMED
-        whole = keeper.whole(
-            self.kept.applied, self._chain, genesis, self._sessions, self.state, self._eras
-        )
-        keeper.writer.reset(whole, self.kept.tip)
+    async def _wait_for_store(self, storage: Storage) -> None:
+        """Wait while the store is too far behind. Meanwhile datagrams queue in the kernel, and
+        catch-up replaces those that are lost. If the disk refuses writes, do not wait: the store
+        later continues from the whole state."""
+        if not await storage.writer.wait_for_capacity():
+            storage.reset(self._replica)
 
     def _turn(self) -> None:
         """Take what arrived, up to a bound, then tell everybody."""
@@ -515,58 +415,46 @@ class ListenerReplica:
         self._wake_ms = effects.wake_ms
 
     def _apply(self, run: FixedRun) -> None:
-        sessions = self._sessions
-        keeper = self.keeper
-        slot = run.first - 1
+        replica, storage = self._replica, self.keeper
+        machine = replica.machine
         traced = LOG.isEnabledFor(logging.DEBUG)
-        for data, chain in zip(run.values, run.chains, strict=True):
-            slot += 1
-            self._slot_changes = _NO_CHANGES
-            value = decode_value(data)
-            sessions, _ = deliver(sessions, slot, value, self._apply_command)
-            self._sessions, self._chain = sessions, chain
-            changes = self._slot_changes
-            if changes:
-                self.kept.add(SlotChanges(slot, changes), len(data))
-                self._ring.note(changes)
-                if any(change.key.startswith(PLAN_PREFIX) for change in changes):
-                    self._plans_changed = True
-            if keeper is not None:
-                keeper.rows.append(keeper.row(slot, data, chain, changes))
-            self.kept.applied = slot
-            if traced and value.sequence:
-                name = command_id(value.session, value.sequence)
-                log(logging.DEBUG, "listener.command.applied", command=name, slot=slot)
-        self._genesis = genesis_of(run.values, self._genesis)
-        eras = eras_after(self._eras, self._genesis, run.first, run.values)
-        if eras is not self._eras:
-            self._follow(eras)
+        try:
+            for slot, data, _ in replica.apply(run):
+                changes, machine.changes = machine.changes, ()  # not every slot reaches the machine
+                if changes:
+                    self.kept.add(SlotChanges(slot, changes), len(data))
+                    if any(change.key.startswith(PLAN_PREFIX) for change in changes):
+                        self._plans_changed = True
+                if storage is not None:
+                    storage.add(replica, len(data), changes)
+                if traced and replica.value.sequence:
+                    name = command_id(replica.value.session, replica.value.sequence)
+                    log(logging.DEBUG, "listener.command.applied", command=name, slot=slot)
+        finally:  # after TooOld too. The state comes first, because other threads read both
+            self.state = machine.state
+            self.kept.applied = replica.applied
+        if replica.eras is not self._eras:
+            self._use_eras()
         if self._observer is not None:
             self._observer.delivered(run)
 
-    def _follow(self, eras: Eras | None) -> None:
+    def _use_eras(self) -> None:
         """Hear, ask and believe who votes by ``eras``, from the next slot on."""
-        self._eras = eras
+        eras = self._eras = self._replica.eras
         if eras is None:
             return
-        self._voters = self._voters.after(eras, self._genesis or NOT_FORMED)
+        self._voters = self._voters.after(eras, self._replica.genesis or NOT_FORMED)
         self._learner = msgspec.structs.replace(self._learner, voters=self._voters.ids)
         if isinstance(self._network, Signed):
             self._network.use(self._voters)
         self.barrier.use(eras.now)
 
-    def _apply_command(self, slot: int, command: bytes) -> tuple[int, bytes]:
-        self.state, result, self._slot_changes = apply(self.state, slot, command)
-        return OutcomeStatus.APPLIED, result
-
     def _tell(self) -> None:
         """Hand on what this turn applied: to the store, to who waits, to subscribers."""
         kept = self.kept
         applied, tip = kept.applied, max(self._learned.tip, kept.applied)
-        keeper = self.keeper
-        if keeper is not None and (keeper.rows or tip > kept.tip):
-            rows, keeper.rows = tuple(keeper.rows), []
-            keeper.writer.add(keeper.batch(rows, self._sessions, self.state, applied, tip))
+        if self.keeper is not None:
+            self.keeper.flush(self._replica, tip)
         kept.tip = max(kept.tip, tip)
         self.lateness.moved(applied, tip, self.now_ms)
         self._slots.reached(applied)
@@ -589,17 +477,17 @@ class ListenerReplica:
             changes = jump.changes
             if jump.base is not self.state:
                 changes = difference(self.state, jump.state)
-            self.state, self._sessions = jump.state, snapshot.sessions
-            self._genesis, self._chain = snapshot.formed, chain
-            self._follow(snapshot.eras)
+            self._replica = MachineReplica(MetadataMachine(jump.state), chain)
+            self._replica.resume(slot, chain, snapshot.genesis, snapshot.sessions, snapshot.eras)
+            self.state = jump.state
+            self._use_eras()
             self.source.begin(slot, chain)
-            self._ring.forget()
             self.kept.add(Reset(before, slot, changes), 0)
             self.kept.applied = slot
             self.counters["resets"] += 1
             log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
             if self.keeper is not None:
-                self._store_whole(self.keeper)
+                self.keeper.reset(self._replica)
             if self._observer is not None:
                 self._observer.jumped(before, slot)
         self._learn(Installed(slot, chain, now_ms))
@@ -655,9 +543,7 @@ class ListenerReplica:
     @property
     def _may_skip(self) -> bool:
         """Whether a snapshot in place of slots costs nothing that its user wants."""
-        keeper = self.keeper
-        is_stored = keeper is None or keeper.filler is not None or not keeper.store.keeps_history
-        return is_stored and not self.kept.is_read
+        return (self.keeper is None or self.keeper.may_skip) and not self.kept.is_read
 
     async def _converse(self, helper: int, first: int) -> LearnerEvent | _Jump:
         archives = self._archives
@@ -710,32 +596,32 @@ class ListenerReplica:
                 self._end(error)
                 tasks.cancel_scope.cancel()
 
-        keeper, scopes = self.keeper, tuple(anyio.CancelScope() for _ in range(5))
+        storage, scopes = self.keeper, tuple(anyio.CancelScope() for _ in range(5))
         try:
             await self._joined.wait()
             async with anyio.create_task_group() as tasks:
-                if keeper is not None:
-                    tasks.start_soon(guarded, keeper.writer.run, anyio.CancelScope())
+                if storage is not None:
+                    tasks.start_soon(guarded, storage.writer.run, anyio.CancelScope())
                 tasks.start_soon(guarded, self._own, scopes[0])
                 tasks.start_soon(guarded, self._catch_up, scopes[1])
                 tasks.start_soon(guarded, self._help, scopes[2])
                 tasks.start_soon(guarded, self.barrier.run, scopes[3])
-                if keeper is not None and keeper.filler is not None:
-                    tasks.start_soon(guarded, keeper.filler.run, scopes[4])
+                if storage is not None and storage.backfill is not None:
+                    tasks.start_soon(guarded, storage.backfill.run, scopes[4])
                 await self._over.wait()
                 for scope in scopes:
                     scope.cancel()
-                if keeper is not None and keeper.writer.refusal is None and self.failure is None:
+                if storage is not None and storage.writer.refusal is None and self.failure is None:
                     with anyio.move_on_after(STOP_DEADLINE_S):
-                        await keeper.writer.wait_stored(self.kept.applied)
+                        await storage.writer.wait_stored(self.kept.applied)
                 tasks.cancel_scope.cancel()
         finally:
             self._end(None)
             self.source.close()
             with anyio.CancelScope(shield=True):
                 await self._archives.aclose()
-                if keeper is not None:
-                    await keeper.queries.close()
+                if storage is not None:
+                    await storage.queries.close()
 
     def stop(self) -> None:
         """End :meth:`run`."""
@@ -751,7 +637,7 @@ class ListenerReplica:
 
 
 @asynccontextmanager
-async def open_follower(
+async def open_listener_replica(
     cluster: ClusterConfig,
     name: str,
     directory: Path | None,

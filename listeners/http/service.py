@@ -30,7 +30,7 @@ from trex_paxos.listeners.http.app import application
 from trex_paxos.listeners.http.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, open_listener
-from trex_paxos.listeners.replica import ListenerOptions
+from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.network import SourceError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.http.auth import OPEN_PATHS, Guard

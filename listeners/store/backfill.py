@@ -25,14 +25,11 @@ from typing import Final
 import anyio
 import msgspec
 
-from trex_paxos.core.chain import chain_run, chain_start, genesis_of
-from trex_paxos.core.eras import eras_after
-from trex_paxos.core.machine import GuardedMachine
-from trex_paxos.core.metadata.state import EMPTY, MetadataMachine, state_chunks, state_from
+from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from trex_paxos.core.metadata.state import EMPTY, state_chunks, state_from
 from trex_paxos.core.sessions import NO_SESSIONS
-from trex_paxos.core.sessions_fastpath import Delivery
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
-from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer, decode_value
+from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.network import Archives, Newest
 from trex_paxos.listeners.store.database import Stored
@@ -237,25 +234,18 @@ class Backfill:
         self, past: Stored, values: tuple[bytes, ...]
     ) -> tuple[Stored, list[AppliedSlot]]:
         """The state once ``values`` are applied after ``past``, and what each of them changed."""
-        machine = MetadataMachine(past.metadata)
-        delivery = Delivery(past.sessions, GuardedMachine(machine, total=True).apply)
+        replica = past.replica()
+        machine = replica.machine
         self._pace.begin()
         first = past.slot + 1
-        chains = chain_run(past.chain, first, values)
+        run = FixedRun(first, past.chain, values, chain_run(past.chain, first, values))
         slots, slice_slots = [], SLICE_SLOTS * self._stride
-        for slot, (value, chain) in enumerate(zip(values, chains, strict=True), first):
-            machine.changes = ()
-            delivery.deliver(slot, decode_value(value))
-            slots.append(AppliedSlot(slot, value, chain, machine.changes))
+        for slot, data, _ in replica.apply(run):
+            changes, machine.changes = machine.changes, ()  # not every slot reaches the machine
+            slots.append(AppliedSlot(slot, replica.value, len(data), replica.chain, changes))
             if slot % slice_slots == 0:
                 self._pace.rest()
-        formed = None if past.genesis == NOT_FORMED else past.genesis
-        genesis = genesis_of(values, formed)
-        eras = eras_after(past.eras, genesis, first, values)
-        last = past.slot + len(values)
-        sessions, state = delivery.sessions, machine.state
-        chain = chains[-1] if chains else past.chain
-        return Stored(last, chain, genesis or NOT_FORMED, sessions, state, eras), slots
+        return Stored.of(replica), slots
 
     def _save(self, past: Stored) -> None:
         """Write ``past`` to the file. If the disk refuses, a restart begins further back."""

@@ -37,7 +37,8 @@ from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.metadata.commands import LEVEL, Claim, Lease, Member, entry_of
 from trex_paxos.core.metadata.ring import EMPTY_RING
-from trex_paxos.core.metadata.state import MetadataState, ring_of, state_of
+from trex_paxos.core.metadata.state import MetadataMachine, MetadataState, ring_of, state_of
+from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import Sessions, decode_session, sessions_of
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
@@ -46,9 +47,7 @@ from trex_paxos.core.wire.messages import (
     Genesis,
     Kind,
     Seat,
-    Value,
-    decode_value,
-    value_kind,
+    encode_value,
 )
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT, SqlUnavailableError
 from trex_paxos.listeners.store.schema import (
@@ -169,6 +168,20 @@ class Stored(NamedTuple):
     sessions: Sessions
     metadata: MetadataState
     eras: Eras | None = None
+
+    @classmethod
+    def of(cls, replica: MachineReplica[MetadataMachine]) -> Stored:
+        """The current state of ``replica``."""
+        genesis, metadata = replica.genesis or NOT_FORMED, replica.machine.state
+        return cls(
+            replica.applied, replica.chain, genesis, replica.sessions, metadata, replica.eras
+        )
+
+    def replica(self) -> MachineReplica[MetadataMachine]:
+        """A new replica that continues from this state."""
+        replica = MachineReplica(MetadataMachine(self.metadata), self.chain)
+        replica.resume(self.slot, self.chain, self.genesis, self.sessions, self.eras)
+        return replica
 
 
 # --- the store ------------------------------------------------------------------------------
@@ -349,10 +362,9 @@ class Store:
         ring = self._ring
         genesis, eras = self._genesis, self._eras
         if last is not None:
-            values = [decode_value(slot.value) for slot in batch.slots]
             if self._filled is None and self.keeps_history:
-                statements.extend(logged(batch.slots, values))
-            names, session_statements = self._sessions_after(batch, values)
+                statements.extend(logged(batch.slots))
+            names, session_statements = self._sessions_after(batch)
             statements.extend(session_statements)
             changes = [change for slot in batch.slots for change in slot.changes]
             statements.extend(state_after(changes, batch.metadata.level))
@@ -360,13 +372,13 @@ class Store:
             ends = [*delta.removed, *(row.end for row in delta.put)]
             statements.extend(deletes(RING, ends))
             statements.extend(inserts(RING, map(ring_json, delta.put)))
-            for entry, value in zip(batch.slots, values, strict=True):
+            for entry in batch.slots:
+                value = entry.value
                 if value.kind not in (Kind.GENESIS, Kind.ERA):
                     continue
                 if genesis is None and value.kind == Kind.GENESIS:
                     statements.append(Statement(SET_GENESIS, (value.command,)))
-                genesis = genesis_of((entry.value,), genesis)
-                after = eras_after(eras, genesis, entry.slot, (entry.value,))
+                genesis, after = _voters_after(entry, genesis, eras)
                 if after is not None and after != eras:
                     statements.extend(self._voting(after))
                 eras = after
@@ -469,7 +481,7 @@ class Store:
             added.extend(slot for slot in self._recent if slot.slot > last)
             last = self._slot
         statements = list(_beginning(begin)) if begin > self._filled + 1 else []
-        statements.extend(logged(added, [decode_value(slot.value) for slot in added]))
+        statements.extend(logged(added))
         statements.extend(self._voted(past, slots))
         filled = last if last < self._slot else None
         statements.extend(
@@ -748,9 +760,9 @@ class Store:
         """``slots`` were stored, but not added to ``commits`` and ``history``."""
         recent = self._recent
         recent.extend(slots)
-        self._recent_bytes += sum(len(slot.value) for slot in slots)
+        self._recent_bytes += sum(slot.size_bytes for slot in slots)
         while len(recent) > RECENT_SLOTS_MAX or self._recent_bytes > RECENT_BYTES_MAX:
-            self._recent_bytes -= len(recent.popleft().value)
+            self._recent_bytes -= recent.popleft().size_bytes
 
     def _read_history(self) -> None:
         """Read what ``commits`` and ``history`` hold."""
@@ -778,9 +790,8 @@ class Store:
         it."""
         genesis, eras = past.genesis if past.genesis != NOT_FORMED else None, past.eras
         for entry in slots:
-            if value_kind(entry.value) in (Kind.GENESIS, Kind.ERA):
-                genesis = genesis_of((entry.value,), genesis)
-                eras = eras_after(eras, genesis, entry.slot, (entry.value,))
+            if entry.value.kind in (Kind.GENESIS, Kind.ERA):
+                genesis, eras = _voters_after(entry, genesis, eras)
                 for era in () if eras is None else (eras.now, eras.coming):
                     if era is not None and self._eras and era.first < self._eras.now.first:
                         yield from self._seated(era)
@@ -803,22 +814,22 @@ class Store:
             yield Statement(SET_FORMAT, (_format_of(metadata) + flag,))
 
     def _sessions_after(
-        self, batch: StoreBatch, values: Sequence[Value]
+        self, batch: StoreBatch
     ) -> tuple[frozenset[int] | set[int], list[Statement]]:
         """The names of the open sessions after a batch, and what to write of them."""
         opened = batch.sessions.open
         names = self._session_names
         touched: set[int] = set()
         expired: set[int] = set()
-        for slot, value in zip(batch.slots, values, strict=True):
-            match value.kind:
+        for slot in batch.slots:
+            match slot.value.kind:
                 case Kind.OPEN:
                     touched.add(slot.slot)
                 case Kind.COMMAND | Kind.SKIP | Kind.CLOSE:
-                    touched.add(value.session)
+                    touched.add(slot.value.session)
                 case _:
                     pass
-        if any(value.kind in (Kind.OPEN, Kind.CLOSE) for value in values):
+        if any(slot.value.kind in (Kind.OPEN, Kind.CLOSE) for slot in batch.slots):
             # Opening one session may expire another, which no value names.
             after = set(opened)
             expired = set(names) - after
@@ -903,6 +914,15 @@ class Store:
             with self._gate:
                 self._failed = True
             raise
+
+
+def _voters_after(
+    entry: AppliedSlot, genesis: Genesis | None, eras: Eras | None
+) -> tuple[Genesis | None, Eras | None]:
+    """Genesis and eras after ``entry``, one of the rare slots that name voters."""
+    values = (encode_value(entry.value),)
+    genesis = genesis_of(values, genesis)
+    return genesis, eras_after(eras, genesis, entry.slot, values)
 
 
 def _beginning(slot: int) -> Iterator[Statement]:

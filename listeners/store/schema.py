@@ -81,10 +81,12 @@ TIME_MS_MAX: Final = 253_402_300_799_999
 
 
 class AppliedSlot(msgspec.Struct, frozen=True, gc=False):
-    """One applied slot: its encoded value, the chain at it, and what it changed."""
+    """One applied slot: its decoded value, the size of the encoded value, the hash chain at the
+    slot, and the rows that it changed."""
 
     slot: int
-    value: bytes
+    value: Value
+    size_bytes: int
     chain: bytes
     changes: tuple[Change, ...] = ()
 
@@ -507,7 +509,8 @@ def describe_value(value: Value) -> tuple[str, str | None]:
     return kind, str(value.session) if value.kind in (Kind.CLOSE, Kind.SKIP) else None
 
 
-def _commit_json(slot: AppliedSlot, value: Value) -> bytes:
+def _commit_json(slot: AppliedSlot) -> bytes:
+    value = slot.value
     kind, key = describe_value(value)
     time_ms = min(value.time_ms, TIME_MS_MAX) if value.time_ms > 0 else None
     return _json.encode(
@@ -579,9 +582,9 @@ class _Edits:
         yield from inserts(table, (line for line in self._lines.values() if line is not None))
 
 
-def logged(slots: Sequence[AppliedSlot], values: Sequence[Value]) -> Iterator[Statement]:
-    """Add ``slots``, which hold ``values``, to ``commits`` and ``history``."""
-    yield from inserts(_COMMITS, map(_commit_json, slots, values))
+def logged(slots: Sequence[AppliedSlot]) -> Iterator[Statement]:
+    """Add ``slots`` to ``commits`` and ``history``."""
+    yield from inserts(_COMMITS, map(_commit_json, slots))
     yield from inserts(
         _HISTORY, (_history_json(slot.slot, change) for slot in slots for change in slot.changes)
     )

@@ -29,7 +29,7 @@ BATCH_SLOTS_MAX: Final = 2048
 BATCH_BYTES_MAX: Final = 8 << 20
 """A batch is closed when its values reach this many bytes (one larger value may stand alone)."""
 PENDING_SLOTS_MAX: Final = 16 * BATCH_SLOTS_MAX
-"""Above this many slots not yet stored, :meth:`StoreWriter.room` waits. They are also what may
+"""Above this many slots not yet stored, :meth:`StoreWriter.wait_for_capacity` waits. They are also what may
 happen while the disk is full and still be in ``history`` afterwards."""
 PENDING_BYTES_MAX: Final = 4 * BATCH_BYTES_MAX
 """As PENDING_SLOTS_MAX, in bytes of values."""
@@ -65,7 +65,7 @@ class StoreWriter:
     """Stores what a listener has applied, behind it: one transaction at a time in one thread, each
     taking all that gathered during the last, so batches grow with the backlog.
 
-    :meth:`add` never waits; the listener awaits :meth:`room` before it applies more. While the disk
+    :meth:`add` never waits; the listener awaits :meth:`wait_for_capacity` before it applies more. While the disk
     refuses, the backlog grows up to its limit; then the listener gives its whole state in place of
     it. When :meth:`run` ends with an error, so does every wait.
     """
@@ -172,7 +172,7 @@ class StoreWriter:
             self._thread.close()
             self._tell()
 
-    async def room(self) -> bool:
+    async def wait_for_capacity(self) -> bool:
         """Wait until the backlog is below PENDING_SLOTS_MAX and PENDING_BYTES_MAX. False if the
         store can only go on from the whole state: then call :meth:`reset`.
         Raises :class:`StoreError` if the store failed."""
@@ -285,7 +285,7 @@ class StoreWriter:
         self._took()
 
     async def _store_older(self, older: _Older) -> None:
-        size_bytes = 3 * sum(len(slot.value) for slot in older.slots)
+        size_bytes = 3 * sum(slot.size_bytes for slot in older.slots)
         self._fits = await self._thread.run(self._in_thread, older.store, ROOM_BYTES + size_bytes)
         self._older = None
         self._took()
@@ -360,4 +360,4 @@ class StoreWriter:
 
 
 def _value_bytes(batch: StoreBatch) -> int:
-    return sum(len(slot.value) for slot in batch.slots)
+    return sum(slot.size_bytes for slot in batch.slots)

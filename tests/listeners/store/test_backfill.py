@@ -99,7 +99,7 @@ class Log:
             return answer
         if first >= self.retained_from or not self.snapshots:
             last = min(len(self.slots), first + self.entries_max - 1)
-            values = tuple(slot.value for slot in self.slots[first - 1 : last])
+            values = tuple(encode_value(slot.value) for slot in self.slots[first - 1 : last])
             end = last if values else len(self.slots)
             chain = self.chain(first - 1 if values else end)
             return CatchupEntries(first, chain, values, self.tip(end), self.tip(len(self.slots)))
@@ -445,8 +445,10 @@ def test_a_store_that_was_left_half_filled_is_filled_on(tmp_path):
     path.write_bytes(gzip.decompress(HALF_FILLED.read_bytes()))
     store = open_store(tmp_path, fills=True)
     assert (store.slot, store.filled, store.history_from_slot) == (100, 40, 1)
-    nothing = encode_value(Value(Kind.NOOP, NO_BALLOT))
-    rest = [AppliedSlot(slot, nothing, bytes(32)) for slot in range(3, 101)]
+    nothing = Value(Kind.NOOP, NO_BALLOT)
+    rest = [
+        AppliedSlot(slot, nothing, len(encode_value(nothing)), bytes(32)) for slot in range(3, 101)
+    ]
     assert store.fill(1, Log().states[2], rest)
     assert store.filled is None
     assert [row[0] for row in content(store)["main.commits"]] == list(range(1, 101))

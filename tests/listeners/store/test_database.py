@@ -32,7 +32,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.state import ring_of, state_chunks
 from trex_paxos.core.sessions import NO_SESSIONS
-from trex_paxos.core.wire.messages import Kind, Value, decode_value
+from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners.sql.queries import SqlUnavailableError
 from trex_paxos.listeners.store.database import (
     FORMAT_MAX,
@@ -121,7 +121,7 @@ def test_any_batches_of_anything_are_stored_exactly(path, seed):
         slots += batch
     commits = rows(store, "SELECT slot, chain, bytes, voter, ballot FROM commits ORDER BY slot")
     assert commits == [
-        (slot.slot, slot.chain, len(decode_value(slot.value).command), 2, "0.7.2") for slot in slots
+        (slot.slot, slot.chain, len(slot.value.command), 2, "0.7.2") for slot in slots
     ]
     history = rows(store, "SELECT slot, kind, key, old, new FROM history ORDER BY slot")
     expected = [(slot.slot, change) for slot in slots for change in slot.changes]
@@ -525,7 +525,7 @@ async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monke
             for _ in range(100):
                 writer.add(feed.batch([feed.some(), feed.some()]))
                 await anyio.lowlevel.checkpoint()
-            assert await writer.room()
+            assert await writer.wait_for_capacity()
             assert (writer.stored, writer.backlog_slots) == (0, feed.slot)
         await stored_again(writer, feed.slot)
         assert (writer.refusal, writer.backlog_slots) == (None, 0)
@@ -553,7 +553,7 @@ async def test_a_backlog_over_its_limit_becomes_one_snapshot(path, monkeypatch):
                 await writer._moved.wait()
             for _ in range(200):
                 writer.add(feed.batch([feed.some()]))
-                if not await writer.room():
+                if not await writer.wait_for_capacity():
                     writer.reset(
                         Stored(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata)
                     )
@@ -579,9 +579,9 @@ async def test_a_disk_that_never_answers_does_not_hold_up_the_listener(path, mon
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
         writer.add(feed.batch(feed.start()))
-        assert not await writer.room()
+        assert not await writer.wait_for_capacity()
         writer.reset(Stored(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata))
-        assert await writer.room()
+        assert await writer.wait_for_capacity()
         writer.add(feed.batch([feed.noop()]))
         answers.set()
         await stored_again(writer, feed.slot)
@@ -868,11 +868,11 @@ async def test_a_listener_far_ahead_of_its_store_is_told_to_wait(path, monkeypat
     writer = StoreWriter(store)
     writer.add(feed.batch([*feed.start(), *(feed.noop() for _ in range(10))]))
     with pytest.raises(TimeoutError), anyio.fail_after(0):
-        await writer.room()
+        await writer.wait_for_capacity()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
         with anyio.fail_after(90):
-            await writer.room()
+            await writer.wait_for_capacity()
         assert writer.stored == feed.slot
         tasks.cancel_scope.cancel()
 

@@ -1,0 +1,63 @@
+"""The storage of a listener: its store, and the writer, queries and backfill that use it.
+
+Importing this module imports DuckDB. A listener without a directory never imports it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.replica import MachineReplica
+from trex_paxos.listeners.sql.queries import Queries
+from trex_paxos.listeners.store.backfill import Backfill
+from trex_paxos.listeners.store.database import Store, StoreBatch, Stored
+from trex_paxos.listeners.store.schema import AppliedSlot
+from trex_paxos.listeners.store.writer import StoreWriter
+
+
+class Storage:
+    """An open store with its writer and its queries. It collects the slots that the listener
+    applies in one turn, and passes them to the writer as one batch.
+
+    ``tip`` returns the newest slot that is known to be fixed.
+    """
+
+    def __init__(self, store: Store, tip: Callable[[], int]) -> None:
+        self.store: Final = store
+        self.writer: Final = StoreWriter(store)
+        self.queries: Final = Queries(store.connect, tip=tip)
+        self.backfill: Backfill | None = None
+        """Adds the history of skipped slots; None if this listener does not backfill."""
+        self._tip: Final = tip
+        self._slots: list[AppliedSlot] = []
+        store.relieve = self.queries.relieve
+
+    @property
+    def may_skip(self) -> bool:
+        """Whether slots can be skipped without losing history that the user wants."""
+        return self.backfill is not None or not self.store.keeps_history
+
+    def add(
+        self, replica: MachineReplica[MetadataMachine], size_bytes: int, changes: tuple[Change, ...]
+    ) -> None:
+        """Collect the slot that ``replica`` has just applied. ``size_bytes`` is the size of its
+        encoded value."""
+        self._slots.append(
+            AppliedSlot(replica.applied, replica.value, size_bytes, replica.chain, changes)
+        )
+
+    def flush(self, replica: MachineReplica[MetadataMachine], tip: int) -> None:
+        """Pass the collected slots to the writer. Without any, pass on ``tip`` if it is newer than
+        the listener's."""
+        if self._slots or tip > self._tip():
+            slots, self._slots = tuple(self._slots), []
+            metadata = replica.machine.state
+            self.writer.add(StoreBatch(slots, replica.sessions, metadata, replica.applied, tip))
+
+    def reset(self, replica: MachineReplica[MetadataMachine]) -> None:
+        """Have the writer replace the content of the store with the whole state of ``replica``."""
+        self._slots = []
+        self.writer.reset(Stored.of(replica), self._tip())

@@ -1,0 +1,178 @@
+"""Applying the log to any machine: results, voters, snapshots and failures of a user's machine."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from trex_paxos.core.eras import ERA_SLOTS, eras_after, first_eras
+from trex_paxos.core.machine import QueryFailed, TooOld
+from trex_paxos.core.metadata.commands import ConfigPut, encode_command
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.replica import MachineReplica
+from trex_paxos.core.sessions import NO_SESSIONS, Delivered
+from trex_paxos.core.snapshot import NOT_FORMED, decode_snapshot
+from trex_paxos.core.wire.messages import (
+    Ballot,
+    EraChange,
+    Genesis,
+    Kind,
+    OutcomeStatus,
+    Seat,
+    Value,
+    encode_value,
+)
+
+START = chain_start(bytes(range(16)))
+BALLOT = Ballot(0, 1, 1)
+GENESIS = Genesis((1, 2, 3), (7, 8, 9))
+FIRST = Value(Kind.GENESIS, BALLOT, sequence=2, command=msgspec.msgpack.encode(GENESIS))
+CHANGE = Value(Kind.ERA, BALLOT, command=msgspec.msgpack.encode(EraChange(0, (Seat(4, 10),))))
+OPEN = Value(Kind.OPEN, BALLOT, command=b"ann")
+NOOP = Value(Kind.NOOP, BALLOT)
+
+
+class Adder:
+    """Adds numbers. It changes its state before it fails."""
+
+    total = 0
+
+    def apply(self, _slot, command):
+        if command == b"newer":
+            raise TooOld("a newer command")
+        self.total += 1
+        if command == b"array":
+            return bytearray(b"1")
+        self.total += int(command) - 1
+        return b"%d" % self.total
+
+    def query(self, query):
+        return {b"total": bytearray(b"%d" % self.total), b"text": "text"}[query]
+
+    def snapshot(self):
+        return [b"%d" % self.total]
+
+    def restore(self, data):
+        self.total = int(data)
+
+
+class LeveledAdder(Adder):
+    level = level_known = 1
+
+    def level_command(self, _level):
+        return b"newer"
+
+
+def command(sequence, data, session=2):
+    return Value(Kind.COMMAND, BALLOT, 0, session, sequence, 1, data)
+
+
+def run_of(replica, *values, first=None):
+    encoded = tuple(map(encode_value, values))
+    first = first or replica.applied + 1
+    return FixedRun(first, replica.chain, encoded, chain_run(replica.chain, first, encoded))
+
+
+def outcomes(replica, *values):
+    return [delivered for _, _, delivered in replica.apply(run_of(replica, *values))]
+
+
+def snapshot_of(replica):
+    return b"".join(replica.capture().encode())
+
+
+def test_each_slot_is_yielded_when_the_replica_is_exactly_at_it():
+    replica = MachineReplica(Adder(), START)
+    values = (FIRST, OPEN, command(1, b"40"), command(2, b"2"))
+    run = run_of(replica, *values)
+    seen = [
+        (slot, data, replica.applied, replica.chain, replica.value, replica.machine.total)
+        for slot, data, _ in replica.apply(run)
+    ]
+    slots = (1, 2, 3, 4)
+    totals = (0, 0, 40, 42)
+    assert seen == list(zip(slots, run.values, slots, run.chains, values, totals, strict=True))
+    assert (replica.genesis, replica.eras, replica.level_first) == (GENESIS, first_eras(GENESIS), 2)
+    assert replica.query(b"total") == b"42"
+    assert type(replica.query(b"total")) is bytes
+    assert not replica.why_not_owner(2, b"ann")
+    assert replica.why_not_owner(2, b"bob")
+
+
+@pytest.mark.parametrize("first", [1, 3])
+def test_a_gap_or_a_repeated_slot_is_refused(first):
+    replica = MachineReplica(Adder(), START)
+    outcomes(replica, FIRST)
+    with pytest.raises(AssertionError, match="without a gap"):
+        next(replica.apply(run_of(replica, NOOP, first=first)))
+
+
+def test_the_voters_change_at_the_first_slot_of_their_era():
+    replica = MachineReplica(Adder(), START)
+    run = run_of(replica, FIRST, CHANGE, *[NOOP] * ERA_SLOTS)
+    voters = [replica.eras.now.voters for _ in replica.apply(run)]
+    assert voters == [(1, 2, 3)] * ERA_SLOTS + [(4,)] * 2
+    assert replica.eras == eras_after(None, GENESIS, 1, run.values)
+
+
+@pytest.mark.parametrize(
+    ("machine", "data"), [(Adder, b"5"), (MetadataMachine, encode_command(ConfigPut("k", "v")))]
+)
+def test_a_restored_replica_continues_like_the_original(machine, data):
+    one, other = MachineReplica(machine(), START), MachineReplica(machine(), START)
+    first = outcomes(one, FIRST, OPEN, command(1, data), CHANGE)[2]
+    other.restore(decode_snapshot(snapshot_of(one)))
+    assert (other.applied, other.chain, other.genesis) == (4, one.chain, GENESIS)
+    assert other.eras == one.eras
+    assert snapshot_of(other) == snapshot_of(one)
+    more = (command(1, data), command(2, data))
+    again, second = outcomes(other, *more)
+    assert again == first, "a repeated command gets its first result"
+    assert outcomes(one, *more) == [again, second]
+    assert snapshot_of(other) == snapshot_of(one)
+
+
+def test_a_replica_resumed_before_genesis_learns_it_from_the_log():
+    machine = Adder()
+    machine.total = 40
+    replica = MachineReplica(machine, START)
+    replica.resume(9, bytes(32), NOT_FORMED, NO_SESSIONS, None)
+    assert replica.capture().genesis == NOT_FORMED
+    outcomes(replica, NOOP)
+    assert (replica.genesis, replica.eras) == (None, None)
+    outcomes(replica, FIRST, OPEN, command(1, b"x", 12), command(2, b"2", 12))
+    assert (replica.genesis, replica.applied, machine.total) == (GENESIS, 14, 42)
+
+
+def test_failures_of_a_users_machine_are_undone_and_reported():
+    errors = []
+    replica = MachineReplica(
+        Adder(), START, lambda method, slot, error: errors.append((method, slot, type(error)))
+    )
+    assert outcomes(replica, FIRST, OPEN, command(1, b"x"), command(2, b"array"))[2:] == [
+        Delivered(3, OutcomeStatus.FAILED, b"ValueError"),
+        Delivered(4, OutcomeStatus.FAILED, b"TypeError"),
+    ]
+    assert replica.machine.total == 0
+    with pytest.raises(QueryFailed, match="TypeError"):
+        replica.query(b"text")
+    assert errors == [("apply", 3, ValueError), ("apply", 4, TypeError), ("query", 0, TypeError)]
+
+
+def test_a_clients_command_of_a_newer_level_fails():
+    replica = MachineReplica(LeveledAdder(), START)
+    failed = outcomes(replica, FIRST, OPEN, command(1, b"newer"))[2]
+    assert failed == Delivered(3, OutcomeStatus.FAILED, b"LevelNotReached")
+
+
+@pytest.mark.parametrize(
+    ("machine", "value"),
+    [(LeveledAdder, Value(Kind.ENGINE, BALLOT, command=b"newer")), (Adder, command(2, b"newer"))],
+)
+def test_too_old_stops_the_replica_before_that_slot(machine, value):
+    replica = MachineReplica(machine(), START)
+    run = run_of(replica, FIRST, OPEN, command(1, b"7"), value, NOOP)
+    with pytest.raises(TooOld):
+        list(replica.apply(run))
+    assert (replica.applied, replica.chain, replica.machine.total) == (3, run.chains[2], 7)

@@ -1,0 +1,221 @@
+"""Applying the log: client sessions and a state machine, advanced one fixed slot at a time.
+
+Voters, listeners and the backfill of a listener's history all apply the log with
+:class:`MachineReplica`. So they have the same state at the same slot, for any :class:`Machine`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count
+from typing import Final, Generic, Protocol, TypeAlias, TypeVar, runtime_checkable
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun, genesis_of
+from trex_paxos.core.eras import eras_after
+from trex_paxos.core.machine import GuardedMachine, Machine, TooOld
+from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
+from trex_paxos.core.sessions_fastpath import Delivery
+from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, encode_snapshot
+from trex_paxos.core.wire.messages import NO_BALLOT, Eras, Genesis, Kind, Value, decode_values
+
+OnError: TypeAlias = Callable[[str, int, Exception], None]
+"""Callback for an exception of a user's machine. Its arguments are the method ("apply" or "query"),
+the slot (0 for a query) and the exception. It must not raise."""
+
+_M = TypeVar("_M", bound=Machine)
+
+
+@runtime_checkable
+class Leveled(Protocol):
+    """The additional methods of a ``Machine`` that has feature levels, that is, commands which only
+    newer programs know. The voters raise the level once all of them know it."""
+
+    @property
+    def level_known(self) -> int:
+        """The highest level that this program knows."""
+
+    @property
+    def level(self) -> int:
+        """The level that the state has reached, 1 at first. It is a part of the state."""
+
+    def level_command(self, level: int) -> bytes:
+        """The command that raises the state to ``level``, and does nothing if it is there already.
+        A program that does not know ``level`` must raise ``TooOld`` when it applies it."""
+
+
+class LevelNotReached(Exception):  # noqa: N818 - its name is what the client gets
+    """A client's command needs a higher feature level than the cluster has."""
+
+
+class _UserMachine:
+    """A wrapper around a user's machine that checks result types and reports exceptions to
+    ``on_error``. The client only gets the name of the exception's class.
+
+    If the machine has feature levels, only the leader's own command may stop a replica with
+    ``TooOld``: the leader proposes it once all replicas know the level. Otherwise any client could
+    stop every voter permanently.
+    """
+
+    def __init__(
+        self, machine: Machine, is_client_command: Callable[[], bool], on_error: OnError
+    ) -> None:
+        self._machine = machine
+        self._has_levels = isinstance(machine, Leveled)
+        self._is_client_command = is_client_command
+        self._on_error = on_error
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        try:
+            return self._checked_apply(slot, command)
+        except Exception as error:
+            self._on_error("apply", slot, error)
+            raise
+
+    def query(self, query: bytes) -> bytes:
+        try:
+            return self._checked_query(query)
+        except Exception as error:
+            self._on_error("query", 0, error)
+            raise
+
+    def snapshot(self) -> Iterable[bytes]:
+        return self._machine.snapshot()
+
+    def restore(self, data: bytes) -> None:
+        self._machine.restore(data)
+
+    def _checked_apply(self, slot: int, command: bytes) -> bytes:
+        try:
+            result: object = self._machine.apply(slot, command)
+        except TooOld as error:
+            if self._has_levels and self._is_client_command():
+                raise LevelNotReached(str(error)) from error
+            raise
+        if not isinstance(result, bytes):  # the guard makes the same result of it: TypeError
+            raise TypeError(f"apply must return bytes, not {type(result).__name__}")
+        return result
+
+    def _checked_query(self, query: bytes) -> bytes:
+        result: object = self._machine.query(query)
+        if not isinstance(result, bytes | bytearray | memoryview):
+            raise TypeError(f"query must return bytes, not {type(result).__name__}")
+        return bytes(result)
+
+
+class Capture(msgspec.Struct, frozen=True):
+    """The state at ``slot``, captured for a snapshot. Another thread may encode it later."""
+
+    slot: int
+    chain: bytes
+    genesis: Genesis
+    sessions: Sessions
+    machine: Iterable[bytes]
+    eras: Eras | None
+
+    def encode(self) -> Iterator[bytes]:
+        """The bytes of the snapshot, in pieces. This is slow: a voter does it in another thread."""
+        return encode_snapshot(
+            self.slot, self.chain, self.genesis, self.sessions, self.machine, self.eras
+        )
+
+
+class MachineReplica(Generic[_M]):
+    """One copy of the replicated state: ``machine``, the sessions and the set of voters.
+
+    It starts before slot 1, where the hash chain is ``chain``. Call :meth:`restore` or
+    :meth:`resume` to start later, then :meth:`apply` for each fixed run. Only one thread may use it
+    at a time, even for reading: sessions and machine may hold working copies.
+    """
+
+    def __init__(self, machine: _M, chain: bytes, on_error: OnError = lambda *_: None) -> None:
+        self.machine: Final = machine
+        if isinstance(machine, MetadataMachine):  # it raises nothing but TooOld
+            self._guard = GuardedMachine(machine, total=True)
+        else:
+            self._guard = GuardedMachine(_UserMachine(machine, self._is_client_command, on_error))
+        self.sessions = NO_SESSIONS
+        self.applied = 0
+        """The newest slot that is applied."""
+        self.chain = chain
+        """The hash chain at that slot."""
+        self.value = Value(Kind.NOOP, NO_BALLOT)
+        """The decoded value of the slot that :meth:`apply` is applying or has just yielded."""
+        self.genesis: Genesis | None = None
+        """The voters that formed the cluster; None before its first slot."""
+        self.eras: Eras | None = None
+        """The voters of the next slots; None before the cluster's first slot."""
+        self.level_first = 0
+        """The feature level that the cluster starts with, from its first slot. It stays 0 (unknown)
+        after a start from a snapshot: by then the cluster has reached that level."""
+
+    @property
+    def sessions(self) -> Sessions:
+        """The current sessions, as an immutable value. Avoid reading this after every slot: it ends
+        the working copies of ``sessions_fastpath``."""
+        return self._delivery.sessions
+
+    @sessions.setter
+    def sessions(self, sessions: Sessions) -> None:
+        self._delivery = Delivery(sessions, self._guard.apply)
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Replace the whole state with that of ``snapshot``."""
+        self._guard.restore(snapshot.machine)
+        self.resume(
+            snapshot.slot, snapshot.chain, snapshot.genesis, snapshot.sessions, snapshot.eras
+        )
+
+    def resume(
+        self, slot: int, chain: bytes, genesis: Genesis, sessions: Sessions, eras: Eras | None
+    ) -> None:
+        """Continue after ``slot``. Like :meth:`restore`, for a replica that was created with a
+        machine that has the state of that slot already. ``genesis`` may be NOT_FORMED."""
+        self.applied, self.chain = slot, chain
+        self.genesis = None if genesis == NOT_FORMED else genesis
+        self.sessions = sessions
+        self.eras = eras
+
+    def apply(self, run: FixedRun) -> Iterator[tuple[int, bytes, Delivered | None]]:
+        """Apply the slots of ``run`` in order. After each one, yield the slot, its encoded value
+        and the outcome for the client, if there is one. :attr:`value` is the decoded value.
+
+        Raises ``TooOld`` if this program must be upgraded. The earlier slots stay applied.
+        """
+        assert run.first == self.applied + 1, "slots are applied in order, without a gap"
+        deliver = self._delivery.deliver
+        slots = zip(count(run.first), run.values, decode_values(run.values), run.chains)
+        for slot, value, decoded, chain in slots:
+            self.value = decoded
+            delivered = deliver(slot, decoded)
+            self.applied, self.chain = slot, chain
+            if self.eras is None or self.eras.coming is not None or decoded.kind == Kind.ERA:
+                if self.genesis is None and decoded.kind == Kind.GENESIS:
+                    self.level_first = decoded.sequence
+                self.genesis = genesis_of((value,), self.genesis)
+                self.eras = eras_after(self.eras, self.genesis, slot, (value,))
+            yield slot, value, delivered
+
+    def capture(self) -> Capture:
+        """Capture the current state for a snapshot."""
+        return Capture(
+            self.applied,
+            self.chain,
+            self.genesis or NOT_FORMED,
+            self.sessions,
+            self._guard.snapshot(),
+            self.eras,
+        )
+
+    def query(self, query: bytes) -> bytes:
+        """Run a query on the machine. Raises ``QueryFailed``."""
+        return self._guard.query(query)
+
+    def why_not_owner(self, session: int, owner: bytes) -> str:
+        """The reason why ``owner`` may not use ``session``; "" if it may."""
+        return self._delivery.why_not_owner(session, owner)
+
+    def _is_client_command(self) -> bool:
+        return self.value.kind == Kind.COMMAND
