@@ -655,7 +655,8 @@ async def open_listener_replica(
     workers = Workers("trex-listener")
     try:
         if directory is not None:
-            from trex_paxos.listeners.store.database import Store, StoreError
+            from trex_paxos.listeners.store.database import Store
+            from trex_paxos.listeners.store.file import StoreError
 
             for each in (directory, *directory.parents):
                 if each.is_file():

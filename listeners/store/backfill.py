@@ -32,7 +32,7 @@ from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot,
 from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.network import Archives, Newest
-from trex_paxos.listeners.store.database import Stored
+from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
 from trex_paxos.runtime.aio.thread_pool import Workers

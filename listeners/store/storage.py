@@ -13,7 +13,8 @@ from trex_paxos.core.metadata.state import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.listeners.sql.queries import Queries
 from trex_paxos.listeners.store.backfill import Backfill
-from trex_paxos.listeners.store.database import Store, StoreBatch, Stored
+from trex_paxos.listeners.store.database import Store, StoreBatch
+from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
 

@@ -12,14 +12,9 @@ from typing import Final, NamedTuple, TypeVar
 
 import anyio
 
-from trex_paxos.listeners.store.database import (
-    Store,
-    StoreBatch,
-    Stored,
-    StoreDiskError,
-    StoreError,
-    StoreMovedError,
-)
+from trex_paxos.listeners.store.database import Store, StoreBatch
+from trex_paxos.listeners.store.file import StoreDiskError, StoreError, StoreMovedError
+from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event

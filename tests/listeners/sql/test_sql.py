@@ -456,7 +456,7 @@ async def test_a_store_that_lacks_memory_interrupts_queries_and_goes_on(store, m
     for n in range(3):
         feed.command(MemberJoin(f"m{n}", attributes={"n": str(n)}))
     feed.command(ConfigPut("k", "v"))
-    inner = store._transact
+    inner = store._file.transact
     attempts = []
 
     def transact(statements):
@@ -466,7 +466,7 @@ async def test_a_store_that_lacks_memory_interrupts_queries_and_goes_on(store, m
             raise MemoryError
         inner(statements)
 
-    monkeypatch.setattr(store, "_transact", transact)
+    monkeypatch.setattr(store._file, "transact", transact)
 
     async def endless():
         with pytest.raises(SqlMemoryError, match="the store needed its memory"):

@@ -30,7 +30,8 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
 from trex_paxos.listeners.store import backfill
 from trex_paxos.listeners.store.backfill import HISTORY_FILE, Backfill
-from trex_paxos.listeners.store.database import Store, StoreBatch, Stored
+from trex_paxos.listeners.store.database import Store, StoreBatch
+from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.writer import StoreWriter
 
@@ -391,13 +392,13 @@ def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, m
     log = Log()
     store = open_store(tmp_path, fills=True)
     log.more(98)
-    seen, rows = [], store._rows
+    seen, rows = [], store._file.rows
 
     def looked_at(sql):
         seen.append((store.slot, store.filled))
         return rows(sql)
 
-    monkeypatch.setattr(store, "_rows", looked_at)
+    monkeypatch.setattr(store._file, "rows", looked_at)
     store.reset(*log.states[100])
     assert store.fill(1, Stored(0, log.chain(0), NOT_FORMED, NO_SESSIONS, EMPTY), log.slots[:50])
     assert (100, 0) in seen and (100, None) not in seen

@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 import trex_paxos.listeners.store.database
+import trex_paxos.listeners.store.file
 import trex_paxos.listeners.store.schema
 import trex_paxos.listeners.store.writer
 from tests.conftest import ROOT
@@ -34,15 +35,9 @@ from trex_paxos.core.metadata.state import ring_of, state_chunks
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners.sql.queries import SqlUnavailableError
-from trex_paxos.listeners.store.database import (
-    FORMAT_MAX,
-    Store,
-    StoreBatch,
-    Stored,
-    StoreDiskError,
-    StoreError,
-    StoreMovedError,
-)
+from trex_paxos.listeners.store.database import Store, StoreBatch
+from trex_paxos.listeners.store.file import FORMAT_MAX, StoreDiskError, StoreError, StoreMovedError
+from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.writer import StoreWriter
 
 open_store = partial(Store.open, cluster_id=CLUSTER_ID, name="one")
@@ -281,19 +276,19 @@ def test_a_failed_transaction_leaves_all_as_it_was(path, monkeypatch):
 
 def test_no_query_takes_the_memory_again_while_a_transaction_is_repeated(path, monkeypatch):
     feed, store = Feed(), open_store(path)
-    inner, began = store._transact, []
+    inner, began = store._file.transact, []
 
     def transact(statements):
         """A query that waited begins as soon as it may, and takes all memory."""
         with suppress(MemoryError), store.connect():
             began.append(store.slot)
-            store._failed = True
-        if store._failed:
+            store._file._failed = True
+        if store._file._failed:
             raise duckdb.OutOfMemoryException("no")
         inner(statements)
 
     with closing(store):
-        monkeypatch.setattr(store, "_transact", transact)
+        monkeypatch.setattr(store._file, "transact", transact)
         store.write(feed.batch(feed.start()))
         assert (store.slot, began) == (2, [0])
         with store.connect() as connection:
@@ -310,14 +305,14 @@ def test_a_transaction_that_lacks_memory_is_tried_again_after_relief(path, monke
     ]
     relieved = []
     store.relieve = lambda: relieved.append(store.slot)
-    inner = store._transact
+    inner = store._file.transact
 
     def transact(statements):
         if failures:
             raise failures.pop()
         inner(statements)
 
-    monkeypatch.setattr(store, "_transact", transact)
+    monkeypatch.setattr(store._file, "transact", transact)
     store.write(feed.batch(feed.start()))
     assert (store.slot, relieved) == (2, [0, 0, 0])
     failures[:] = [duckdb.TransactionException(commit.format("failed to allocate data"))]
@@ -331,16 +326,16 @@ def test_a_transaction_that_lacks_memory_is_tried_again_after_relief(path, monke
 
 def test_a_commit_that_failed_but_is_in_the_file_is_not_written_twice(path, monkeypatch):
     feed, store = Feed(), open_store(path)
-    inner = store._transact
+    inner = store._file.transact
     failures = [duckdb.OutOfMemoryException("after the commit")]
 
     def transact(statements):
         inner(statements)
         if failures:
-            store._failed = True
+            store._file._failed = True
             raise failures.pop()
 
-    monkeypatch.setattr(store, "_transact", transact)
+    monkeypatch.setattr(store._file, "transact", transact)
     store.write(feed.batch(feed.start()))
     assert store.slot == 2
     assert rows(store, "SELECT slot FROM commits ORDER BY slot") == [(1,), (2,)]
@@ -353,26 +348,26 @@ def test_what_a_failed_transaction_left_in_memory_is_not_believed(path, monkeypa
     them."""
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
-    root, inner = store._root, store._transact
+    root, inner = store._file._root, store._file.transact
     failures = [duckdb.OutOfMemoryException("and no rollback")]
 
     def transact(statements):
         if failures:
-            store._failed = True
+            store._file._failed = True
             raise failures.pop()
         inner(statements)
 
     batch = feed.batch([feed.noop()])
     with store.connect() as held:
-        monkeypatch.setattr(store, "_transact", transact)
-        monkeypatch.setattr(trex_paxos.listeners.store.database, "LET_GO_S", 0.01)
+        monkeypatch.setattr(store._file, "transact", transact)
+        monkeypatch.setattr(trex_paxos.listeners.store.file, "LET_GO_S", 0.01)
         monkeypatch.setattr(trex_paxos.listeners.store.database, "MEMORY_ATTEMPTS", 2)
         with pytest.raises(StoreError, match="DuckDB ran out of memory 2 times"):
             store.write(batch)  # while somebody holds on to what is not true
-        assert store._root is root
+        assert store._file._root is root
         held.execute("SELECT 1")
     store.write(batch)
-    assert store._root is not root
+    assert store._file._root is not root
     assert_holds(store, feed)
 
 
@@ -427,18 +422,18 @@ def test_a_full_disk_refuses_a_batch_and_takes_it_later(path):
 
 def without_a_checkpoint(store, monkeypatch):
     """The next commit of ``store`` is in the file, but its checkpoint finds no room."""
-    inner = store._transact
+    inner = store._file.transact
 
     def transact(statements):
         inner(statements)
-        store._failed = True
+        store._file._failed = True
         monkeypatch.undo()
         raise duckdb.TransactionException(
             'Failed to commit: Checkpoint failed for database "store". The database has been'
             ' invalidated. Original error: Could not write file "x": No space left on device'
         )
 
-    monkeypatch.setattr(store, "_transact", transact)
+    monkeypatch.setattr(store._file, "transact", transact)
 
 
 def test_a_commit_whose_checkpoint_found_no_room_is_stored_and_reported(path, monkeypatch):
@@ -625,7 +620,7 @@ def test_a_store_of_a_newer_duckdb_is_not_called_damaged(path, monkeypatch):
             " DuckDB.\n\nNewer DuckDB version might introduce backward incompatible changes"
         )
 
-    monkeypatch.setattr(trex_paxos.listeners.store.database, "_attached", attached)
+    monkeypatch.setattr(trex_paxos.listeners.store.file, "_attached", attached)
     with pytest.raises(StoreError, match=r"written by a newer DuckDB than .* move this file away"):
         open_store(path)
 

@@ -5,6 +5,7 @@ from tests.mutants.tree import one
 
 BACKFILL = "listeners/store/backfill.py"
 DATABASE = "listeners/store/database.py"
+FILE = "listeners/store/file.py"
 SCHEMA = "listeners/store/schema.py"
 WRITER = "listeners/store/writer.py"
 
@@ -28,7 +29,7 @@ MUTANTS = (
     one(
         "rows-and-cursor-apart",
         "rows and the stored slot are one transaction",
-        DATABASE,
+        FILE,
         "                self._writer.execute(statement.sql, statement.parameters)\n",
         "                self._writer.execute(statement.sql, statement.parameters)\n                self._writer.commit()\n                self._writer.begin()\n",
         "listeners/store/test_database.py::test_a_failed_transaction_leaves_all_as_it_was",
@@ -38,7 +39,7 @@ MUTANTS = (
         "after a failed transaction the file is believed, not the memory",
         DATABASE,
         "                        self._open()\n                        self._loaded = None\n",
-        "                        self._failed = False\n",
+        "                        self._file._failed = False\n",
         "listeners/store/test_database.py::test_what_a_failed_transaction_left_in_memory_is_not_believed",
     ),
     one(
@@ -77,7 +78,7 @@ MUTANTS = (
     one(
         "store-of-another-cluster",
         "a store of another cluster is refused",
-        DATABASE,
+        FILE,
         "        if row[1] != cluster_id:\n",
         "        if not row[1]:\n",
         "listeners/store/test_database.py::test_a_store_of_another_cluster_or_listener_or_a_newer_format_is_refused",

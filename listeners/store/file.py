@@ -1,0 +1,442 @@
+"""The DuckDB file of a store: creating and opening it, its formats, and its errors.
+
+This is the only module that imports ``duckdb``, apart from ``sql.queries``, which only reads.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import duckdb
+
+from trex_paxos.core.metadata.commands import LEVEL
+from trex_paxos.core.metadata.ring import EMPTY_RING
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.wire.messages import Eras
+from trex_paxos.listeners.sql.queries import FILLING_FORMAT, SqlUnavailableError
+from trex_paxos.listeners.store.schema import (
+    ADD_VOTERS,
+    CREATE,
+    LEVEL_STEPS,
+    LOG_TABLES,
+    MACROS,
+    RING,
+    STATE_TABLES,
+    VOTERS,
+    LevelStep,
+    Statement,
+    ring_json,
+)
+
+FIRST_FORMAT: Final = 1
+"""A file says so while the first release can go on with it: at feature level 1, until other voters
+vote than at the beginning. One that was made by it lacks ``voters``, and gets that table."""
+FORMAT: Final = 2
+"""Version of the tables. The number in the file also says the feature level of the state: it is
+FORMAT at level 1, and one more for each level above. So a program refuses the file of a level that
+it does not know."""
+FORMAT_MAX: Final = FORMAT + LEVEL - 1
+"""A file with a higher number is refused, but for FILLING_FORMAT: it is added while ``commits`` and
+``history`` lack slots that are to be filled in, for only a program that does so may go on."""
+STORAGE_VERSION: Final = "v1.5.0"
+"""The file format: the newest that every DuckDB allowed by ``pyproject.toml`` reads."""
+MEMORY_BYTES: Final = 256 << 20
+"""DuckDB's memory limit, the store's and the users' queries together, in bytes."""
+ROW_GROUP_ROWS: Final = 2048
+"""Rows of a table that are written together, the least DuckDB knows. A checkpoint holds the last
+group of each table in memory, whole: with its own 122,880 rows, ``history`` of values of 4 KiB
+would outgrow MEMORY_BYTES, and the store would be lost for this process."""
+LET_GO_S: Final = 2.0
+"""How long reopening the file waits for users' connections to be closed, in seconds."""
+OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
+"""The errors that mean a lack of memory. They may be temporary, so they are no ``StoreError``."""
+
+Connection: TypeAlias = duckdb.DuckDBPyConnection
+
+
+class StoreError(Exception):
+    """The store cannot be used, or no longer; the text says which file, why, and what to do.
+    What was stored before is intact unless the text says that the file is damaged."""
+
+
+class StoreDiskError(StoreError):
+    """The file cannot be written for now: the disk is full, read-only or away. What was stored
+    before is intact. With ``by_hand`` only a person can end that (rights, another process), so that
+    :meth:`Store.open` raises it; what follows an open store tries again."""
+
+    def __init__(self, text: str, *, by_hand: bool = False) -> None:
+        super().__init__(text)
+        self.by_hand: Final = by_hand
+
+
+class StoreMovedError(StoreError):
+    """The file is at another slot than before: it was replaced, or could not be read until now."""
+
+
+class StoreFile:
+    """The DuckDB file of listener ``name``, with one connection for the store and one for each
+    user query. The methods block. One thread at a time may call them, except :meth:`connect`.
+
+    After a failed transaction, DuckDB's memory cannot be trusted: rows of a failed commit have been
+    seen to stay, and rollbacks never to end. The file can be trusted. So the caller must
+    :meth:`open` it again before the next transaction; see :meth:`needs_opening`.
+    """
+
+    def __init__(
+        self, path: Path, cluster_id: bytes, name: str, memory_bytes: int, threads: int
+    ) -> None:
+        self.path: Final = path
+        self.refusal: StoreDiskError | None = None
+        """Why the file could not be opened for writing the last time; None if it could."""
+        self.format = FORMAT
+        """The format of the tables, without FILLING_FORMAT. The caller updates it after a
+        transaction that changes the format."""
+        self.lacks_memory = False
+        """Set by the caller while it retries a transaction that ran out of memory. New queries are
+        refused meanwhile, because they would take the memory again."""
+        self._cluster_id: Final = cluster_id
+        self._name: Final = name
+        self._attach: Final = partial(_attached, path, memory_bytes, threads)
+        self._root: Connection | None = None
+        self._inode = (0, 0)
+        self._gate = threading.Condition()
+        """Guards the next two fields, and opening."""
+        self._failed = True
+        """Whether the file is not open, or a transaction has failed since it was opened."""
+        self._lent = 0
+        """Number of connections that callers of :meth:`connect` hold."""
+
+    @property
+    def level(self) -> int:
+        """The feature level of the file."""
+        return max(1, self.format - FORMAT + 1)
+
+    @contextmanager
+    def claiming(self) -> Iterator[None]:
+        """A block around the first :meth:`open`. It reserves the path within this process until
+        :meth:`close`. If the block fails, the file is closed and the path released."""
+        if self.path in _in_use:
+            raise StoreError(
+                f"{self.path} is in use by this process already. Close that listener first."
+            )
+        _in_use.add(self.path)
+        try:
+            yield
+        except BaseException as error:
+            try:
+                self._shut()
+            finally:
+                _in_use.discard(self.path)
+            if isinstance(error, OUT_OF_MEMORY):
+                raise StoreError(
+                    f"{self.path} cannot be opened, because there is too little memory: {error}"
+                ) from error
+            raise
+
+    def open(self, read: Callable[[], None]) -> None:
+        """Open the file, or make it, and believe what it says, even if that is another slot.
+
+        Raises ``MemoryError`` if a query does not let go of what was open before."""
+        with self._gate:
+            if not self._gate.wait_for(lambda: self._lent == 0, LET_GO_S):
+                raise MemoryError("a query still uses the memory of the store")
+            self._shut()
+            try:
+                with translating_errors(self.path):
+                    self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                    if not self.path.exists():
+                        _make(self.path, self._cluster_id, self._name)
+                    self._inode = _inode_of(self.path)
+                    try:
+                        with translating_errors(self.path):
+                            self._root = self._attach()
+                        self.refusal = None
+                    except StoreDiskError as error:  # it may be readable all the same
+                        self.refusal = error
+                        self._root = self._attach("READ_ONLY")
+                    self._writer = self._cursor()
+                    self._identify()
+                    self._prepare()
+                    read()
+            except StoreDiskError as error:
+                self.refusal = error
+                raise
+            self._failed = False
+
+    def needs_opening(self) -> bool:
+        """Whether :meth:`open` must be called before the next transaction."""
+        return self._failed or self.refusal is not None or self._is_replaced()
+
+    def rows(self, sql: str) -> list[tuple[Any, ...]]:
+        """The result of a SELECT on the store's own connection. Raises DuckDB's errors."""
+        return self._writer.execute(sql).fetchall()
+
+    def transact(self, statements: Sequence[Statement]) -> None:
+        """Run ``statements`` in one transaction. Raises DuckDB's errors."""
+        try:
+            self._writer.begin()
+            for statement in statements:
+                self._writer.execute(statement.sql, statement.parameters)
+            self._writer.commit()
+        except BaseException:
+            with self._gate:
+                self._failed = True
+            raise
+
+    @contextmanager
+    def connect(self) -> Iterator[Connection]:
+        """A connection for one user query, closed at the end. Any thread may call this.
+
+        Raises :class:`SqlUnavailableError` if the disk cannot be read, and ``MemoryError`` while
+        a failed transaction is tried again: try again, too.
+        """
+        with self._gate:
+            if self._failed and self.refusal is not None:
+                raise SqlUnavailableError(f"{self.refusal}. SQL works again when the disk does.")
+            if self._failed or self.lacks_memory:
+                raise MemoryError("the store is being opened again; try again")
+            connection = self._cursor()
+            self._lent += 1
+        try:
+            yield connection
+        finally:
+            connection.close()
+            with self._gate:
+                self._lent -= 1
+                self._gate.notify_all()
+
+    def close(self) -> None:
+        """Close the file. No query may be running (``sql.Queries.close`` first)."""
+        with self._gate:
+            with suppress(duckdb.Error):
+                if not self._failed and self.refusal is None:
+                    self._writer.execute("CHECKPOINT")
+            self._shut()
+        _in_use.discard(self.path)
+
+    def try_disk(self, size_bytes: int) -> None:
+        """Raise :class:`StoreDiskError` if the disk refuses ``size_bytes``. To try a transaction
+        instead would interrupt the queries of users."""
+        trial = self.path.with_name(self.path.name + ".trial")
+        with translating_errors(self.path):
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            try:
+                trial.write_bytes(bytes(size_bytes))
+            finally:
+                trial.unlink(missing_ok=True)
+
+    def _identify(self) -> None:
+        """Refuse a file that is not ours."""
+        cluster_id, name = self._cluster_id, self._name
+        found = self.rows("SELECT schema_name, table_name FROM duckdb_tables()")
+        if ("internal", "identity") not in found:
+            raise StoreError(f"{self.path} is a DuckDB file, but no store of TRex. {MOVE_AWAY}")
+        rows = self.rows("SELECT format, cluster_id, name FROM internal.identity")
+        if len(rows) != 1:
+            raise StoreError(f"{self.path} is damaged: it names no listener. {MOVE_AWAY}")
+        row = rows[0]
+        self.format = row[0] % FILLING_FORMAT
+        if self.format == FIRST_FORMAT and ("main", "voters") in found:
+            self.format = FORMAT
+        if self.format > FORMAT_MAX or row[0] >= 2 * FILLING_FORMAT:
+            raise StoreError(
+                f"{self.path} has format {row[0]}, but this version of TRex reads formats up to "
+                f"{FORMAT_MAX}. Upgrade TRex, or give this listener another directory."
+            )
+        if row[1] != cluster_id:
+            raise StoreError(
+                f"{self.path} belongs to cluster {bytes(row[1]).hex()}, not to "
+                f"{cluster_id.hex()}. Give this listener another directory."
+            )
+        if row[2] != name:
+            raise StoreError(
+                f"{self.path} belongs to listener {row[2]!r}, not to {name!r}. "
+                "Use that name, or another directory."
+            )
+
+    def _shut(self) -> None:
+        self._failed = True
+        if self._root is not None:
+            with suppress(duckdb.Error):
+                self._root.close()
+
+    def _prepare(self) -> None:
+        for table in (*STATE_TABLES, *LOG_TABLES):
+            self._writer.execute(table.prepare)
+        if self.format >= FORMAT:
+            self._writer.execute(VOTERS.prepare)
+        for step in level_steps(self.level):
+            for table in step.tables:
+                self._writer.execute(table.prepare)
+
+    def _cursor(self) -> Connection:
+        assert self._root is not None, "it is open"
+        cursor = self._root.cursor()
+        cursor.execute("USE store")
+        return cursor
+
+    def _is_replaced(self) -> bool:
+        """Whether the file that is open is no longer the one at this path."""
+        try:
+            return _inode_of(self.path) != self._inode
+        except FileNotFoundError:
+            return True
+
+
+def format_of(metadata: MetadataState) -> int:
+    """The number that says the feature level of ``metadata``."""
+    return FORMAT + metadata.level - 1
+
+
+def voters_changed(eras: Eras | None) -> bool:
+    """Whether others vote, or are about to, than at the beginning."""
+    return eras is not None and (eras.now.number > 0 or eras.coming is not None)
+
+
+def format_number(held: int, eras: Eras | None) -> int:
+    """What a file of format ``held`` says of itself."""
+    return FIRST_FORMAT if held == FORMAT and not voters_changed(eras) else held
+
+
+def level_steps(level: int, above: int = 1) -> Iterator[LevelStep]:
+    """What a file has at feature level ``level`` that it had not at level ``above``."""
+    return (step for at, step in LEVEL_STEPS.items() if above < at <= level)
+
+
+def _inode_of(path: Path) -> tuple[int, int]:
+    found = path.stat()
+    return found.st_dev, found.st_ino
+
+
+_in_use: Final[set[Path]] = set()
+"""Files open in this process: DuckDB's own lock only keeps other processes away."""
+
+
+def _attached(
+    path: Path, memory_bytes: int, threads: int, options: str = f"ROW_GROUP_SIZE {ROW_GROUP_ROWS}"
+) -> duckdb.DuckDBPyConnection:
+    """A database in memory to which the file is attached, and to which nothing else can be."""
+    root = duckdb.connect(
+        ":memory:",
+        config={
+            "threads": threads,
+            "memory_limit": f"{memory_bytes}B",
+            "temp_directory": "",
+            "autoinstall_known_extensions": "false",
+            "autoload_known_extensions": "false",
+            "allow_community_extensions": "false",
+            "allow_persistent_secrets": "false",
+            "python_enable_replacements": "false",
+        },
+    )
+    try:
+        # Closing after a failed transaction must not write what is in memory to the file.
+        root.execute("PRAGMA disable_checkpoint_on_shutdown")
+        quoted = str(path).replace("'", "''")
+        root.execute(f"ATTACH '{quoted}' AS store ({options})")
+        # The times in the tables are UTC. DuckDB compares them with now() as times of this zone.
+        root.execute("SET GLOBAL TimeZone = 'UTC'")
+        root.execute("SET enable_external_access = false")
+        root.execute("SET lock_configuration = true")
+    except BaseException:
+        root.close()
+        raise
+    return root
+
+
+def _make(path: Path, cluster_id: bytes, name: str) -> None:
+    """Make a new store: beside, then renamed, so that a crash leaves all of it or none."""
+    beside = path.with_name(path.name + ".new")
+    # A log without its file is of one that was moved away: it must not be replayed into this one.
+    for leftover in (
+        beside,
+        path.with_name(path.name + ".new.wal"),
+        path.with_name(path.name + ".wal"),
+    ):
+        leftover.unlink(missing_ok=True)
+    with duckdb.connect(
+        str(beside), config={"storage_compatibility_version": STORAGE_VERSION}
+    ) as connection:
+        connection.begin()
+        for sql in (*CREATE, *ADD_VOTERS, *MACROS):
+            connection.execute(sql)
+        connection.execute(
+            "INSERT INTO internal.identity VALUES ($1, $2, $3)", (FIRST_FORMAT, cluster_id, name)
+        )
+        connection.execute(
+            "INSERT INTO internal.cursor VALUES (0, ''::BLOB, 0, 0, 0, ''::BLOB, 1, NULL)"
+        )
+        for line in map(ring_json, EMPTY_RING.ranges()):
+            connection.execute(RING.insert, (line.decode(),))
+        connection.commit()
+        connection.execute("CHECKPOINT")
+    beside.rename(path)
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+# --- errors -----------------------------------------------------------------------------------
+
+MOVE_AWAY: Final = (
+    "Move this file away and start the listener again: it fetches everything from the cluster."
+)
+_REFUSALS: Final = tuple(
+    os.strerror(number)
+    for number in (
+        errno.ENOSPC,
+        errno.EDQUOT,
+        errno.EFBIG,
+        errno.EROFS,
+        errno.EIO,
+        errno.ESTALE,
+        errno.ENOTCONN,
+        errno.ENXIO,
+        errno.ENODEV,
+        errno.ENOENT,
+    )
+)
+"""How the system says that a disk is full, read-only or away. DuckDB passes it on as text."""
+_BY_HAND: Final = (os.strerror(errno.EACCES), os.strerror(errno.EPERM))
+
+
+@contextmanager
+def translating_errors(path: Path) -> Iterator[None]:
+    """DuckDB's and the system's errors as :class:`StoreError`, but for lack of memory, which may
+    pass."""
+    try:
+        yield
+    except duckdb.OutOfMemoryException:
+        raise
+    except (duckdb.Error, OSError) as error:
+        text = (str(error).strip() or type(error).__name__).splitlines()[0]
+        # What a commit says when it lacks memory: for a block, or for data, or to pin a block.
+        lacks = ("could not allocate", "failed to allocate", "failed to pin")
+        if any(words in text for words in lacks):
+            raise duckdb.OutOfMemoryException(text) from error
+        raise _explained(path, text, str(error)) from error
+
+
+def _explained(path: Path, text: str, whole: str) -> StoreError:
+    for reason in (*_REFUSALS, *_BY_HAND):
+        if reason in text:
+            return StoreDiskError(f"{path} cannot be written: {reason}", by_hand=reason in _BY_HAND)
+    if "Could not set lock" in text:
+        return StoreDiskError(
+            f"{path} is in use by another process. Stop that process first. ({text})", by_hand=True
+        )
+    if "newer version of DuckDB" in whole:
+        return StoreError(
+            f"{path} was written by a newer DuckDB than {duckdb.__version__}, which is installed "
+            f"here. Upgrade it (pip install --upgrade duckdb). Or m{MOVE_AWAY[1:]}"
+        )
+    return StoreError(f"{path} is damaged or no store of TRex ({text}). {MOVE_AWAY}")

@@ -1,0 +1,125 @@
+"""Reading the replicated state back from the tables of a store."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+from trex_paxos.core.eras import eras_after
+from trex_paxos.core.metadata.commands import Claim, Lease, Member, entry_of
+from trex_paxos.core.metadata.state import MetadataMachine, MetadataState, state_of
+from trex_paxos.core.replica import MachineReplica
+from trex_paxos.core.sessions import Sessions, decode_session, sessions_of
+from trex_paxos.core.snapshot import NOT_FORMED
+from trex_paxos.core.wire.messages import (
+    Eras,
+    Genesis,
+)
+from trex_paxos.listeners.store.file import FORMAT, MOVE_AWAY, StoreError, StoreFile
+
+_genesis_decoder: Final = msgspec.msgpack.Decoder(Genesis)
+_eras_decoder: Final = msgspec.msgpack.Decoder(Eras)
+_attributes_decoder: Final = msgspec.json.Decoder(dict[str, str])
+
+
+class Stored(NamedTuple):
+    """What a restart begins with: everything as of ``slot``."""
+
+    slot: int
+    chain: bytes
+    genesis: Genesis
+    sessions: Sessions
+    metadata: MetadataState
+    eras: Eras | None = None
+
+    @classmethod
+    def of(cls, replica: MachineReplica[MetadataMachine]) -> Stored:
+        """The current state of ``replica``."""
+        genesis, metadata = replica.genesis or NOT_FORMED, replica.machine.state
+        return cls(
+            replica.applied, replica.chain, genesis, replica.sessions, metadata, replica.eras
+        )
+
+    def replica(self) -> MachineReplica[MetadataMachine]:
+        """A new replica that continues from this state."""
+        replica = MachineReplica(MetadataMachine(self.metadata), self.chain)
+        replica.resume(self.slot, self.chain, self.genesis, self.sessions, self.eras)
+        return replica
+
+
+class Cursor(NamedTuple):
+    """The stored position in the log, from ``internal.cursor``. ``genesis`` is still encoded."""
+
+    slot: int
+    chain: bytes
+    genesis: bytes
+    metadata_slot: int
+
+
+def load_cursor(file: StoreFile) -> Cursor:
+    """The stored position. Raises :class:`StoreError` if the file has none."""
+    rows = file.rows("SELECT slot, chain, genesis, metadata_slot FROM internal.cursor")
+    if len(rows) != 1:
+        raise StoreError(f"{file.path} is damaged: it does not say its slot. {MOVE_AWAY}")
+    return Cursor(*rows[0])
+
+
+def load_state(file: StoreFile, cursor: Cursor) -> Stored:
+    """The whole state at ``cursor``. Requires that at least one slot is stored."""
+    members = tuple(
+        Member(
+            row[0],
+            row[1],
+            row[2],
+            row[3],
+            row[4],
+            dict(sorted(_attributes_decoder.decode(row[5]).items())),
+            None if row[6] is None else tuple(row[6]),
+            row[9] or 0,
+            row[7],
+            row[8],
+        )
+        for row in file.rows(
+            "SELECT id, address, zone, weight, state, attributes, tokens, joined_slot,"
+            " updated_slot, lease FROM main.members"
+        )
+    )
+    leased: dict[str, int] = {}
+    claims: tuple[Claim, ...] = ()
+    if file.level >= 2:
+        leased.update(file.rows("SELECT key, lease FROM main.leased"))
+        claims = tuple(
+            Claim(*row)
+            for row in file.rows(
+                "SELECT kind, name, claim, lease, shared, permits, value, coalesce(token, 0)"
+                " FROM internal.claims"
+            )
+        )
+    raw = "from_base64(value_base64)" if file.level >= 3 else "NULL"
+    config = tuple(
+        entry_of(key, value if raw is None else raw, slot, leased.get(key, 0))
+        for key, value, slot, raw in file.rows(
+            f"SELECT key, value, slot, {raw} FROM main.config"  # noqa: S608 - one of the two
+        )
+    )
+    leases = tuple(Lease(*row) for row in file.rows("SELECT ttl_ms, granted_slot FROM main.leases"))
+    sessions = sessions_of(
+        (name, decode_session(state))
+        for name, state in file.rows("SELECT session, state FROM internal.sessions")
+    )
+    metadata = state_of(cursor.metadata_slot, (*config, *members, *leases, *claims), file.level)
+    genesis = _genesis_decoder.decode(cursor.genesis)
+    encoded = None
+    if file.format >= FORMAT:
+        ((encoded,),) = file.rows("SELECT eras FROM internal.cursor")
+    eras = None if encoded is None else _eras_decoder.decode(encoded)
+    eras = eras_after(eras, None if genesis == NOT_FORMED else genesis, cursor.slot + 1, ())
+    return Stored(cursor.slot, bytes(cursor.chain), genesis, sessions, metadata, eras)
+
+
+def load_voter_ids(file: StoreFile) -> frozenset[int]:
+    """The ids of all past, present and announced voters; none in a file of FIRST_FORMAT."""
+    if file.format < FORMAT:
+        return frozenset()
+    return frozenset(voter for (voter,) in file.rows("SELECT id FROM main.voters"))
