@@ -1,4 +1,4 @@
-"""What a program can pass to ``open_listener``: options and an observer."""
+"""The options and the observer that a program can pass to ``open_listener``."""
 
 from __future__ import annotations
 
@@ -13,39 +13,48 @@ from trex_paxos.listeners.changes import CHANGES_BYTES_MAX, CHANGES_KEPT_MAX
 
 
 class Observer(Protocol):
-    """Who looks over a listener's shoulder: a dashboard, a recorder.
+    """Callbacks for what a listener receives and applies, for example for a dashboard or a
+    recorder.
 
-    It is called in the middle of the listener's own turn, so it must be quick (tens of
-    microseconds) and must not wait: what it costs, the listener pays. An exception out of it ends
-    the listener like any other failure: raised where the block of :func:`open_listener` ends.
-    What is to live on beside a faulty observer subscribes to :meth:`Listener.changes` instead.
+    The listener calls them in the middle of its own work. So they must be quick (tens of
+    microseconds) and must not block. An exception in one of them stops the listener like any other
+    failure, and is raised at the end of the block of :func:`open_listener`. If the listener must
+    survive such errors, subscribe with :meth:`Listener.changes` instead.
     """
 
     def heard(self, voter: int, message: StreamTip) -> None:
-        """``voter``'s heartbeat came. Taken as it came: late, twice, or old ones too."""
+        """A heartbeat of ``voter`` arrived. Late, duplicate and old heartbeats are passed on
+        too."""
         ...
 
     def reported(self, report: ListenerReport) -> None:
-        """Another listener's report came."""
+        """A report of another listener arrived."""
         ...
 
     def delivered(self, run: FixedRun) -> None:
-        """``run`` was applied: ascending, no slot twice, none left out but by :meth:`jumped`."""
+        """``run`` was applied. Slots ascend without repeats, and the only gaps are those of
+        :meth:`jumped`."""
         ...
 
     def jumped(self, from_slot: int, to_slot: int) -> None:
-        """A snapshot brought the state from ``from_slot`` to ``to_slot``; what comes next is
-        ``to_slot + 1``."""
+        """A snapshot moved the state from ``from_slot`` to ``to_slot``. The next slot is ``to_slot
+        + 1``."""
         ...
 
 
 class ListenerOptions(msgspec.Struct, frozen=True):
-    """What an embedding program may tune. ``changes_kept_max`` and ``changes_bytes_max`` bound what
-    is kept for subscribers that are behind; ``learner`` replaces the learner's configuration (its
-    name and voters are filled in). With ``helps`` it serves repairs and catch-up to other listeners
-    from what it holds in memory, on a TCP port of its own of the stream's interface. Without
-    ``reports`` nobody hears of it: for what runs beside a listener that reports. ``history`` is how
-    much ``commits`` and ``history`` keep: "all", "none", or about so many of the newest slots."""
+    """Settings of a listener in a program.
+
+    - ``changes_kept_max`` and ``changes_bytes_max`` limit the changes that are kept for subscribers
+      that are behind.
+    - ``learner`` replaces the learner's configuration. Its name and voters are filled in.
+    - With ``helps``, the listener serves repairs and catch-up to other listeners from its memory,
+      on its own TCP port on the stream's interface.
+    - Without ``reports``, it sends no reports, so other nodes do not know it. This is for a process
+      that runs beside a listener that does report.
+    - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", or an approximate
+      number of the newest slots.
+    """
 
     changes_kept_max: int = CHANGES_KEPT_MAX
     changes_bytes_max: int = CHANGES_BYTES_MAX

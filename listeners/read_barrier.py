@@ -1,19 +1,19 @@
-"""Linearizable reads: from which slot on the state here holds all that anybody was told of.
+"""The read barrier, which makes a listener's reads linearizable.
 
-A Paxos Quorum Read.  A promise quorum of the voters is asked for the highest slot that each has
-accepted; once the highest answer is applied here, what is read here is linearizable.  No leader is
-asked, and nothing is proposed.  A slot that nobody has fixed yet is fixed by the leader, or by the
-next one, which may put a no-op there.
+It is a Paxos Quorum Read. The listener asks a promise quorum of the voters for the highest slot
+that each has accepted. Once it has applied the highest of these slots, its reads are linearizable.
+No leader is asked, and nothing is proposed. If that slot is not fixed yet, the leader fixes it, or
+the next leader does, possibly with a no-op.
 
-Why it is safe.  A write that was acknowledged before the question is in the journals of an accept
-quorum of its slot's era, because a voter writes before it votes.  Each promise quorum of that era
-meets it, so the highest answer is at or above that slot.  It remains to ask the right era, the one
-in force here:
+Why it is safe: a write that was acknowledged before the question is in the journals of an accept
+quorum of its slot's era, because a voter writes before it votes. Each promise quorum of that era
+intersects that quorum, so the highest answer is at or above that slot. It remains to ask the right
+era, which is the one in force at this listener:
 
-- Slots of an earlier era are below its first slot, and already applied here.
-- Slots of a later era are proposed only when all of this one are fixed.  Then the answer reaches
-  its last slot at least, and once that is applied, another era is in force here.  So the answer
-  counts only if the era is still in force then; otherwise the voters of the next are asked.
+- Slots of an earlier era are below its first slot, and are already applied here.
+- Slots of a later era are proposed only when all slots of this era are fixed. Then the answer is at
+  least this era's last slot, and once that is applied, another era is in force here. So an answer
+  counts only if the era is still in force then. Otherwise the next era's voters are asked.
 
 Source: Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019.
 """
@@ -34,23 +34,24 @@ from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOthe
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 
 KEEP_S: Final = 5.0
-"""A connection to an archive is closed when nothing was asked for so long, in seconds: others may
-need its place there."""
+"""Idle time after which a connection to an archive is closed, in seconds. The archive accepts only
+a limited number of connections."""
 RETRY_S: Final = 0.1
-"""A voter that fails to answer is asked again at once, then after so many seconds, then after twice
-as many, up to RETRY_S_MAX."""
+"""Retry delay for a voter that fails to answer, in seconds. The first retry is immediate, the
+second waits this long, and then the delay doubles up to RETRY_S_MAX."""
 RETRY_S_MAX: Final = 2.0
 AGAIN_S: Final = 1.0
-"""A slot that is not applied so long after the answer, in seconds, is asked for again: perhaps only
-one voter had accepted it, and is gone. A later answer is as good."""
+"""If the answered slot is not applied within this time, in seconds, the voters are asked again:
+perhaps only one voter had accepted the slot, and has failed since. A later answer is equally
+valid."""
 
 
 class _Question:
-    """One question to the voters, and all who wait for its answer."""
+    """One round of requests to the voters, shared by all callers that wait for its answer."""
 
     def __init__(self) -> None:
         self.waiting = 0
-        """How many do."""
+        """Number of waiting callers."""
         self.slots: dict[tuple[int, int], int] = {}
         """(voter, incarnation) -> the highest slot that it has accepted."""
         self.slot = 0
@@ -58,13 +59,16 @@ class _Question:
         self.passed = anyio.Event()
         """Set once each write that was acknowledged before the question is applied."""
         self.passing = anyio.CancelScope()
-        """Until then, from the answer on."""
+        """The scope of the wait between the answer and :attr:`passed`."""
 
 
 class ReadBarrier:
-    """Asks the voters for all who wait at one listener: while one question is on its way, whoever
-    comes waits for the next one.  ``conversation`` makes a connection, one for each voter.
-    ``applied`` waits until a slot is applied.  ``counters`` counts "barriers", the questions."""
+    """The read barrier of one replica. Callers share questions to the voters: a caller that arrives
+    while one question is in flight waits for the next one.
+
+    ``conversation`` creates a connection; each voter gets its own. ``applied`` waits until a slot
+    is applied. The counter "barriers" in ``counters`` counts the questions.
+    """
 
     def __init__(
         self,
@@ -77,45 +81,45 @@ class ReadBarrier:
         self._counters = counters
         self._era: Era | None = None
         self._asked: _Question | None = None
-        """The question that is on its way."""
+        """The question in flight."""
         self._newest = _Question()
-        """The same; or the one that was answered, or given up, last."""
+        """The question in flight, or else the last one that was answered or abandoned."""
         self._next = _Question()
-        self._stirred = anyio.Event()
+        self._wakeup = anyio.Event()
         """Set when there is something new to ask."""
-        self._talking: set[int] = set()
+        self._askers: set[int] = set()
         self._tasks: anyio.abc.TaskGroup | None = None
-        self._trouble: dict[int, str] = {}
+        self._errors: dict[int, str] = {}
         """Why voters did not answer."""
         self._boots: dict[int, int] = {}
         """Incarnation -> the highest boot number that it answered with."""
         self._answered: set[_Question] = set()
-        """Those whose slot is not applied yet."""
+        """Answered questions whose slot is not applied yet."""
         self._closed = False
 
     async def run(self) -> None:
-        """Talk to the voters when somebody waits, until cancelled."""
+        """Ask the voters whenever a caller waits, until cancelled."""
         async with anyio.create_task_group() as self._tasks:
-            self._stir()
+            self._wake_askers()
             await anyio.sleep_forever()
 
     def use(self, era: Era) -> None:
-        """``era`` is in force from the next slot on."""
+        """Set the era that is in force from the next slot on."""
         self._era = era
         self._decide()
-        self._stir()
+        self._wake_askers()
 
     def close(self) -> None:
-        """Nobody is answered any more."""
+        """Fail all current and future calls of :meth:`passed`."""
         self._closed = True
         for question in (self._asked, self._next, *self._answered):
             if question is not None:
                 question.passed.set()
 
     async def passed(self) -> int:
-        """A slot that is applied, such that every write that was acknowledged to anybody before
-        this call is at or below it. Raises ``ClosedResourceError`` once :meth:`close` was
-        called."""
+        """Wait for the barrier. Returns an applied slot such that every write that was acknowledged
+        to any client before this call is at or below it. Raises ``ClosedResourceError`` after
+        :meth:`close`."""
         self._check_open()
         question = self._next
         question.waiting += 1
@@ -124,7 +128,7 @@ class ReadBarrier:
             await question.passed.wait()
         finally:
             question.waiting -= 1
-            if not question.waiting:  # if it is not over, all gave up
+            if not question.waiting:  # unless it has passed, all callers gave up
                 if question in self._answered:
                     question.passing.cancel()
                 elif question is self._asked:
@@ -138,7 +142,7 @@ class ReadBarrier:
             raise anyio.ClosedResourceError
 
     async def _pass(self, question: _Question, era: Era) -> None:
-        """Let go who waits for ``question``, which the voters of ``era`` have answered, once its
+        """Release the callers of ``question``, which the voters of ``era`` have answered, once its
         slot is applied."""
         with question.passing, suppress(anyio.ClosedResourceError):
             with anyio.move_on_after(AGAIN_S) as late:
@@ -150,7 +154,7 @@ class ReadBarrier:
         question.passed.set()
 
     def missing(self) -> str:
-        """What the newest question waits for, for people."""
+        """What the newest question is waiting for, as text for an error message."""
         if self._era is None:
             return "the first slot has not come yet, which says who votes"
         if slot := max((each.slot for each in self._answered), default=0):
@@ -158,64 +162,66 @@ class ReadBarrier:
         voters = self._era.voters
         slots = self._answers(self._era, self._newest)
         silent = [
-            f"Voter {voter}: {self._trouble.get(voter, 'no answer yet')}"
+            f"Voter {voter}: {self._errors.get(voter, 'no answer yet')}"
             for voter in voters
             if voter not in slots
         ]
         needed = Majority(voters).promise_weight
-        told = f"{len(slots)} of {len(voters)} voters answered, and {needed} must"
-        return ". ".join([told, *silent])
+        summary = f"{len(slots)} of {len(voters)} voters answered, and {needed} must"
+        return ". ".join([summary, *silent])
 
     def _ask(self) -> None:
-        """Put the next question, if somebody waits for it and none is on its way."""
+        """Start the next question, if a caller waits for it and none is in flight."""
         if self._asked is None and self._next.waiting and not self._closed:
             self._asked = self._newest = self._next
             self._next = _Question()
             self._counters["barriers"] += 1
-            self._stir()
+            self._wake_askers()
 
-    def _stir(self) -> None:
-        """Have all voters talked to whose answer is missing."""
-        self._stirred.set()
-        self._stirred = anyio.Event()
+    def _wake_askers(self) -> None:
+        """Wake the task of each voter, and start those that are not running."""
+        self._wakeup.set()
+        self._wakeup = anyio.Event()
         if self._tasks is not None and self._asked is not None and self._era is not None:
             for voter in self._era.voters:
-                if voter not in self._talking:
-                    self._talking.add(voter)
-                    self._tasks.start_soon(self._talk, voter)
+                if voter not in self._askers:
+                    self._askers.add(voter)
+                    self._tasks.start_soon(self._ask_voter, voter)
 
     def _lacks(self, question: _Question, voter: int) -> bool:
         """Whether the answer of ``voter`` to ``question`` is still missing."""
         era = self._era
         return era is not None and voter in era.voters and voter not in self._answers(era, question)
 
-    async def _talk(self, voter: int) -> None:
-        """Put each question to ``voter``, until there was none for KEEP_S seconds."""
-        talk, pause_s = self._conversation(), 0.0
+    async def _ask_voter(self, voter: int) -> None:
+        """Send each question to ``voter``, until there has been none for KEEP_S seconds."""
+        connection, pause_s = self._conversation(), 0.0
         try:
             while True:
-                question, stirred = self._asked, self._stirred
+                question, wakeup = self._asked, self._wakeup
                 if question is None or not self._lacks(question, voter):
                     with anyio.move_on_after(KEEP_S):
-                        await stirred.wait()
-                    if stirred.is_set():
+                        await wakeup.wait()
+                    if wakeup.is_set():
                         continue
                     break
-                if trouble := await self._put(question, voter, talk):
-                    self._trouble[voter] = trouble
+                if why := await self._ask_once(question, voter, connection):
+                    self._errors[voter] = why
                     await anyio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads them
                     pause_s = min(max(RETRY_S, 2 * pause_s), RETRY_S_MAX)
                 else:
-                    self._trouble.pop(voter, None)
+                    self._errors.pop(voter, None)
                     pause_s = 0.0
         finally:
-            self._talking.discard(voter)
-            await talk.hang_up()
+            self._askers.discard(voter)
+            await connection.hang_up()
 
-    async def _put(self, question: _Question, voter: int, talk: CatchupConnection) -> str:
-        """Ask ``voter``; why its answer does not count, or ""."""
+    async def _ask_once(
+        self, question: _Question, voter: int, connection: CatchupConnection
+    ) -> str:
+        """Ask ``voter``. Returns the reason why its answer does not count, or ""."""
         try:
-            frame, answer = await talk.hear(voter, AcceptedRequest())
+            frame, answer = await connection.hear(voter, AcceptedRequest())
         except CatchupError as error:
             return error.reason
         if not isinstance(answer, AcceptedSlot):
@@ -240,7 +246,7 @@ class ReadBarrier:
         }
 
     def _decide(self) -> None:
-        """Answer those who wait, if a promise quorum has answered."""
+        """Take the answer to the question in flight, if a promise quorum has replied."""
         question, era = self._asked, self._era
         if question is None or era is None:
             return

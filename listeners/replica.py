@@ -1,13 +1,13 @@
-"""What follows a cluster for a listener: it takes slots from the network and applies them.
+"""A listener's replica: it receives slots from the network and applies them.
 
-One task owns all of it: it takes datagrams and catch-up answers, lets the learner put them in
-order, applies each slot to the state in memory at once, tells its listeners, and leaves storing to
-the store's thread.  Nothing that a subscriber or a query does can hold it up.  Only a store that is
-far behind can: memory is bounded, so it stops reading until there is room again, and then catches
-up.
+One task owns all its state. That task takes datagrams and catch-up answers, has the learner put
+them in order, applies each slot in memory at once (``core.replica``), and notifies its listeners.
+The store's thread does the storing. No subscriber or query can delay the task. Only a store that is
+far behind can: memory is bounded, so the task stops reading until the backlog has shrunk, and then
+catches up.
 
-Listeners that keep no store share a follower (``replica_pool``): what comes is received, proven and
-applied once, however many they are.
+Listeners without a store share one replica (``replica_pool``), so each slot is received, verified
+and applied once for all of them.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ from trex_paxos.listeners.changes import (
     SlotChanges,
     difference,
 )
-from trex_paxos.listeners.options import ListenerOptions as ListenerOptions  # MOVED
+from trex_paxos.listeners.options import ListenerOptions as ListenerOptions  # noqa: PLC0414  # MOVED
 from trex_paxos.listeners.options import Observer
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
@@ -92,13 +92,15 @@ if TYPE_CHECKING:
     from trex_paxos.listeners.store.storage import Storage
 
 TURN_SLOTS_MAX: Final = 256
-"""After this many slots in one turn the owner lets the rest of the loop have its turn."""
+"""Number of slots in one turn after which the replica yields to the event loop."""
 SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS
-"""A listener that lacks so many slots, or has none, takes the newest snapshot for its state."""
+"""A listener that is this many slots behind, or has none yet, starts from the newest snapshot."""
 STOP_DEADLINE_S: Final = 5.0
-"""How long a stop waits for what is applied to be stored; the rest is fetched again."""
+"""How long stopping waits for the applied slots to be stored, in seconds. The next start fetches
+the rest again."""
 EVIDENCE_FILE: Final = "contradiction.json"
-"""In the directory of a listener that stopped because voters contradicted each other."""
+"""The file that a listener writes to its directory when it stops because voters contradicted each
+other."""
 STORE_FILE: Final = "store.duckdb"
 
 LOG: Final = logging.getLogger("trex.listener")
@@ -119,17 +121,17 @@ class _Jump(msgspec.Struct, frozen=True):
     """The state that ``changes`` is the difference to."""
     changes: tuple[Change, ...]
     helper: int
-    """Who offered it."""
+    """The voter or listener that offered the snapshot."""
     skips: bool
-    """Whether the slots that it stands for could be had, too."""
+    """Whether the snapshot replaces slots that could also have been fetched."""
 
 
 class Lateness:
-    """For how long a listener has not been where it should be.
+    """How long a listener has been behind.
 
-    Not "since it was at its tip last": one that follows a busy stream closely need never be exactly
-    there.  It is told by the oldest tip it has not reached, so it is 0 when it is there, and small
-    while it keeps up.
+    This is not the time since it was last at the tip: a listener that follows a busy stream closely
+    may never be exactly there. It is measured from the oldest tip that the listener has not
+    reached. So it is 0 at the tip, and small while the listener keeps up.
     """
 
     def __init__(self) -> None:
@@ -137,26 +139,27 @@ class Lateness:
         self._since_ms: int | None = None
 
     def moved(self, applied: int, tip: int, now_ms: Callable[[], int]) -> None:
-        """It is at ``applied`` and knows of ``tip``."""
+        """Record that the listener is at ``applied`` and knows of ``tip``."""
         if self._since_ms is not None and applied < self._target:
             return
         self._target = tip
         self._since_ms = now_ms() if applied < tip else None
 
     def ms(self, now_ms: int) -> int:
-        """So many milliseconds."""
+        """The lateness at ``now_ms``, in milliseconds."""
         return 0 if self._since_ms is None else max(0, now_ms - self._since_ms)
 
 
 class SlotWaiters:
-    """Who waits for which slot."""
+    """Tasks that wait for a slot, ordered by slot."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[int, int, anyio.Event]] = []
         self._count = 0
 
     async def wait(self, slot: int) -> None:
-        """Wait until :meth:`reached` is told ``slot`` or a later one, or all are released."""
+        """Wait until :meth:`reached` is called with ``slot`` or a later one, or until
+        :meth:`release`."""
         self._count += 1
         event = anyio.Event()
         heapq.heappush(self._waiting, (slot, self._count, event))
@@ -168,31 +171,31 @@ class SlotWaiters:
                 heapq.heapify(self._waiting)
 
     def reached(self, slot: int) -> None:
-        """All slots up to ``slot`` are there."""
+        """Wake the tasks that wait for ``slot`` or an earlier one."""
         while self._waiting and self._waiting[0][0] <= slot:
             heapq.heappop(self._waiting)[2].set()
 
     def release(self) -> None:
-        """Nobody waits any more."""
+        """Wake all waiting tasks."""
         for _, _, event in self._waiting:
             event.set()
         self._waiting = []
 
 
 class ReplicaCallbacks(Protocol):
-    """A listener, as what follows the cluster for it sees it."""
+    """Callbacks from a replica to the listeners that share it."""
 
     def moved(self, *, plans_changed: bool) -> None:
-        """A turn is over: something may have been applied."""
+        """Called after each turn, in which slots may have been applied."""
         ...
 
     def ended(self, failure: Exception | None) -> None:
-        """Nothing comes any more, because of ``failure`` if there is one."""
+        """Called when the replica has stopped. ``failure`` is the cause, if it failed."""
         ...
 
 
 class ListenerReplica:
-    """Follows ``cluster`` for one or several listeners. ``name`` is the first one's."""
+    """The replica of ``cluster`` for one or more listeners. ``name`` is the name of the first."""
 
     def __init__(
         self,
@@ -210,13 +213,13 @@ class ListenerReplica:
         self._name = name
         self._directory = directory
         self.counters: Final[Counter[str]] = Counter()
-        """What happened since the start, by name."""
+        """Event counts since the start, by name."""
         self.reports: Final = options.reports
-        """Whether its listeners report."""
+        """Whether its listeners send reports."""
         self.failure: Exception | None = None
-        """What stopped it."""
+        """The error that stopped the replica."""
         self.has_ended = False
-        """Whether it follows no longer."""
+        """Whether the replica has stopped."""
         self._listeners: list[ReplicaCallbacks] = []
         self._voters = Voters(cluster)
         self._observer = observer
@@ -248,9 +251,9 @@ class ListenerReplica:
         self._plans = KeptPlans()
         self._plans_changed = False
         self.first_tip: int | None = None
-        """The first tip that was heard."""
+        """The first tip that was received."""
         self.ready: Final = anyio.Event()
-        """Set once it has reached that."""
+        """Set once the replica has reached :attr:`first_tip`."""
         self._wake_ms: int | None = None
         self._arrived: deque[LearnerEvent | _Jump] = deque()
         self._wanted: CatchupFrom | None = None
@@ -259,17 +262,18 @@ class ListenerReplica:
         self._joined, self._over = asyncio.Event(), asyncio.Event()
         self.lateness: Final = Lateness()
         self._heard_s: float | None = None
-        """When a voter was heard last: by the stream, or by an answer to catch-up."""
+        """When a voter was last heard from, by the stream or by a catch-up answer."""
         self._roster = Roster()
-        self._listeners_told = 0
-        """How many listeners the leader knows. Where there is no multicast, few reports come."""
+        self._listeners_at_leader = 0
+        """The number of listeners that the leader knows. Without multicast, few of their reports
+        arrive here."""
         self._network = network
         self.asks_voters: Final = isinstance(network, Asked)
         """Whether :attr:`barrier` can be used."""
         self.source: Final = network.stream(self.counters)
         self._archives = network.archives(self.counters, self.revoked)
         self._slots = SlotWaiters()
-        self.barrier: Final = ReadBarrier(self._conversation, self._reach, self.counters)
+        self.barrier: Final = ReadBarrier(self._barrier_connection, self._reach, self.counters)
         if self.keeper is not None and self.keeper.store.fills:
             assert isinstance(network, Remembering)
             assert directory is not None
@@ -296,53 +300,53 @@ class ListenerReplica:
         return self._plans.of(self.state)
 
     def capture(self) -> bytes | None:
-        """All that is applied, as the bytes of a snapshot; None while nothing is."""
+        """The applied state as the bytes of a snapshot; None if no slot is applied yet."""
         if not self.kept.applied:
             return None
         return b"".join(self._replica.capture().encode())
 
     def revoked(self) -> frozenset[str]:
-        """The serials of certificates that are no longer good, as of what is applied."""
+        """The serial numbers of the revoked certificates, according to :attr:`state`."""
         entry = self.state.config.get(REVOKED_KEY)
         if entry is None:
             return frozenset()
         try:
             return revoked_serials(entry.value)
         except ConfigError:
-            return frozenset()  # voters say so in their logs
+            return frozenset()  # the voters log this error
 
     def listeners_known(self) -> int:
         """How many listeners there are, as far as is known here."""
         heard = self._roster.expected(self.now_ms()) + max(1, len(self._listeners))
-        return max(heard, self._listeners_told)
+        return max(heard, self._listeners_at_leader)
 
     def join(self, listener: ReplicaCallbacks) -> None:
-        """From now on ``listener`` is told."""
+        """Register ``listener`` for callbacks."""
         self._listeners.append(listener)
         self._joined.set()
         if self.has_ended:
             listener.ended(self.failure)
 
     def leave(self, listener: ReplicaCallbacks) -> None:
-        """It is told nothing more."""
+        """Unregister ``listener``."""
         self._listeners.remove(listener)
 
-    # --- the owner --------------------------------------------------------------------------
+    # --- main loop --------------------------------------------------------------------------
 
     def now_ms(self) -> int:
         """The loop's clock in milliseconds."""
         return int(self._loop.time() * 1000)
 
     def heard_ms(self) -> int:
-        """How long ago a voter was heard; -1: never."""
+        """Milliseconds since a voter was last heard from; -1 if none ever was."""
         return -1 if self._heard_s is None else int(1000 * (self._loop.time() - self._heard_s))
 
-    async def _own(self) -> None:
-        """The one task that changes anything."""
+    async def _main_loop(self) -> None:
+        """The main loop: the only task that changes the state."""
         source = self.source
         self._learn(TimeIs(self.now_ms()))
         while True:
-            # Half a millisecond more, so that the clock truly shows the millisecond asked for.
+            # Add half a millisecond, so that the clock has surely reached the requested one.
             until_s = None if self._wake_ms is None else (self._wake_ms + 0.5) / 1000
             await source.wait(until_s)
             self._turn()
@@ -357,7 +361,7 @@ class ListenerReplica:
             storage.reset(self._replica)
 
     def _turn(self) -> None:
-        """Take what arrived, up to a bound, then tell everybody."""
+        """Process what has arrived, up to TURN_SLOTS_MAX slots, then publish the result."""
         self.source.done(self._learned.slot)
         enough = self._learned.slot + TURN_SLOTS_MAX
         arrived, source = self._arrived, self.source
@@ -377,10 +381,10 @@ class ListenerReplica:
                     case RepairRequest():
                         self._learn(RepairHeard(message, self.now_ms()))
                     case ListenerReport():
-                        self._hear_report(message)
+                        self._on_report(message)
                     case StreamRun() | StreamTip():
                         if isinstance(message, StreamTip) and message.leading:
-                            self._listeners_told = message.digest.listeners.known
+                            self._listeners_at_leader = message.digest.listeners.known
                         self._learn(StreamIn(sender, message, self.now_ms()))
                         self._heard_s = self._loop.time()
                         if self.first_tip is None:
@@ -393,7 +397,7 @@ class ListenerReplica:
             if arrived:
                 source.wake()
         finally:
-            self._tell()
+            self._publish()
 
     def _learn(self, event: LearnerEvent) -> None:
         catching = self._learned.catching is not None
@@ -439,7 +443,7 @@ class ListenerReplica:
             self._observer.delivered(run)
 
     def _use_eras(self) -> None:
-        """Hear, ask and believe who votes by ``eras``, from the next slot on."""
+        """From the next slot on, receive from, ask and trust the voters of the applied eras."""
         eras = self._eras = self._replica.eras
         if eras is None:
             return
@@ -449,8 +453,8 @@ class ListenerReplica:
             self._network.use(self._voters)
         self.barrier.use(eras.now)
 
-    def _tell(self) -> None:
-        """Hand on what this turn applied: to the store, to who waits, to subscribers."""
+    def _publish(self) -> None:
+        """Pass what this turn applied to the store, to waiting calls and to subscribers."""
         kept = self.kept
         applied, tip = kept.applied, max(self._learned.tip, kept.applied)
         if self.keeper is not None:
@@ -466,9 +470,9 @@ class ListenerReplica:
             listener.moved(plans_changed=plans_changed)
 
     def _install(self, jump: _Jump) -> None:
-        """Take a snapshot for the state, at once, unless the stream was faster."""
+        """Replace the state with a snapshot in one step, unless the stream has overtaken it."""
         now_ms = self.now_ms()
-        if jump.skips and not self._may_skip:  # it may have taken long to come
+        if jump.skips and not self._may_skip:  # this may have changed during the download
             self._learn(HelperFailed(jump.helper, now_ms))
             return
         before, snapshot = self.kept.applied, jump.snapshot
@@ -492,7 +496,7 @@ class ListenerReplica:
                 self._observer.jumped(before, slot)
         self._learn(Installed(slot, chain, now_ms))
 
-    def _hear_report(self, report: ListenerReport) -> None:
+    def _on_report(self, report: ListenerReport) -> None:
         self.counters["reports_heard"] += 1
         if not self._roster.heard(report, self.now_ms()):
             self.counters["reports_ignored"] += 1
@@ -505,14 +509,14 @@ class ListenerReplica:
     # --- catch-up ---------------------------------------------------------------------------
 
     async def _catch_up(self) -> None:
-        """Hold the catch-up conversation that the learner wants, one at a time, each answered."""
+        """Run the learner's catch-up requests one at a time, and give it a result for each."""
         while True:
             await self._wanted_event.wait()
             self._wanted_event.clear()
             wanted, self._wanted = self._wanted, None
             assert wanted is not None
             try:
-                event = await self._converse(wanted.helper, wanted.first)
+                event = await self._fetch(wanted.helper, wanted.first)
             except (CatchupError, SnapshotError) as error:
                 self.counters["catchup_failed"] += 1
                 log(
@@ -526,26 +530,27 @@ class ListenerReplica:
             self._arrived.append(event)
             self.source.wake()
 
-    def _conversation(self) -> CatchupConnection:
+    def _barrier_connection(self) -> CatchupConnection:
         """A connection for :class:`ReadBarrier`."""
         assert isinstance(self._network, Asked), "barrier() looked"
         return self._network.conversation(self.counters, self.revoked)
 
     async def _reach(self, slot: int) -> None:
-        """Wait until ``slot`` is applied, whichever listener is closed meanwhile."""
+        """Wait until ``slot`` is applied, even if one of the listeners is closed meanwhile."""
         if self.kept.applied < slot:
             await self._slots.wait(slot)
 
-    async def _help(self) -> None:
+    async def _serve_listeners(self) -> None:
         """Serve other listeners."""
         await self._network.help(self.revoked)
 
     @property
     def _may_skip(self) -> bool:
-        """Whether a snapshot in place of slots costs nothing that its user wants."""
+        """Whether a snapshot may replace slots without losing history or changes that the user
+        wants."""
         return (self.keeper is None or self.keeper.may_skip) and not self.kept.is_read
 
-    async def _converse(self, helper: int, first: int) -> LearnerEvent | _Jump:
+    async def _fetch(self, helper: int, first: int) -> LearnerEvent | _Jump:
         archives = self._archives
         newest = (
             archives.newest
@@ -577,11 +582,11 @@ class ListenerReplica:
                 decode = partial(_decode_jump, helper=helper, skips=newest is not None)
                 return await self._workers.run(decode, answer, data, self.state)
 
-    # --- its life ---------------------------------------------------------------------------
+    # --- life cycle -------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Follow from when the first listener joins until :meth:`stop`, then store what is applied.
-        What stops it before is left in :attr:`failure`."""
+        """Follow the cluster from when the first listener joins until :meth:`stop`, then store what
+        is applied. An error that stops it earlier is left in :attr:`failure`."""
 
         async def guarded(
             work: Callable[[], Coroutine[Any, Any, None]], scope: anyio.CancelScope
@@ -602,9 +607,9 @@ class ListenerReplica:
             async with anyio.create_task_group() as tasks:
                 if storage is not None:
                     tasks.start_soon(guarded, storage.writer.run, anyio.CancelScope())
-                tasks.start_soon(guarded, self._own, scopes[0])
+                tasks.start_soon(guarded, self._main_loop, scopes[0])
                 tasks.start_soon(guarded, self._catch_up, scopes[1])
-                tasks.start_soon(guarded, self._help, scopes[2])
+                tasks.start_soon(guarded, self._serve_listeners, scopes[2])
                 tasks.start_soon(guarded, self.barrier.run, scopes[3])
                 if storage is not None and storage.backfill is not None:
                     tasks.start_soon(guarded, storage.backfill.run, scopes[4])
@@ -648,8 +653,8 @@ async def open_listener_replica(
     options: ListenerOptions,
     observer: Observer | None,
 ) -> AsyncIterator[ListenerReplica]:
-    """A follower that is to be run; with a store in ``directory`` if there is one. ``public`` are
-    the keys of voters. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
+    """Open a replica, with a store if ``directory`` is given. The caller must run it. ``public``
+    are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
     history_slots = _history_slots(options.history)
     store: Store | None = None
     workers = Workers("trex-listener")
@@ -696,7 +701,7 @@ async def open_listener_replica(
 
 
 def _history_slots(wanted: int | str) -> int | None:
-    """Of how many slots ``commits`` and ``history`` keep the rows; None: of all."""
+    """The number of slots that ``commits`` and ``history`` keep; None for all."""
     if wanted == "all":
         return None
     if wanted == "none":
@@ -707,8 +712,8 @@ def _history_slots(wanted: int | str) -> int | None:
 
 
 def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
-    """Write the slot, its two chains and the tips that were signed where the listener keeps its
-    store, for whoever must find out."""
+    """Log the slot, its two chains and the signed tips of a contradiction, and save them in the
+    listener's directory for the operator."""
     tips = [
         {
             "voter": tip.voter,

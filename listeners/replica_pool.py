@@ -1,6 +1,6 @@
-"""Which listeners share what follows the cluster for them.
+"""Sharing one replica between the listeners of an event loop.
 
-Each follower runs in a task of its own, until the last of its listeners is closed.
+Each replica runs in its own task, until the last of its listeners is closed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trex_paxos.listeners.replica import ListenerReplica
 
 
 class _SharedReplica:
-    """A follower, its task, and the names of its listeners."""
+    """A replica, its task, and the names of its listeners."""
 
     def __init__(self, opened: AbstractAsyncContextManager[ListenerReplica]) -> None:
         self.names: list[str] = []
@@ -42,7 +42,7 @@ class _SharedReplica:
         return self.follower.exception() is None and not self.follower.result().has_ended
 
     async def end(self) -> None:
-        """Stop following. Raises what went wrong with that."""
+        """Stop the replica. Raises any error of its task."""
         if self.follower.done() and self.follower.exception() is None:
             self.follower.result().stop()
         else:
@@ -55,16 +55,16 @@ class _SharedReplica:
 _running: Final[
     WeakKeyDictionary[asyncio.AbstractEventLoop, dict[object, list[_SharedReplica]]]
 ] = WeakKeyDictionary()
-"""Of each event loop, by what listeners must have in common to share one."""
+"""The replicas of each event loop, by the key that listeners must have in common to share one."""
 
 
 @asynccontextmanager
 async def following(
     key: object, name: str, opened: Callable[[], AbstractAsyncContextManager[ListenerReplica]]
 ) -> AsyncIterator[ListenerReplica]:
-    """What follows the cluster for the listener ``name``: that of others with the same ``key``, or
-    a new one. With None it is not shared; nor do two listeners of one name share. Raises what
-    ``opened`` raises."""
+    """The replica for the listener ``name``: that of other listeners with the same ``key``, or a
+    new one from ``opened``, whose errors are raised. A ``key`` of None is never shared, and two
+    listeners with the same name never share."""
     here = _running.setdefault(asyncio.get_running_loop(), {})
     shared = here.setdefault(key, []) if key is not None else []
     running = next((each for each in shared if each.goes_on and name not in each.names), None)

@@ -1,4 +1,4 @@
-"""The reports of one listener: it tells voters and other listeners where it is, now and then."""
+"""A listener's periodic reports of its position to the voters and the other listeners."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trex_paxos.runtime.process import product_version
 
 
 class Reports:
-    """Of the listener ``name``, for which ``follower`` follows the cluster."""
+    """The sender of the reports of listener ``name``, whose replica is ``follower``."""
 
     def __init__(self, name: str, follower: ListenerReplica) -> None:
         self._name = name
@@ -23,25 +23,26 @@ class Reports:
         self._started_ms = follower.now_ms()
         self._reporter = Reporter(self._started_ms)
         self._reported = False
-        """Whether anybody was ever told of this one."""
+        """Whether a report has been sent."""
         self._timer: asyncio.TimerHandle | None = None
         if follower.reports:
             self._schedule()
 
     @property
     def uptime_s(self) -> int:
-        """For how long it has run."""
+        """Seconds since the listener started."""
         return (self._follower.now_ms() - self._started_ms) // 1000
 
     def _schedule(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        # Half a millisecond more, so that the clock truly shows the millisecond asked for.
+        # Add half a millisecond, so that the clock has surely reached the requested one.
         at_s = (self._reporter.next_ms + 0.5) / 1000
         self._timer = self._loop.call_at(at_s, self._report_if_due)
 
     def soon(self) -> None:
-        """Whoever drives a plan of the ring waits until all have applied each step."""
+        """Send the next report early. The client that drives a plan of the ring waits until all
+        listeners have applied each step."""
         if self._timer is not None:
             follower = self._follower
             self._reporter.soon(follower.now_ms(), follower.listeners_known(), self._draw())
@@ -54,7 +55,8 @@ class Reports:
         self._schedule()
 
     def end(self) -> None:
-        """Report for the last time, if all went well, that this listener leaves."""
+        """Stop reporting. Unless the replica failed, send a last report that this listener is
+        leaving."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,6 +1,6 @@
 """The HTTP API of a listener, as an ASGI application.
 
-Who may ask is not decided here: see ``guard``.
+It does no access control: see ``runtime.http.auth``.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 async def _changes(watch: Watch, request: Request) -> Response:
     """Follow all changes as server-sent events, without a gap.
 
-    The id of an event is its slot. `change` has what one slot changed. `reset` has the whole state
-    instead: forget what you had. It comes first with `since=0`, and whenever the changes after your
-    last event are no longer kept.
+    The id of an event is its slot. A `change` event has the changes of one slot. A `reset` event
+    has the whole state instead: discard your copy. It comes first with `since=0`, and whenever the
+    changes after your last event are no longer kept.
     """
     about = asked(request, Since)
     since = about.since
@@ -74,7 +74,7 @@ async def _refused(_request: Request, error: Exception) -> Response:
 
 
 async def _unserved(request: Request, error: Exception) -> Response:
-    """What Starlette refuses: an unknown path, or method."""
+    """The response to an unknown path or method, which Starlette rejects."""
     assert isinstance(error, HTTPException)
     if error.status_code == 405:
         why = f"{request.method} is not possible here"
@@ -92,11 +92,11 @@ async def _failed(_request: Request, error: Exception) -> Response:
 
 
 def application(listener: Listener, sql: Path | None = None) -> Starlette:
-    """The HTTP API of ``listener``, to serve or to mount in an ASGI application of your own, on the
+    """The HTTP API of ``listener``. Serve it, or mount it in your own ASGI application, on the
     listener's event loop. ``sql`` is the SQL socket that answers queries (default: the one that
     ``listener.serve_sql()`` serves).
 
-    It answers whoever asks: it is for your application to say who may.
+    It answers every request: access control is up to your application.
     """
     if sql is None and listener.directory is not None:
         sql = listener.directory / SOCKET_FILE

@@ -1,8 +1,8 @@
 """Changes of the state as server-sent events, without a gap.
 
 The id of an event is its slot, from which a client resumes. If the changes after that slot are no
-longer kept, and at the start if it wishes, the client gets the whole state in one ``reset`` event
-and goes on from there. While nothing happens, a heartbeat moves its id on.
+longer kept, or if the client asks for it at the start, it gets the whole state in one ``reset``
+event and continues from there. While nothing changes, heartbeats advance its id.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from trex_paxos.listeners.http.resources import beginning
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
 
 HEARTBEAT_S: Final = 15.0
-"""A stream is never silent for longer than this, in seconds."""
+"""The longest silence on a stream, in seconds."""
 PACE_S: Final = 0.02
-"""After it has sent all there is, a stream waits this long before it looks again, in seconds, so
-that it sends many changes at once when there are many."""
+"""Pause after a stream has sent all available changes, in seconds. Under load it lets many changes
+go out together."""
 RETRY_MS: Final = 1000
 """How long a browser waits before it connects again."""
 
@@ -33,11 +33,13 @@ RETRY_MS: Final = 1000
 async def events(
     watch: Watch, since: int | None, kind: str | None, prefix: str
 ) -> AsyncIterator[bytes]:
-    """All changes of ``kind`` (None: any) to keys that begin with ``prefix``, after slot ``since``
-    (0: first the whole state; None: those that come), for ever. Raises what stopped the listener.
+    """An endless event stream of the changes of ``kind`` (None: any) to keys that begin with
+    ``prefix``, after slot ``since`` (0: the whole state first; None: from now on). Raises the error
+    that stopped the listener.
 
-    A listener that has just started is waited for in here: a browser to which its first answer says
-    that it should try again never does."""
+    If the listener has just started, the stream itself waits for it, because a browser does not
+    reconnect after an error response.
+    """
 
     def wanted(change: Change) -> bool:
         return (kind is None or change.kind == kind) and change.key.startswith(prefix)
@@ -75,7 +77,9 @@ async def events(
                     await anyio.sleep(PACE_S)
                     continue
                 case _:
-                    if await watch.stirred(wanted, sent_s + HEARTBEAT_S - anyio.current_time()):
+                    if await watch.wait_for_change(
+                        wanted, sent_s + HEARTBEAT_S - anyio.current_time()
+                    ):
                         continue
                     parts = iter((b": heartbeat\nid: %d\n\n" % changes.slot,))
         for part in parts:
@@ -87,13 +91,13 @@ async def events(
 
 
 def event(name: str, slot: int, changes: Iterable[Change]) -> Iterator[bytes]:
-    """An event, a piece at a time. JSON has no line breaks, so none of its texts can end it."""
+    """One event, in pieces. The JSON has no line breaks, so no string in it can end the event."""
     head = b'event: %s\nid: %d\ndata: {"slot":%d,"changes":[' % (name.encode(), slot, slot)
     return responses.pieces(head, map(responses.change, changes), b"]}\n\n")
 
 
 def _whole(state: MetadataState, kind: str | None, prefix: str) -> Iterator[Change]:
-    """All rows of ``state`` as changes from nothing."""
+    """All rows of ``state``, as insertions."""
     rows: tuple[tuple[RowKind, Callable[[], Iterable[tuple[str, Row]]]], ...] = (
         ("config", lambda: ((key, state.config[key]) for key in beginning(state.keys, prefix))),
         ("member", lambda: ((each, state.members[each]) for each in beginning(state.ids, prefix))),

@@ -1,7 +1,7 @@
-"""The process that serves HTTP, as its listener sees it: how it is started, and what it is told.
+"""Starting the HTTP service as a child process of a listener.
 
-It follows the cluster itself, and passes only SQL to the listener. So nothing that a web client
-does can hold up the listener.
+The child follows the cluster itself, and passes only SQL to the listener. So no web client can
+delay the listener.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ LOG: Final = logging.getLogger("trex.listener")
 
 
 class HttpSetup(msgspec.Struct, frozen=True):
-    """All that the service must know, as one command line argument (JSON): of the listener ``name``
-    its cluster, the folder of its credentials, and its SQL socket; and where it serves."""
+    """The configuration of the service, passed as one JSON argument on its command line: the
+    cluster, credentials folder, name and SQL socket of the listener, and the ``site`` to serve
+    on."""
 
     cluster: ClusterConfig
     credentials: Path
@@ -35,7 +36,8 @@ class HttpSetup(msgspec.Struct, frozen=True):
 
 @contextmanager
 def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
-    """The HTTP service with ``options``, to be run. Raises :class:`ConfigError`."""
+    """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
+    caller must run. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
         arguments = (MODULE, msgspec.json.encode(setup, enc_hook=str).decode())
@@ -44,5 +46,5 @@ def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
 
 
 def decode_setup(text: str) -> HttpSetup:
-    """What :func:`service` gives to the process."""
+    """Decode the argument that :func:`service` passes to the process."""
     return msgspec.json.decode(text, type=HttpSetup, dec_hook=lambda kind, value: kind(value))

@@ -1,4 +1,4 @@
-"""The OpenAPI document of the HTTP service, made of its routes and types, so it is never stale."""
+"""The OpenAPI document of the HTTP service, generated from its routes and types."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _UNCHANGED: Final = {"description": "Nothing of it has changed since the slot in
 
 
 class Operation(NamedTuple):
-    """What can be asked at ``path``. The fields of ``question`` are in its path or its query."""
+    """One method at one ``path``. The fields of ``question`` are its path and query parameters."""
 
     method: str
     path: str
     text: str | None
-    """A docstring: what it does, and more about it."""
+    """A docstring: the summary, then the description."""
     question: type[msgspec.Struct]
     answer: Any
     media: str = JSON
@@ -34,7 +34,7 @@ class Operation(NamedTuple):
 
 
 def document(operations: Iterable[Operation]) -> dict[str, object]:
-    """The document."""
+    """The OpenAPI document for ``operations``."""
     operations = tuple(operations)
     types: list[Any] = [Failure]
     for each in operations:

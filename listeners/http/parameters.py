@@ -1,8 +1,7 @@
-"""What may be asked of the HTTP service: its parameters, as types.
+"""The parameters of HTTP requests, as types.
 
-The OpenAPI document is made of them. The fields of a question are the names in its path and the
-parameters of its query; nothing else may be given, and nothing twice, so that a mistyped name is an
-error and not ignored.
+The OpenAPI document is generated from them. The fields of a type are the path and query parameters
+of a request. Unknown and repeated parameters are rejected, so a mistyped name is an error.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ SLOT_MAX: Final = (1 << 63) - 1
 WAIT_S_MAX: Final = 600.0
 """Longest wait that a request may ask for, in seconds."""
 PARAMETERS_MAX: Final = 16
-"""Most parameters of a request."""
+"""Maximum number of parameters in a request."""
 _UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
 
 Slot = Annotated[int, Meta(ge=0, le=SLOT_MAX)]
@@ -29,7 +28,7 @@ _Q = TypeVar("_Q", bound=msgspec.Struct)
 
 
 class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How new an answer must be."""
+    """How fresh a response must be."""
 
     read: Annotated[
         Literal["local", "linearizable"],
@@ -57,7 +56,7 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Anything(Level, frozen=True, kw_only=True):
-    """A question about the state."""
+    """The parameters of every read of the state."""
 
     after: Annotated[
         Slot | None,
@@ -69,19 +68,19 @@ class Anything(Level, frozen=True, kw_only=True):
 
 
 class OfPrefix(Anything, frozen=True, kw_only=True):
-    """About the configuration keys with a prefix."""
+    """The parameters for reading the configuration keys with a prefix."""
 
     prefix: Annotated[str, Meta(description="How the keys begin.")] = ""
 
 
 class OfKey(Anything, frozen=True, kw_only=True):
-    """About one key."""
+    """The parameters for a request about one key."""
 
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
 
 
 class OfMember(Anything, frozen=True, kw_only=True):
-    """About one member."""
+    """The parameters for reading one member."""
 
     id: Annotated[str, Meta(description="The id of the member, percent-encoded.")]
 
@@ -114,7 +113,7 @@ class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def asked(request: Request, question: type[_Q]) -> _Q:
-    """What ``request`` asks. Raises :class:`RefusedError`."""
+    """The parameters of ``request``, as a ``question``. Raises :class:`RefusedError`."""
     try:
         unquote_to_bytes(request.scope.get("raw_path") or b"").decode()
         query = parse_qsl(
@@ -134,7 +133,7 @@ def asked(request: Request, question: type[_Q]) -> _Q:
 
 
 def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
-    """A question out of texts. Raises :class:`RefusedError`."""
+    """Convert parameters from strings to a ``question``. Raises :class:`RefusedError`."""
     try:
         return msgspec.convert(given, question, strict=False)
     except msgspec.ValidationError as error:
@@ -142,7 +141,7 @@ def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
 
 
 def select_of(body: bytes) -> Select:
-    """What the body of a request asks. Raises :class:`RefusedError`."""
+    """Decode the body of a SQL request. Raises :class:`RefusedError`."""
     try:
         return msgspec.json.decode(body, type=Select)
     except (ValueError, RecursionError) as error:

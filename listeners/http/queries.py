@@ -1,4 +1,4 @@
-"""SQL over HTTP: queries are passed to the SQL socket of a listener, few at a time."""
+"""SQL over HTTP: queries are forwarded to the listener's SQL socket, a few at a time."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ from trex_paxos.listeners.sql.unix_socket import Request as SqlRequest
 from trex_paxos.runtime.http.errors import RefusedError
 
 BODY_BYTES_MAX: Final = 8 * SQL_BYTES_MAX
-"""Largest body of a request: JSON may take 6 bytes for one of the text in it."""
+"""Maximum size of a request body. JSON may need 6 bytes for one byte of the query."""
 BODY_S: Final = 30.0
-"""Seconds within which it must have come."""
+"""Seconds within which the body must arrive."""
 REASON_S: Final = 1.0
-"""The listener says at a query's deadline why it is not done. Its answer is given this long."""
+"""Extra seconds after a query's deadline, to receive the listener's reason for the timeout."""
 RUNNING_MAX: Final = QUERIES_MAX - 1
-"""Most queries that run at once: whoever uses the socket itself always has a place."""
+"""Maximum number of queries that run at once. It leaves one for direct users of the socket."""
 WAITING_MAX: Final = 32
-"""Most queries that run or wait for that."""
+"""Maximum number of queries that are running or waiting."""
 HELD_BYTES_MAX: Final = 128 << 20
-"""Most bytes of answers that are being sent: slow clients leave memory for others."""
+"""Maximum total size of the responses being sent, so that slow clients cannot use up the memory."""
 SAFE_MAX: Final = (1 << 53) - 1
-"""The largest whole number that all languages read exactly from JSON."""
+"""The largest integer that all languages read exactly from JSON."""
 _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
     SqlRefusedError: (403, "sql_refused"),
     SqlInvalidError: (400, "sql_invalid"),
@@ -57,9 +57,8 @@ _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
 
 
 class _Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """As :class:`trex_paxos.listeners.sql.unix_socket.RowsReply`, with its rows still
-    encoded: there may
-    be so many that others would wait for them."""
+    """Like :class:`trex_paxos.listeners.sql.unix_socket.RowsReply`, with the rows still encoded.
+    Decoding a large result at once would delay other requests."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -75,7 +74,7 @@ _row: Final = msgspec.msgpack.Decoder(list[object])
 
 
 class SqlSocketClient:
-    """Asks the SQL socket at ``path`` (None: there is none)."""
+    """A client of the SQL socket at ``path``. With None, every query fails."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -94,7 +93,7 @@ class SqlSocketClient:
             raise RefusedError(status, reason, str(error)) from error
 
     async def _run(self, sql: str, level: Level) -> bytes:
-        """What the socket answers."""
+        """Run the query, and return the socket's encoded reply."""
         if self._path is None:
             raise SqlUnavailableError("this listener keeps no store")
         if self._waiting >= WAITING_MAX:
@@ -102,7 +101,7 @@ class SqlSocketClient:
         until_s = anyio.current_time() + level.wait_s
         self._waiting += 1
         try:
-            with anyio.move_on_after(level.wait_s + REASON_S):  # at its deadline it says why
+            with anyio.move_on_after(level.wait_s + REASON_S):  # time for the reason too
                 async with self._places:
                     left_ms = max(1, int((until_s - anyio.current_time()) * 1000))
                     at_least = level.at_least or None
@@ -155,7 +154,8 @@ async def _body(request: Request) -> bytes:
 
 
 def _safe(value: object) -> object:
-    """``value`` with the whole numbers as texts that many languages would round."""
+    """``value`` with integers beyond SAFE_MAX as strings, because many languages would round
+    them."""
     match value:
         case int() if not -SAFE_MAX <= value <= SAFE_MAX:
             return str(value)

@@ -1,7 +1,7 @@
-"""What of the state can be read over HTTP, and how new the answer is.
+"""The parts of the state that can be read over HTTP, and the handling of these reads.
 
-Long answers are sent in pieces out of one immutable state. So they are of one slot, whatever
-happens meanwhile, and need no memory of their own.
+Long responses are sent in pieces from one immutable state. So they reflect a single slot, whatever
+changes meanwhile, and need no extra memory.
 """
 
 from __future__ import annotations
@@ -32,8 +32,9 @@ Content: TypeAlias = msgspec.Struct | Iterator[bytes]
 
 
 class Resource(NamedTuple):
-    """What can be read at ``path``: the question, the type of the answer, which changes touch it,
-    and how it is made. The docstring of that says what it is."""
+    """A readable ``path``: the types of its parameters (``question``) and of its response
+    (``answer``), a filter for the changes that affect it (``touches``), and the function that
+    builds the response (``content``). That function's docstring goes into the OpenAPI document."""
 
     path: str
     question: type[Anything]
@@ -78,14 +79,14 @@ def _members(listener: Listener, _about: Anything) -> Content:
 
 
 def _ring(listener: Listener, _about: Anything) -> Content:
-    """Read the whole ring: who holds which tokens."""
+    """Read the whole ring: the token ranges and the members that hold them."""
     return responses.listed(
         listener.applied, "ranges", map(responses.ring_range, listener.ring.ranges())
     )
 
 
 def _owner(listener: Listener, about: OfKey) -> Content:
-    """Find the members that hold a key of yours."""
+    """Find the members that hold a key of your application."""
     replicas = listener.ring.replicas(about.key)
     owner = replicas[0] if replicas else None
     token = str(key_token(about.key))
@@ -111,7 +112,7 @@ def _of_ring(change: Change) -> bool:
 
 
 def _place(row: Row | None) -> object:
-    """What the ring depends on of a member."""
+    """The fields of a member that the ring depends on."""
     if not isinstance(row, Member) or row.state not in _OWNING_STATES:
         return None
     return row.zone, row.weight, row.tokens
@@ -160,7 +161,7 @@ RESOURCES: Final = (
 
 
 async def read(resource: Resource, watch: Watch, request: Request) -> Response:
-    """Answer a question about ``resource``."""
+    """Answer a request for ``resource``."""
     listener = watch.listener
     about = asked(request, resource.question)
     until_s = anyio.current_time() + about.wait_s
@@ -174,13 +175,13 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     content = resource.content(listener, about)
     for tag in map(int, _TAG.findall(request.headers.get("if-none-match", ""))):
         if 0 < tag <= slot and not await watch.touched(tag, touches):
-            headers = {**PLAIN, **slot_headers(slot), "etag": f'"{tag}"'}  # of what it has
+            headers = {**PLAIN, **slot_headers(slot), "etag": f'"{tag}"'}  # the client's tag
             return Response(None, 304, headers)
     return answer(request, slot, content)
 
 
 def answer(request: Request, slot: int, content: Content) -> Response:
-    """``content`` as of ``slot``."""
+    """The response with ``content``, which reflects ``slot``."""
     headers = {**PLAIN, **slot_headers(slot)}
     if isinstance(content, msgspec.Struct):
         return Response(responses.encode(content), 200, headers, JSON)
@@ -189,7 +190,7 @@ def answer(request: Request, slot: int, content: Content) -> Response:
 
 
 async def in_turn(parts: Iterable[bytes]) -> AsyncIterator[bytes]:
-    """``parts``, with a turn for others between two of them."""
+    """Yield ``parts``, and let other tasks run between them."""
     for part in parts:
         yield part
         await anyio.lowlevel.checkpoint()

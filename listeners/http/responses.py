@@ -1,7 +1,7 @@
-"""What the HTTP service answers with: the types of its JSON.
+"""The JSON responses of the HTTP service, as types.
 
-The OpenAPI document is made of them. Tokens of the ring are texts, because most languages read JSON
-numbers as floats, and these have up to 64 bits.
+The OpenAPI document is generated from them. Ring tokens are strings, because they have up to 64
+bits and most languages read JSON numbers as floats.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.ring import Range
 
 PIECE_BYTES: Final = 64 << 10
-"""A long answer is sent in pieces. One ends when its rows reach this many bytes."""
+"""A long response is sent in pieces. A piece ends when it reaches this many bytes."""
 PIECE_ROWS: Final = 128
-"""Most rows in a piece: other requests have their turn between two of them."""
+"""Maximum number of rows in a piece. Other requests are served between two pieces."""
 
 AsOf = Annotated[int, Meta(description="The slot of this answer.")]
 Token = Annotated[str, Meta(description="An unsigned 64-bit number.", pattern="^[0-9]{1,20}$")]
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """A configuration key and the slot that wrote it. A value that is not text in UTF-8 has `value`
-    null and is in `value_base64`. `lease` is there if the key lives on one."""
+    """A configuration key and the slot that wrote it. If the value is not UTF-8 text, `value` is
+    null and `value_base64` holds it. `lease` is present if the key is attached to a lease."""
 
     key: str
     value: str | None
@@ -58,8 +58,8 @@ class ConfigAnswer(msgspec.Struct, frozen=True):
 
 
 class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A member. `tokens` is null if they are derived from its id and weight, and `lease` if it
-    lives on none."""
+    """A member. `tokens` is null if they are derived from its id and weight. `lease` is null if the
+    member is not attached to a lease."""
 
     id: str
     address: str | None
@@ -96,7 +96,7 @@ class RingRange(msgspec.Struct, frozen=True):
 
 
 class RingAnswer(msgspec.Struct, frozen=True):
-    """The whole ring: ranges that ascend and leave nothing out."""
+    """The whole ring: ascending ranges that cover all tokens."""
 
     as_of: AsOf
     ranges: tuple[RingRange, ...]
@@ -120,7 +120,8 @@ class LeaseRow(msgspec.Struct, frozen=True):
 
 
 class ClaimRow(msgspec.Struct, frozen=True):
-    """A request for a lock or an election. `token` is the fencing token; null: it waits."""
+    """A request for a lock or an election. `token` is the fencing token, or null while the request
+    waits."""
 
     claim: int
     kind: str
@@ -133,7 +134,7 @@ class ClaimRow(msgspec.Struct, frozen=True):
 
 
 class ConfigChange(msgspec.Struct, frozen=True, tag_field="kind", tag="config"):
-    """A configuration key changed. `old` is null if it is new, `new` if it is gone."""
+    """A configuration key changed. `old` is null if it was created, `new` if it was deleted."""
 
     key: str
     old: Entry | None
@@ -141,7 +142,7 @@ class ConfigChange(msgspec.Struct, frozen=True, tag_field="kind", tag="config"):
 
 
 class MemberChange(msgspec.Struct, frozen=True, tag_field="kind", tag="member"):
-    """The same of a member; `key` is its id."""
+    """A member changed; `key` is its id. `old` is null if it joined, `new` if it left."""
 
     key: str
     old: MemberRow | None
@@ -149,7 +150,7 @@ class MemberChange(msgspec.Struct, frozen=True, tag_field="kind", tag="member"):
 
 
 class LeaseChange(msgspec.Struct, frozen=True, tag_field="kind", tag="lease"):
-    """The same of a lease; `key` is its number."""
+    """A lease changed; `key` is its number. `old` is null if it was granted, `new` if it ended."""
 
     key: str
     old: LeaseRow | None
@@ -157,7 +158,8 @@ class LeaseChange(msgspec.Struct, frozen=True, tag_field="kind", tag="lease"):
 
 
 class ClaimChange(msgspec.Struct, frozen=True, tag_field="kind", tag="claim"):
-    """The same of a request for a lock or an election; `key` is its number."""
+    """A request for a lock or an election changed; `key` is its number. `old` is null if it was
+    created, `new` if it ended."""
 
     key: str
     old: ClaimRow | None
@@ -168,15 +170,15 @@ ChangeShown: TypeAlias = ConfigChange | MemberChange | LeaseChange | ClaimChange
 
 
 class Event(msgspec.Struct, frozen=True):
-    """The data of an event: all that `slot` changed, of what was asked for."""
+    """The data of an event: the changes of `slot` that match the request."""
 
     slot: int
     changes: tuple[ChangeShown, ...]
 
 
 class SqlAnswer(msgspec.Struct, frozen=True):
-    """The rows of a SELECT. The listener had stored slot `as_of` and was `lag` slots behind. Whole
-    numbers beyond 2^53 are texts; bytes are in base64."""
+    """The rows of a SELECT. The listener had stored slot `as_of` and was `lag` slots behind.
+    Integers beyond 2^53 are strings; bytes are in base64."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -192,16 +194,16 @@ class Targets(msgspec.Struct, frozen=True):
     labels: dict[str, str]
 
 
-# --- of what the state holds ------------------------------------------------------------------
+# --- converting rows --------------------------------------------------------------------------
 
 
 def entry(row: ConfigEntry) -> Entry:
-    """A configuration key."""
+    """The JSON form of a configuration key."""
     return Entry(**_entry_fields(row))
 
 
 def entry_answer(row: ConfigEntry, as_of: int) -> EntryAnswer:
-    """The same as an answer."""
+    """The response for one configuration key."""
     return EntryAnswer(**_entry_fields(row), as_of=as_of)
 
 
@@ -216,12 +218,12 @@ def _entry_fields(row: ConfigEntry) -> dict[str, Any]:
 
 
 def member(row: Member) -> MemberRow:
-    """A member."""
+    """The JSON form of a member."""
     return MemberRow(**_member_fields(row))
 
 
 def member_answer(row: Member, as_of: int) -> MemberAnswer:
-    """The same as an answer."""
+    """The response for one member."""
     return MemberAnswer(**_member_fields(row), as_of=as_of)
 
 
@@ -233,7 +235,7 @@ def _member_fields(row: Member) -> dict[str, Any]:
 
 
 def ring_range(row: Range) -> RingRange:
-    """A range of the ring."""
+    """The JSON form of a range of the ring."""
     return RingRange(str(row.start), str(row.end), row.replicas)
 
 
@@ -269,7 +271,7 @@ _CHANGES: Final[dict[str, Callable[[str, Any, Any], ChangeShown]]] = {
 
 
 def change(of: Change) -> ChangeShown:
-    """A change."""
+    """The JSON form of a change."""
     return _CHANGES[of.kind](of.key, _row(of.old), _row(of.new))
 
 
@@ -279,8 +281,8 @@ _NO_LABEL: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
 def label_of(attribute: str) -> str:
-    """The label of an attribute: Prometheus wants letters, digits and ``_``. Labels that begin with
-    ``__`` steer Prometheus, and no attribute may do that."""
+    """The Prometheus label for an attribute, with only letters, digits and ``_``. It never begins
+    with ``__``, because such labels control Prometheus."""
     name = _NO_LABEL.sub("_", attribute)
     return f"attribute_{name}" if name[:1].isdigit() or name[:2] == "__" or not name else name
 

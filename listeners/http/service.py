@@ -1,7 +1,8 @@
 """The process that serves HTTP beside a listener. ``trex-listener run --http`` starts it.
 
-It follows the cluster in memory, sends no reports and helps nobody, so it is not one more listener.
-Metrics and health are those of its listener, which reports to it. It ends with the listener.
+It follows the cluster in memory, but sends no reports and serves no other listeners, so it does not
+count as a listener. It serves the metrics and health that its listener reports to it, and ends with
+that listener.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ from trex_paxos.runtime.process import REFUSED, collect_rarely
 from trex_paxos.runtime.supervisor import say_ready, watch_owner
 
 NICE: Final = 3
-"""How much the service steps back when processors are scarce: its listener gets twice as much. With
-much more, probes would go unanswered on a busy machine."""
+"""The nice value of the service. When processors are scarce, its listener gets twice as much time.
+With a much higher value, health probes would go unanswered on a busy machine."""
 
 
 @asynccontextmanager
@@ -56,7 +57,8 @@ async def guarded(
     tls: Tls | None,
     monitor: Monitor | None = None,
 ) -> AsyncIterator[None]:
-    """Answer on ``sock`` what ``listener`` knows, and ``monitor``, until the block ends."""
+    """Serve the API of ``listener`` and the health of ``monitor`` on ``sock``, with access control,
+    until the block ends."""
     api, watch = application(listener, setup.sql), Watch(listener)
     health = (monitor or Monitor()).application(status=True)
 
@@ -65,7 +67,7 @@ async def guarded(
         await (health if is_health else api)(scope, receive, send)
 
     async def revoked() -> frozenset[str]:
-        await watch.ready()  # before, it does not know which ones are
+        await watch.ready()  # until then the revocation list may be outdated
         return listener.revoked()
 
     app: ASGIApp = Guard(
@@ -89,7 +91,7 @@ async def _run(setup: HttpSetup) -> None:
             loop.call_soon_threadsafe(over.set)
 
     def take(line: bytes) -> None:
-        with suppress(ValueError):  # of a listener that began to run before this version came
+        with suppress(ValueError):  # the listener may still run an older version
             monitor.vitals = decode_vitals(line)
 
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -1,7 +1,8 @@
-"""Waiting for what is asked for: one task looks at all changes, and wakes whom they concern.
+"""Waiting for changes on behalf of HTTP requests.
 
-Hundreds of clients may wait for something that hardly ever changes, in a cluster where something
-always does. If each looked for itself, they would take a whole processor.
+One task reads all changes and wakes the requests that they affect. Hundreds of clients may wait for
+something that rarely changes, in a cluster that is always busy. If each read the changes itself,
+they would use a whole processor.
 """
 
 from __future__ import annotations
@@ -20,19 +21,20 @@ from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStopp
 from trex_paxos.runtime.http.errors import RefusedError, slot_headers
 
 READY_S: Final = 10.0
-"""So long a request waits for a listener that has just started, in seconds."""
+"""How long a request waits for a listener that has just started, in seconds."""
 OURS_S: Final = 5.0
-"""So long the voters are asked whether a slot that has not come here is theirs, in seconds."""
+"""How long to wait for the voters when checking that an unknown slot belongs to this cluster, in
+seconds."""
 LOOKED_MAX: Final = 256
-"""After looking at so many slots, other requests have their turn. If a slot changed more than this,
-everybody who waits is woken."""
+"""Number of slots to scan before yielding to other requests. Also, a slot with more changes than
+this wakes all waiting requests."""
 
 Touches: TypeAlias = Callable[[Change], bool]
-"""Whether a change is one of what was asked for."""
+"""A filter: whether a change affects a request."""
 
 
 class Watch:
-    """Waits for ``listener``, on its event loop."""
+    """The waits of HTTP requests on ``listener``. Use it on the listener's event loop."""
 
     def __init__(self, listener: Listener) -> None:
         self.listener: Final = listener
@@ -47,7 +49,7 @@ class Watch:
             raise RefusedError(503, "not_ready", str(error)) from error
 
     async def is_ready(self) -> bool:
-        """Whether it is within READY_S."""
+        """Whether the listener becomes ready within READY_S."""
         try:
             await self.ready()
         except RefusedError:
@@ -55,8 +57,8 @@ class Watch:
         return True
 
     async def reach(self, level: Level, until_s: float) -> None:
-        """Wait until the state is as new as ``level`` says, on the loop's clock until ``until_s``
-        at most. Raises :class:`RefusedError`."""
+        """Wait until the state is as fresh as ``level`` requires. ``until_s`` is the deadline on
+        the loop's clock. Raises :class:`RefusedError`."""
         await self.ready(level.wait_s)
         slot = level.at_least
         try:
@@ -67,13 +69,13 @@ class Watch:
             raise self.behind(str(error)) from error
 
     def behind(self, why: str) -> RefusedError:
-        """It is not as new as it should be."""
+        """The error for a listener that is not as fresh as the request requires."""
         return RefusedError(503, "behind", why, slot_headers(self.listener.applied))
 
     async def is_ours(self, slot: int, wait_s: float = OURS_S) -> bool:
-        """Whether somebody can have heard of ``slot`` from this cluster; the voters are asked that
-        for ``wait_s`` seconds at most. One of another cluster, or of this one before it was set up
-        anew, may not come for years."""
+        """Whether a client can have received ``slot`` from this cluster. Asking the voters takes at
+        most ``wait_s`` seconds. A slot of another cluster, or of this one before it was recreated,
+        might not be reached for years."""
         if slot <= self.listener.applied:
             return True
         try:
@@ -82,8 +84,8 @@ class Watch:
             return True
 
     async def touched(self, since: int, touches: Touches, until_s: float = 0.0) -> bool:
-        """Whether something that ``touches`` says changed after slot ``since``; waits for it, on
-        the loop's clock until ``until_s``. True also if that is not known: the changes since then
+        """Whether a change that matches ``touches`` happened after slot ``since``. It waits for one
+        until ``until_s`` on the loop's clock. The result is also True if it is unknown: the changes
         are no longer kept, or the slot is not of this cluster."""
         if since == 0 or not await self.is_ours(since, _left_s(until_s)):
             return True
@@ -99,13 +101,13 @@ class Watch:
                 looked += 1
                 if looked % LOOKED_MAX == 0:
                     await anyio.lowlevel.checkpoint()
-            if not await self.stirred(touches, _left_s(until_s)):
+            if not await self.wait_for_change(touches, _left_s(until_s)):
                 return False
 
-    async def stirred(self, touches: Touches, wait_s: float) -> bool:
-        """Wait for the next slot that changes something of ``touches``, or may do so; whether it
-        came within ``wait_s`` seconds. Call it when a subscription has no more, without an await
-        between. Raises what stopped the listener."""
+    async def wait_for_change(self, touches: Touches, wait_s: float) -> bool:
+        """Wait for the next slot that may have a change matching ``touches``. Returns whether one
+        came within ``wait_s`` seconds. Call it when a subscription is drained, with no await in
+        between. Raises the error that stopped the listener."""
         if wait_s <= 0:
             return False
         if self._looking is None:
@@ -124,7 +126,7 @@ class Watch:
         return event.is_set()
 
     async def _look(self, changes: Subscription) -> None:
-        """Wake who waits, until the listener is closed."""
+        """Wake the affected requests at each change, until the listener is closed."""
         try:
             async for delivery in changes:
                 changed = delivery.changes if isinstance(delivery, SlotChanges) else ()

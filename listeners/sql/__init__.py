@@ -1,1 +1,1 @@
-"""Running the SELECTs of users, within limits of time and memory."""
+"""Users' SELECT queries on the store, with limits on time and memory, and their socket."""

@@ -1,4 +1,4 @@
-"""Memory limits of a process that runs other people's queries."""
+"""Memory limits for a process that runs untrusted queries."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from pathlib import Path
 from typing import Final
 
 ADDRESS_SPACE_MARGIN_BYTES: Final = 1 << 30
-"""What :func:`contain_memory` leaves above what is mapped at its call, unless told otherwise."""
+"""The default margin of :func:`contain_memory`, in bytes."""
 _ALLOCATOR_SETTINGS: Final = "DUCKDB_JE_MALLOC_CONF"
 _ARENAS_MAX_PARAMETER: Final = -8  # M_ARENA_MAX of <malloc.h>
 _ARENAS_MAX: Final = 2
 
 
 def use_frugal_allocators() -> None:
-    """Have both allocators of this process give address space back, as :func:`contain_memory` needs
-    it; to be called before anything imports duckdb.
+    """Configure both allocators of this process to release address space, which
+    :func:`contain_memory` requires. Call it before anything imports duckdb.
 
-    DuckDB's own, jemalloc, keeps what it once mapped: after a few queries that wanted much no
-    thread could be started any more, though hardly any memory was in use. The C library's reserves
-    64 MiB for nearly each thread, which counts as mapped.
+    DuckDB's allocator, jemalloc, keeps all that it has mapped: after a few large queries no thread
+    could be started, although hardly any memory was in use. The C library's allocator reserves 64
+    MiB for nearly every thread, which counts as mapped.
     """
     assert "duckdb" not in sys.modules, "too late: duckdb read its settings when it was imported"
     settings = (os.environ.get(_ALLOCATOR_SETTINGS), "retain:false")
@@ -39,12 +39,13 @@ def _mapped_bytes() -> int:
 
 
 def contain_memory(margin_bytes: int = ADDRESS_SPACE_MARGIN_BYTES) -> int:
-    """Bound this process's address space to what is mapped now and ``margin_bytes`` more, so that
-    a query that asks for gigabytes in one value fails alone. Returns the bound, in bytes.
+    """Limit this process's address space to what is mapped now plus ``margin_bytes``, so that a
+    query that needs gigabytes for one value fails without harming anything else. Returns the limit,
+    in bytes.
 
-    For a process that is a listener (``trex-listener``), which began with
-    :func:`use_frugal_allocators`; an embedding program decides for itself. Without it such a query
-    may take the machine's memory and cannot be interrupted meanwhile.
+    This is for a dedicated listener process (``trex-listener``) that has called
+    :func:`use_frugal_allocators`. An embedding program decides for itself. Without the limit, such
+    a query may take all of the machine's memory, and cannot be interrupted meanwhile.
     """
     bound = _mapped_bytes() + margin_bytes
     _, hard = resource.getrlimit(resource.RLIMIT_AS)

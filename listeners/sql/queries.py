@@ -1,25 +1,25 @@
-"""SQL for users: one SELECT at a time that can hurt neither the listener nor its store.
+"""Running users' SELECT queries so that they cannot harm the listener or its store.
 
-This module alone runs SQL that somebody else wrote.  What holds, each claim with a test:
+All SQL from users runs through this module. Each of these threats has a defence and a test:
 
 ==========================  ======================================================================
-a write in any disguise     ``BEGIN TRANSACTION READ ONLY``: the engine refuses it (a CTE with
-                            DELETE … RETURNING has statement type SELECT, so looking is not enough)
-a text that never parses    its length and its open brackets are bounded before the engine sees it
-any other statement         exactly one statement, of type SELECT, is let through to the engine
+a disguised write           ``BEGIN TRANSACTION READ ONLY``: the engine refuses it (a CTE with
+                            DELETE … RETURNING has type SELECT, so checking the type is not enough)
+text that is slow to parse  its length and its open brackets are limited before the engine sees it
+any other statement         only a single statement of type SELECT is passed to the engine
 files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
-settings                    ``lock_configuration=true``; set by the store
-state between requests      each query has a connection of its own, closed after it
-a query that never ends     interrupted at its deadline
+changed settings            ``lock_configuration=true``; set by the store
+state between requests      each query has its own connection, which is closed afterwards
+a query that never ends     it is interrupted at its deadline
 a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
-                            joins, aggregates, but not a single vast string or list
+                            joins and aggregates, but not a single huge string or list
                             (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
-a huge result               rows and bytes are counted while they are fetched, not after
-a value deep in values      refused over the socket above NESTING_MAX levels
-a hostile neighbour         directory 0700, socket 0600, the peer's uid checked
+a huge result               rows and bytes are counted while they are fetched, not afterwards
+a deeply nested value       the socket refuses more than NESTING_MAX levels
+another local user          directory 0700, socket 0600, and the peer's uid is checked
 ==========================  ======================================================================
 
-``duckdb`` is imported where a query is run, not by a client of the socket (``unix_socket``).
+``duckdb`` is imported only when a query runs, so clients of ``unix_socket`` do not load it.
 """
 
 from __future__ import annotations
@@ -45,28 +45,29 @@ if TYPE_CHECKING:
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 
 SQL_BYTES_MAX: Final = 1 << 16
-"""Longest query text, in bytes of UTF-8. DuckDB parses with Python's lock held, so that the loop
-waits meanwhile, and cannot be interrupted at it; on some texts the time grows with their square."""
+"""Maximum length of a query, in bytes of UTF-8. DuckDB holds the GIL while it parses, which blocks
+the event loop and cannot be interrupted. For some texts the time is quadratic in their length."""
 BRACKETS_MAX: Final = 64
-"""Most brackets, ``( [ {``, open at once in a query: a thousand unclosed parentheses take DuckDB's
-parser seconds, and four thousand a minute, growing with the cube; and its binder cannot be
-interrupted at a list of lists, which it takes a gigabyte and seconds for."""
+"""Maximum number of brackets, ``( [ {``, that are open at once in a query. DuckDB's parser needs
+cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand. Its
+binder needs a gigabyte and seconds for nested lists, and cannot be interrupted."""
 ROWS_MAX: Final = 200_000
-"""Most rows of one result."""
+"""Maximum number of rows in one result."""
 RESULT_BYTES_MAX: Final = 32 << 20
 """Largest result, in encoded bytes."""
 DEADLINE_MS: Final = 10_000
-"""Deadline of a query that names none, in milliseconds."""
+"""Default deadline of a query, in milliseconds."""
 DEADLINE_MS_MAX: Final = 600_000
 """Longest deadline a query may ask for, in milliseconds."""
 QUERIES_MAX: Final = 4
-"""Most queries running at once; one more waits, within its deadline."""
+"""Maximum number of queries that run at once. Further ones wait, until their deadline."""
 RELIEVE_S: Final = 2.0
 """How long a store that lacks memory waits for interrupted queries, in seconds."""
 CLOSE_S: Final = 2.0
 """How long closing waits for interrupted queries, in seconds."""
 HEADROOM_BYTES_MIN: Final = 256 << 20
-"""While others run, no query begins in a contained process that can map less than this."""
+"""Address space that must be left, in a process with a limit, to start a query while others are
+running."""
 
 _FETCH_ROWS: Final = 2048
 _TAKEN: Final = "other queries use all the memory now; try again later"
@@ -83,41 +84,46 @@ _FILLED_LATER: Final = frozenset(("commits", "history"))
 
 
 class SqlError(Exception):
-    """A query was not answered. The class says why, the text what to do; nothing was changed."""
+    """A query failed, and nothing was changed. The subclass gives the reason, and the message what
+    to do."""
 
 
 class SqlRefusedError(SqlError):
-    """Not one SELECT, or it wants what a reader may not: writes, files, extensions, settings."""
+    """The text is not exactly one SELECT, or it uses something forbidden: writes, files, extensions
+    or settings."""
 
 
 class SqlInvalidError(SqlError):
-    """The engine does not accept it: syntax, unknown name, wrong type, failed conversion."""
+    """DuckDB rejected the query: bad syntax, an unknown name, a wrong type or a failed
+    conversion."""
 
 
 class SqlDeadlineError(SqlError):
-    """Not done by its deadline (or, with ``at_least_slot``, the store did not get there)."""
+    """The query did not finish by its deadline, or the store did not reach the requested slot in
+    time."""
 
 
 class SqlTooLargeError(SqlError):
-    """The text, or the result, is over its limit. Add a LIMIT or aggregate."""
+    """The query text or its result is over the limit. Add a LIMIT, or aggregate."""
 
 
 class SqlMemoryError(SqlError):
-    """It needs more memory than the store's limit, or the store needed that memory itself."""
+    """The query needs more memory than the store's limit, or the store needed that memory
+    itself."""
 
 
 class SqlBusyError(SqlError):
-    """Too many connections, or queries, at once. Try again later."""
+    """There are too many connections or queries at once. Try again later."""
 
 
 class SqlUnavailableError(SqlError):
-    """No listener answers here, it is stopping, its disk cannot be read, or it hung up."""
+    """The listener is not running, is stopping, cannot read its disk, or closed the connection."""
 
 
 class HistoryError(SqlError):
-    """It reads ``commits`` or ``history``, which are still being filled; or (``begin``) only the
-    slot with which they begin, which is not known yet. Listeners wait and ask again, so nobody else
-    sees it."""
+    """The query reads ``commits`` or ``history``, which are still being filled. With ``begin`` it
+    only reads their first slot, which is not known yet. The listener waits and retries, so users
+    never see this error."""
 
     def __init__(self, *, begin: bool) -> None:
         super().__init__("commits and history are still being filled")
@@ -128,13 +134,13 @@ class HistoryError(SqlError):
 
 
 ReadLevel: TypeAlias = Literal["local", "linearizable"]
-"""How fresh an answer is: as of what is here, or with every write that was acknowledged, to
-anybody, before the question."""
+"""How fresh a result is: "local" reflects what the listener has, and "linearizable" includes every
+write that was acknowledged to any client before the query."""
 
 
 class QueryResult(msgspec.Struct, frozen=True):
-    """``rows`` of a SELECT as of ``slot`` (stored), ``lag`` slots behind the tip heard last.
-    ``types`` are DuckDB's names of the columns' types."""
+    """The ``rows`` of a SELECT as of the stored ``slot``, which is ``lag`` slots behind the newest
+    known tip. ``types`` are DuckDB's names for the column types."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -153,10 +159,10 @@ def run_select(
     rows_max: int = ROWS_MAX,
     bytes_max: int = RESULT_BYTES_MAX,
 ) -> QueryResult:
-    """Run one SELECT on ``connection``, a cursor of the store that nobody else uses; blocking.
+    """Run one SELECT on ``connection``, a cursor of the store that is used only for it. Blocks.
 
-    Its transaction is read only, sees one stored slot whole, and is rolled back. ``interrupt()``
-    on the connection from another thread ends it as :class:`SqlDeadlineError`.
+    The transaction is read-only, sees the state at exactly one stored slot, and is rolled back.
+    ``interrupt()`` on the connection from another thread ends it with :class:`SqlDeadlineError`.
     Raises :class:`SqlError`.
     """
     import duckdb
@@ -181,7 +187,7 @@ def run_select(
         connection.execute(statements[0])
         described = connection.description or []
         for column, kind, *_ in described:
-            if "WITH TIME ZONE" in str(kind):  # DuckDB needs another package to bring it here
+            if "WITH TIME ZONE" in str(kind):  # DuckDB needs another package to convert it
                 raise SqlRefusedError(
                     f"column {column!r} has a time zone, which cannot be sent. Cast it to "
                     "TIMESTAMP: that is the time in UTC."
@@ -216,8 +222,8 @@ def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
 
 
 def _brackets(sql: str) -> int:
-    """How many brackets are open at once at most; told by DuckDB's own tokenizer, so that none in
-    a text or a comment counts."""
+    """An upper bound on the brackets that are open at once. Above BRACKETS_MAX it uses DuckDB's
+    tokenizer, so that brackets in strings and comments do not count."""
     count = sum(map(sql.count, "([{"))
     if count <= BRACKETS_MAX:
         return count
@@ -273,12 +279,11 @@ def _translated(error: Exception) -> SqlError:
 
 
 class Queries:
-    """Runs users' queries: each in a thread and on a connection of its own, never in the way of
-    the writer, whose thread and connection are others. The threads are there from the start, for
-    the reason that ``workers`` tells.
+    """The runner of users' queries. Each query gets its own thread and connection, so it never
+    blocks the writer. The threads are started in advance; ``thread_pool`` explains why.
 
-    ``connect`` lends a fresh cursor of the store; ``tip`` the newest slot known to be fixed, from
-    which the lag is told. At most ``queries_max`` run at once.
+    ``connect`` returns a new cursor of the store. ``tip`` returns the newest slot known to be
+    fixed, for computing the lag. At most ``queries_max`` queries run at once.
     """
 
     def __init__(
@@ -298,7 +303,7 @@ class Queries:
 
     @property
     def running(self) -> int:
-        """Queries running now, those given up but not yet stopped included."""
+        """Number of running queries, including abandoned ones that have not stopped yet."""
         return len(self._running)
 
     async def run(
@@ -309,10 +314,10 @@ class Queries:
         rows_max: int = ROWS_MAX,
         bytes_max: int = RESULT_BYTES_MAX,
     ) -> QueryResult:
-        """The answer to one SELECT. Raises :class:`SqlError`. Cancelling it interrupts the query.
+        """Run one SELECT. Raises :class:`SqlError`. Cancelling the call interrupts the query.
 
-        It returns at its deadline even if the engine is inside one call that cannot be interrupted;
-        that query keeps its place until it stops.
+        It returns at the deadline even if DuckDB is in a call that cannot be interrupted. Such a
+        query counts against ``queries_max`` until it stops.
         """
         self._check_open()
         deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
@@ -340,13 +345,14 @@ class Queries:
         if running.error is not None:
             raise running.error
         result = running.result
-        if result is None:  # memory was short even for saying why
+        if result is None:  # there was not even memory for the error
             raise SqlMemoryError(_TAKEN)
         return msgspec.structs.replace(result, lag=max(result.lag, self._tip() - result.slot))
 
     def relieve(self) -> None:
-        """Interrupt every running query, because the store needs their memory, and wait until they
-        let go of it (RELIEVE_S at most). For ``Store.relieve``: called in the store's thread."""
+        """Interrupt all running queries because the store needs their memory, and wait up to
+        RELIEVE_S until they have stopped. This is ``Store.relieve``, called in the store's
+        thread."""
         running = tuple(self._running)
         for query in running:
             query.interrupt(for_the_store=True)
@@ -355,8 +361,8 @@ class Queries:
             query.wait_finished(max(0.0, deadline - time.monotonic()))
 
     async def close(self) -> None:
-        """Interrupt what runs, refuse what comes, and wait until all are through, CLOSE_S at most;
-        to be called before the store is closed."""
+        """Interrupt the running queries, refuse new ones, and wait up to CLOSE_S until all have
+        stopped. Call this before the store is closed."""
         self._closed = True
         with anyio.move_on_after(CLOSE_S, shield=True):
             for query in tuple(self._running):
@@ -371,10 +377,10 @@ class Queries:
             raise SqlUnavailableError("the store is closed")
 
     def _started(self, sql: str, rows_max: int, bytes_max: int) -> _Running:
-        """A query in the place just taken, which it gives back when it ends."""
+        """Start a query. The caller has acquired the semaphore, which is released when it ends."""
         try:
             self._check_open()
-            if self._running:  # else what is mapped is the allocators' own, for this one to use
+            if self._running:  # otherwise this query can reuse what the allocators have mapped
                 _check_headroom()
             running = _Running(self, sql, rows_max, bytes_max)
             self.runners.submit(running.run)
@@ -385,7 +391,7 @@ class Queries:
         return running
 
     def ended(self, running: _Running) -> None:
-        """``running`` is through: its place is free."""
+        """Record that ``running`` has finished, so that another query can start."""
         self._running.discard(running)
         self._places.release()
         running.done.set()
@@ -409,15 +415,15 @@ class _Running:
         self._finished = threading.Event()
 
     def interrupt(self, *, for_the_store: bool = False) -> None:
-        """End it soon. DuckDB forgets an interrupt that comes between two statements, so it is
-        repeated until the query's thread is through."""
+        """Interrupt the query. DuckDB ignores an interrupt between two statements, so it is
+        repeated until the query's thread has finished."""
         self._for_the_store = self._for_the_store or for_the_store
         if not self._interrupted.is_set():
             self._interrupted.set()
             self._queries.interrupters.submit(self._insist)
 
     def wait_finished(self, timeout_s: float) -> None:
-        """Wait until its thread is through; any thread but the loop's may."""
+        """Wait until the query's thread has finished. Do not call this on the event loop."""
         self._finished.wait(timeout_s)
 
     def _insist(self) -> None:
@@ -429,7 +435,7 @@ class _Running:
             self._finished.wait(_INTERRUPT_AGAIN_S)
 
     def run(self) -> None:
-        """Run it, in this thread. Raises nothing."""
+        """Run the query in the calling thread. Never raises."""
         try:
             with self._queries.connect() as connection:
                 self._connection = connection
@@ -455,8 +461,8 @@ class _Running:
 
 
 def _check_headroom() -> None:
-    """Raise :class:`SqlMemoryError` where this process is contained and near its bound: one more
-    query could take what its loop needs."""
+    """Raise :class:`SqlMemoryError` if this process is near its address space limit: one more query
+    could take the memory that the event loop needs."""
     bound, _ = resource.getrlimit(resource.RLIMIT_AS)
     if bound != resource.RLIM_INFINITY and bound - _mapped_bytes() < HEADROOM_BYTES_MIN:
         raise SqlMemoryError(_TAKEN)

@@ -46,20 +46,21 @@ from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.unix import private_socket, remove_own
 
 NESTING_MAX: Final = 64
-"""Most levels of lists, structs and maps of a value that is sent over the socket."""
+"""Maximum nesting of lists, structs and maps in a value that is sent over the socket."""
 ENCODERS: Final = 2
-"""Threads that encode answers: the largest takes a second, in which the loop goes on."""
+"""Number of threads that encode results. The largest result takes a second, which must not block
+the event loop."""
 CONNECTIONS_MAX: Final = 32
-"""Most connections to the socket; one more is told so and closed."""
+"""Maximum number of connections to the socket. A further one gets an error and is closed."""
 CONNECTIONS_WAITING_MAX: Final = 100
-"""Most connections that wait to be accepted."""
+"""Maximum number of connections that wait to be accepted."""
 IDLE_S: Final = 60.0
 """A connection without a request for this many seconds is closed."""
 SOCKET_AGAIN_S: Final = 1.0
-"""Seconds between two looks at whether the socket's file is still there."""
+"""Seconds between two checks that the socket's file still exists."""
 REQUEST_S: Final = 5.0
-"""A request must arrive whole within this many seconds of its first byte, and its answer be taken
-within as many of being sent."""
+"""Seconds allowed for the rest of a request after its first byte, and for the client to read the
+reply."""
 _REQUEST_MARGIN_BYTES: Final = 64
 _LENGTH: Final = struct.Struct(">I")
 _PEER: Final = struct.Struct("3i")
@@ -76,11 +77,12 @@ ERRORS: Final[dict[str, type[SqlError]]] = {
         SqlUnavailableError,
     )
 }
-"""The class that a :class:`FailureReply` names."""
+"""The error classes by the name that a :class:`FailureReply` carries."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Run ``sql``, within ``deadline_ms``, once slot ``at_least_slot`` is stored (None: now)."""
+    """A request to run ``sql`` within ``deadline_ms``, once slot ``at_least_slot`` is stored (None:
+    at once)."""
 
     sql: str
     deadline_ms: int = DEADLINE_MS
@@ -89,9 +91,9 @@ class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The answer. Values are plain: texts, numbers, booleans, None, lists and maps; dates,
-    decimals and integers over 64 bits are texts. ``read`` is how fresh they are: an older listener
-    passes over what it is asked."""
+    """The result of a query. Values are strings, numbers, booleans, None, lists and maps. Dates,
+    decimals and integers over 64 bits are sent as strings. ``read`` is the level that was actually
+    used: an older listener ignores the requested one."""
 
     columns: tuple[str, ...]
     types: tuple[str, ...]
@@ -102,7 +104,7 @@ class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class FailureReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """No answer: ``error`` is the name of a class of the tree above, ``message`` its text."""
+    """A failed query: ``error`` is a class name in ERRORS, and ``message`` its text."""
 
     error: str
     message: str
@@ -110,14 +112,15 @@ class FailureReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 Response: TypeAlias = RowsReply | FailureReply
 RunQuery: TypeAlias = Callable[[Request], Awaitable[QueryResult]]
-"""What the listener gives to :func:`serve_sql`; it raises :class:`SqlError`."""
+"""The callback with which :func:`serve_sql` runs a query. It raises :class:`SqlError`."""
 _encoder: Final = msgspec.msgpack.Encoder(decimal_format="string")
 _request: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 _response: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
 def _plain(value: object, levels: int = NESTING_MAX) -> object:
-    """``value`` as MessagePack has it. Raises :class:`SqlTooLargeError` for one nested deeper."""
+    """``value`` in the types of MessagePack. Raises :class:`SqlTooLargeError` if it is nested
+    deeper than ``levels``."""
     match value:
         case None | bool() | float() | str() | bytes():
             return value
@@ -149,12 +152,13 @@ async def serve_sql(
     counters: Counter[str] | None = None,
     task_status: anyio.abc.TaskStatus[Path] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve queries on the unix socket ``path`` until cancelled; then the file is removed.
+    """Serve queries on the unix socket ``path`` until cancelled, then remove its file.
 
-    If the file disappears, or the disk has no room for it, it is made again as soon as possible.
-    The directory is made 0700 if missing, and must be the caller's own and closed to others: else
-    :class:`SqlUnavailableError`, also for a path too long for a socket. ``counters`` counts
-    "sql_requests", "sql_failures", "sql_malformed", "sql_slow", "sql_foreign", "sql_over_limit".
+    If the file disappears, or cannot be created on a full disk, it is created again as soon as
+    possible. A missing directory is created with mode 0700. Raises :class:`SqlUnavailableError` if
+    the directory belongs to another user or is open to others, or if the path is too long for a
+    socket. ``counters`` counts "sql_requests", "sql_failures", "sql_malformed", "sql_slow",
+    "sql_foreign" and "sql_over_limit".
     """
     counts: Counter[str] = Counter() if counters is None else counters
     try:
@@ -162,7 +166,7 @@ async def serve_sql(
     except PermissionError:
         raise
     except OSError:
-        pass  # no room for the directory: it is tried again below
+        pass  # no disk space for the directory: retried below
     # asyncio's streams: those of anyio 4.16 on a unix socket log an error when a receive is
     # cancelled in the turn in which data arrives, and here every answered query cancels one.
     encoders = Workers("trex-answer", ENCODERS)
@@ -204,7 +208,7 @@ async def serve_sql(
 
 
 class _Connection:
-    """One client's connection, which asks one thing after the other."""
+    """One client's connection, which carries one request at a time."""
 
     def __init__(
         self,
@@ -225,7 +229,7 @@ class _Connection:
         writer.transport.set_write_buffer_limits(high=0)
 
     async def serve(self) -> None:
-        """Answer requests until the client goes or misbehaves."""
+        """Answer requests until the client disconnects or violates the protocol."""
         try:
             if _peer_uid(self._writer) not in (os.geteuid(), 0):
                 self._counts["sql_foreign"] += 1
@@ -249,7 +253,7 @@ class _Connection:
             self._writer.close()
 
     async def _serve_one(self) -> bool:
-        """Answer one request; whether the connection goes on."""
+        """Answer one request. Returns whether the connection stays open."""
         try:
             request = await self._next_request()
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
@@ -263,8 +267,8 @@ class _Connection:
         return message is not None and await self._send(message)
 
     async def _next_request(self) -> Request | None:
-        """The next request; None if the client went or was too slow. Raises
-        ``msgspec.DecodeError`` and its like."""
+        """The next request; None if the client disconnected or was too slow. Raises
+        ``msgspec.DecodeError`` and similar errors."""
         head = b""
         with anyio.move_on_after(IDLE_S):
             head = await self._reader.read(1)
@@ -284,8 +288,8 @@ class _Connection:
             return None
 
     async def _message_to(self, request: Request) -> bytes | None:
-        """The answer, encoded; None if the client hung up meanwhile, which ends the query, or asked
-        for something else before this was answered."""
+        """The encoded reply. None if the client disconnected or sent another request meanwhile,
+        which cancels the query."""
         message: bytes | None = None
 
         async def answer() -> None:
@@ -311,7 +315,7 @@ class _Connection:
         return await self._send(_framed(failure))
 
     async def _send(self, message: bytes) -> bool:
-        """Send an answer; whether the client took it in time."""
+        """Send a reply. Returns whether the client read it in time."""
         try:
             with anyio.fail_after(REQUEST_S):
                 self._writer.write(message)
@@ -352,7 +356,7 @@ def _is_there(path: Path) -> bool:
 
 
 def _peer_uid(writer: asyncio.StreamWriter) -> int:
-    """The user at the other end, on the kernel's word."""
+    """The user id of the peer, as the kernel reports it."""
     peer = writer.get_extra_info("socket")
     credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
     _, uid, _ = _PEER.unpack(credentials)
@@ -372,9 +376,9 @@ def query_socket(
     at_least_slot: int | None = None,
     read: ReadLevel = "local",
 ) -> QueryResult:
-    """Ask the listener whose socket is ``path``; blocking. Raises :class:`SqlError`.
+    """Run a query at the listener whose socket is ``path``. Blocks. Raises :class:`SqlError`.
 
-    The listener keeps the deadline; should it be stopped or hang, this gives up 2 s later.
+    The listener enforces the deadline. If it is stopped or hangs, this call gives up 2 s later.
     """
     request = Request(sql, deadline_ms, at_least_slot, read)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
@@ -387,7 +391,7 @@ def query_socket(
         except TimeoutError as error:
             raise SqlDeadlineError(f"no answer at {path} within {deadline_ms} ms") from error
         except OSError as error:
-            raise _nobody(path, error) from error
+            raise _no_listener(path, error) from error
     return _result_of(body, read)
 
 
@@ -415,8 +419,8 @@ async def query_socket_async(
 
 
 async def answer_from(path: Path, request: Request) -> bytes:
-    """The message (:data:`Response`, encoded) with which the listener at ``path`` answers;
-    cancelling it interrupts the query. Raises :class:`SqlError`."""
+    """Send ``request`` to the listener at ``path``, and return its encoded :data:`Response`.
+    Cancelling the call interrupts the query. Raises :class:`SqlError`."""
     writer: asyncio.StreamWriter | None = None
     try:
         with anyio.fail_after(request.deadline_ms / 1000 + 2):
@@ -427,13 +431,13 @@ async def answer_from(path: Path, request: Request) -> bytes:
     except TimeoutError as error:
         raise SqlDeadlineError(f"no answer at {path} within {request.deadline_ms} ms") from error
     except (OSError, asyncio.IncompleteReadError) as error:
-        raise _nobody(path, error) from error
+        raise _no_listener(path, error) from error
     finally:
         if writer is not None:
             writer.transport.abort()
 
 
-def _nobody(path: Path, error: Exception) -> SqlUnavailableError:
+def _no_listener(path: Path, error: Exception) -> SqlUnavailableError:
     why = getattr(error, "strerror", None) or str(error) or type(error).__name__
     return SqlUnavailableError(
         f"no listener answers at {path} ({why}); "

@@ -1,1 +1,1 @@
-"""The listener's DuckDB file: its schema, and what writes it."""
+"""The listener's DuckDB store: its file and schema, the writer, and the backfill of history."""

@@ -1,14 +1,14 @@
-"""History behind a listener: slots that it skipped are added to ``commits`` and ``history``.
+"""Backfill: adding the slots that a listener skipped to ``commits`` and ``history``.
 
-A listener that begins, or is far behind, takes the newest snapshot for its state, so that it is
-ready within seconds. What it skipped is filled in behind it: fetched from the voters' archives in
-order, applied to a state of its own, and given to the writer, which stores newer slots first. It
-has a thread, which rests so that it takes a share of one core at most, a larger one while a query
-waits for what is missing. Archives, too, answer it after everybody else.
+A listener that is new or far behind starts from the newest snapshot, so that it is ready within
+seconds. The skipped slots are added in the background: they are fetched in order from the voters'
+archives, applied to a separate replica, and passed to the writer, which stores newer slots first.
+The backfill's thread pauses so that it uses only a share of one core, and a larger share while a
+query waits for the missing slots. The archives also serve it with the lowest priority.
 
-The state that has been reached is written to a file (HISTORY_FILE) now and then. A restart goes on
-from there, or from the beginning of the log if the file is lost. If the log no longer reaches back,
-history begins at the oldest snapshot of the voters.
+The state that it has reached is saved periodically in HISTORY_FILE. A restart continues from there,
+or from the beginning of the log if the file is lost. If the log no longer reaches back far enough,
+history begins at the voters' oldest snapshot.
 """
 
 from __future__ import annotations
@@ -39,34 +39,35 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event
 
 HISTORY_FILE: Final = "history.state"
-"""Beside the store, while its history is being filled: a snapshot of the state reached."""
+"""The snapshot of the backfill's state. It lies beside the store while history is being filled."""
 REST_RATIO: Final = 2.0
-"""It rests so many times as long as it worked: it takes a third of a core."""
+"""Length of a pause, as a multiple of the work before it. The backfill uses a third of a core."""
 REST_RATIO_WAITED: Final = 0.1
-"""The same while a query waits for history."""
+"""Replaces REST_RATIO while a query waits for history."""
 SLICE_SLOTS: Final = 32
-"""Slots applied between two rests: about a millisecond in which the listener cannot go on."""
+"""Slots applied between two pauses. They take about a millisecond, in which the listener cannot
+run."""
 FILL_SLOTS: Final = 1024
-"""About so many slots are stored in one transaction: newer ones wait for it."""
+"""Approximate number of slots in one transaction. Newer slots wait for that transaction."""
 STRIDE_WAITED: Final = 4
-"""While a query waits for history, slices and transactions have so many times as many slots."""
+"""Factor on SLICE_SLOTS and FILL_SLOTS while a query waits for history."""
 FILL_BYTES: Final = 4 << 20
-"""About so many bytes of values are in one transaction at most."""
+"""Approximate limit on the bytes of values in one transaction."""
 SAVE_S: Final = 10.0
-"""Seconds between two times that the state is written to its file, at least."""
+"""Minimum time between two saves of the state, in seconds."""
 SAVE_RATIO: Final = 30.0
-"""As SAVE_S, in multiples of the time that it took."""
+"""The same minimum, as a multiple of the time that the last save took."""
 PAUSE_S: Final = 0.1
 PAUSE_S_MAX: Final = 5.0
-"""First and longest pause after archives that could not help, in seconds; it doubles."""
+"""First and longest pause when no archive could help, in seconds. The pause doubles each time."""
 
 _RESTING: Final = threading.Lock()
-"""The listeners of a process rest one after the other, so all together take about half a core."""
+"""The backfills of a process pause one after the other, so together they use about half a core."""
 _log = logging.getLogger("trex.listener")
 
 
 class _Pace:
-    """Keeps a thread at its share of the processor."""
+    """A throttle that limits a thread to its share of the processor."""
 
     def __init__(self, writer: StoreWriter) -> None:
         self._writer: Final = writer
@@ -74,11 +75,11 @@ class _Pace:
         self._worked_s = 0.0
 
     def begin(self) -> None:
-        """The thread begins to work."""
+        """Start measuring the thread's work."""
         self._worked_s = time.thread_time()
 
     def rest(self) -> None:
-        """Rest for what was done since the last time."""
+        """Pause in proportion to the work since the last pause."""
         ratio = REST_RATIO_WAITED if self._writer.hurried else REST_RATIO
         worked_s = time.thread_time() - self._worked_s
         if not self.stopped:
@@ -88,8 +89,8 @@ class _Pace:
 
 
 class Backfill:
-    """Fills what ``writer`` lacks of history from ``archives``. ``voters`` says who can be asked;
-    ``directory`` is that of the store."""
+    """The task that fetches missing history from ``archives`` and passes it to ``writer``.
+    ``voters`` returns the voters that can be asked. ``directory`` is the store's directory."""
 
     def __init__(
         self,
@@ -108,11 +109,11 @@ class Backfill:
         self._pace: Final = _Pace(writer)
         self._turn = random.randrange(1 << 16)  # noqa: S311 - spreads listeners over voters
         self._save_s = 0.0
-        """When the state is written again, by the monotonic clock."""
+        """When the state is saved next, on the monotonic clock."""
 
     async def run(self) -> None:
-        """Fill whenever something is missing, until cancelled. Raises ``StoreError`` if the store
-        failed, ``ContradictionError`` if voters contradict each other."""
+        """Fill history whenever slots are missing, until cancelled. Raises ``StoreError`` if the
+        store failed, and ``ContradictionError`` if voters contradict each other."""
         try:
             while True:
                 if self._writer.filled is None:
@@ -131,7 +132,7 @@ class Backfill:
                 await self._archives.aclose()
 
     async def _fill(self, past: Stored) -> None:
-        """Add all that follows ``past``. Returns early if that does not fit the store."""
+        """Add all slots after ``past``. Returns early if they do not continue the store."""
         past = await self._nearer(past)
         begin = past.slot + 1
         since, slots, size_bytes = past, list[AppliedSlot](), 0
@@ -219,7 +220,7 @@ class Backfill:
     # --- in the thread
 
     def _begin(self) -> Stored:
-        """The newest state from which what is missing can be made."""
+        """The newest known state from which the missing slots can be replayed."""
         past = self._writer.left()
         if past is not None:
             self._save(past)
@@ -260,14 +261,14 @@ class Backfill:
                 ):
                     file.write(piece)
                     self._pace.rest()
-            draft.replace(self._file)  # not synced: what a crash leaves in part is not read
+            draft.replace(self._file)  # not synced: a partial file fails its digest
         except OSError:
             draft.unlink(missing_ok=True)
         now_s = time.monotonic()
         self._save_s = now_s + max(SAVE_S, SAVE_RATIO * (now_s - began_s))
 
     def _forget(self) -> None:
-        with suppress(OSError):  # then it is found to be of no use at the next start
+        with suppress(OSError):  # then the next start finds it unusable
             self._file.unlink(missing_ok=True)
 
 

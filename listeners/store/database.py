@@ -1,20 +1,20 @@
-"""The listener's DuckDB file: every stored slot whole, or not at all.
+"""The transactions of a listener's store: each slot is stored completely or not at all.
 
-This module alone writes it; ``schema`` says what is in it. Nothing else imports ``duckdb`` but
-``sql.queries``, which only reads.  What it keeps:
+``schema`` defines the tables, ``file`` opens the DuckDB file, and ``load`` reads the state back.
+The store guarantees:
 
-1. One transaction per micro-batch holds the rows, the whole replicated state (sessions too) and
-   the stored slot with its chain.  After kill -9 at any moment the file is at the last of them.
+1. One transaction per batch holds the rows, the whole replicated state (with sessions), and the
+   stored slot with its chain. After kill -9 at any moment, the file is at the last transaction.
 2. Within a batch the last write to a key wins in ``members``, ``config``, ``leases`` and ``ring``;
-   ``commits`` and ``history`` keep every one.  Slots are contiguous: a gap is a bug, and raises.
-3. A restart needs nobody: :meth:`Store.load` returns the state as it was at the stored slot.
-4. A jump by snapshot (:meth:`Store.reset`) is one transaction too. ``commits`` and ``history``
-   lack the slots in between, which ``backfill`` fills in (:meth:`Store.fill`), in order; until then
-   later slots are not added either. So the two tables never have a hole.
-   Where nobody fills, or the log no longer reaches back, they begin anew after the gap, at
-   ``listener.history_from_slot``. Only ``voters`` keeps its rows; it may lack who voted in the gap.
-5. A disk that is full, read-only or away ends nothing: the listener goes on in memory, queries read
-   what was stored, and ``writer`` stores again when the disk takes data.
+   ``commits`` and ``history`` keep every write. Slots are contiguous: a gap is a bug, and raises.
+3. A restart needs no other node: :meth:`Store.load` returns the state at the stored slot.
+4. A jump by snapshot (:meth:`Store.reset`) is one transaction too. ``commits`` and ``history`` then
+   lack the skipped slots. ``backfill`` adds them in order (:meth:`Store.fill`), and later slots are
+   not added before that. So the two tables never have a hole. Without a backfill, or if the log no
+   longer reaches back, they restart after the gap, at ``listener.history_from_slot``. Only
+   ``voters`` keeps its rows; it may lack the voters of the gap.
+5. A disk that is full, read-only or unavailable stops nothing: the listener continues in memory,
+   queries read what was stored, and ``writer`` resumes when the disk accepts data.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from trex_paxos.listeners.store.file import (
     translating_errors,
     voters_changed,
 )
-from trex_paxos.listeners.store.file import StoreError as StoreError  # MOVED
+from trex_paxos.listeners.store.file import StoreError as StoreError  # noqa: PLC0414  # MOVED
 from trex_paxos.listeners.store.load import Stored, load_cursor, load_state, load_voter_ids
 from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,
@@ -92,21 +92,22 @@ from trex_paxos.listeners.store.schema import (
 )
 
 MEMORY_ATTEMPTS: Final = 4
-"""How often a transaction that ran out of memory is tried, user queries interrupted in between."""
+"""Number of attempts at a transaction that runs out of memory. User queries are interrupted between
+them."""
 RECENT_SLOTS_MAX: Final = 4096
-"""While ``commits`` and ``history`` are being filled, so many of the newest slots are kept in
-memory, to be added at once when the slots before them have been."""
+"""Number of the newest slots that are kept in memory while ``commits`` and ``history`` are being
+filled. They are added as soon as the slots before them are there."""
 RECENT_BYTES_MAX: Final = 8 << 20
 """As RECENT_SLOTS_MAX, in bytes of values."""
 SURPLUS_SLOTS: Final = 1024
-"""With a number of slots to keep, the rows of the oldest ones are removed when there are an eighth
-more, and at least so many more."""
+"""If history is limited to a number of slots, the oldest rows are removed once the surplus is an
+eighth of that number, and at least this many slots."""
 
 
 class StoreBatch(msgspec.Struct, frozen=True):
-    """Contiguous ``slots`` to store, ``sessions`` and ``metadata`` after the last of them.
-    ``applied`` and ``tip`` are what the listener has in memory and the newest slot it knows to be
-    fixed. No slots: only these two are noted."""
+    """Contiguous ``slots`` to store, with ``sessions`` and ``metadata`` after the last of them.
+    ``applied`` is the listener's newest slot in memory, and ``tip`` the newest that it knows to be
+    fixed. A batch without slots only updates these two numbers."""
 
     slots: tuple[AppliedSlot, ...]
     sessions: Sessions
@@ -116,12 +117,12 @@ class StoreBatch(msgspec.Struct, frozen=True):
 
 
 class Store:
-    """One open store file. Its methods block and are called by one thread at a time, but for
-    :meth:`connect`, which any thread may call. Errors are :class:`StoreError`.
+    """An open store. It turns applied slots and snapshots into transactions on a
+    :class:`StoreFile`.
 
-    What DuckDB holds in memory is not believed after a transaction that failed: seen were rows of
-    a failed commit that stayed, and rollbacks that never ended. What is in the file is: so the
-    file is opened again before the next transaction.
+    The methods block. One thread at a time may call them, except :meth:`connect`. Errors are
+    :class:`StoreError`. After a failed transaction the store reopens the file and continues from
+    what the file holds.
     """
 
     def __init__(
@@ -139,21 +140,22 @@ class Store:
         self.keeps_history: Final = history_slots != 0
         """Whether any rows of ``commits`` and ``history`` are wanted."""
         self.fills: Final = fills and self.keeps_history
-        """Whether somebody calls :meth:`fill`."""
+        """Whether a backfill calls :meth:`fill`."""
         self._history_from_slot = 1
         self._filled: int | None = None
         self.begun = False
-        """While slots are missing: whether :attr:`history_from_slot` will stay as it is."""
+        """While slots are missing: whether :attr:`history_from_slot` is final."""
         self._recent: deque[AppliedSlot] = deque()
         """The newest stored slots that are not in ``commits`` and ``history``, without a gap."""
         self._recent_bytes = 0
-        self._here: Stored | None = None
-        """What is stored, if somebody fills."""
+        self._stored: Stored | None = None
+        """The stored state; kept only if there is a backfill."""
         self.past: Stored | None = None
-        """Where the last jump left from: what follows it is to be filled in. None: not known."""
+        """The state before the last jump, from which the backfill starts; None if it is not
+        known."""
         self.jumped_to = 0
-        """The slot of the last jump, or that the file had when it was opened. A :meth:`fill` that
-        ends before it does not complete the history."""
+        """The slot of the last jump, or the slot of the file when it was opened. A :meth:`fill`
+        that ends before this slot does not complete the history."""
         self._ring = EMPTY_RING
         self._genesis: Genesis | None = None
         self._eras: Eras | None = None
@@ -174,16 +176,18 @@ class Store:
         history_slots: int | None = None,
         fills: bool = False,
     ) -> Store:
-        """Open the store at ``path``, or make it, for listener ``name`` of the cluster
-        ``cluster_id``. ``voters`` are as the files name them: where the log does not say more.
-        ``threads``: how many cores one statement may use. ``history_slots``: of how many slots at
-        least ``commits`` and ``history`` keep the rows (None: of all). ``fills``: somebody calls
-        :meth:`fill` for what a jump leaves out.
+        """Open or create the store at ``path``, for listener ``name`` of the cluster
+        ``cluster_id``.
 
-        Raises :class:`StoreError` if it belongs to another cluster or listener, has a newer
-        format, is in use, is damaged, or is no store at all. If the disk is full, read-only or
-        away, the store is opened as far as possible and :attr:`refusal` says why; the next
-        transaction tries again.
+        ``voters`` are the voters in the listener's own files; they supply what the log does not
+        give. ``threads`` is the number of cores that one statement may use. ``history_slots`` is
+        the minimum number of slots that ``commits`` and ``history`` keep (None: all). ``fills``
+        means that a backfill calls :meth:`fill` for the slots that a jump skips.
+
+        Raises :class:`StoreError` if the file belongs to another cluster or listener, has a newer
+        format, is in use, is damaged, or is not a store. If the disk is full, read-only or
+        unavailable, the store is opened as far as possible and :attr:`refusal` gives the reason.
+        The next transaction tries again.
         """
         file = StoreFile(path.absolute(), cluster_id, name, memory_bytes, threads)
         store = cls(file, voters, history_slots, fills=fills)
@@ -212,7 +216,7 @@ class Store:
 
     @property
     def wanted_from(self) -> int:
-        """``commits`` and ``history`` are to have the slots from this one on."""
+        """The first slot that ``commits`` and ``history`` should hold."""
         return self._oldest(self._slot)
 
     @property
@@ -223,34 +227,36 @@ class Store:
 
     @property
     def voters(self) -> frozenset[int]:
-        """The ids of all that ever voted or were to vote, as of when the store was opened."""
+        """The ids of all past, present and announced voters, as of when the store was opened."""
         return self._voter_ids
 
     def load(self) -> Stored | None:
-        """What was stored when the store was opened; None if it was new. Only the first call
-        answers, so that the store does not hold on to it."""
+        """The state that the file held when it was opened; None if it was new. Only the first call
+        returns it, so that the store does not keep it in memory."""
         loaded, self._loaded = self._loaded, None
         return loaded
 
     def write(self, batch: StoreBatch) -> None:
-        """Store a batch: all of it, or (on :class:`StoreError`) nothing.
+        """Store a batch atomically.
 
-        Raises ``ValueError`` if its first slot is not the one after the stored slot or it has a
-        gap; :class:`StoreDiskError` if the disk refuses: try again later, from :attr:`slot`, for
-        it may be stored all the same; and
-        :class:`StoreMovedError` if :attr:`slot` turned out to be another one. If DuckDB lacks
-        memory, :attr:`relieve` is called and the transaction tried again.
+        Raises ``ValueError`` if the batch does not start right after the stored slot, or has a gap.
+        Raises :class:`StoreDiskError` if the disk refuses the write: retry later from :attr:`slot`,
+        because the batch may have been stored anyway. Raises :class:`StoreMovedError` if the file
+        turned out to be at another slot. If DuckDB runs out of memory, :attr:`relieve` is called
+        and the transaction is retried.
         """
         first = self._slot + 1
         for at, entry in enumerate(batch.slots, first):
             if entry.slot != at:
                 raise ValueError(f"slot {at} must be stored next, not {entry.slot}")
         if self._filled is not None and not self.fills:
-            gone = list(self._leaving_out(self._slot, format_number(self._file.format, self._eras)))
+            gone = list(
+                self._skip_history(self._slot, format_number(self._file.format, self._eras))
+            )
             self._commit(gone, self._slot, None)
             self._read_history()
         last = batch.slots[-1] if batch.slots else None
-        statements = list(self._raising(batch.metadata))
+        statements = list(self._raise_level(batch.metadata))
         names = self._session_names
         ring = self._ring
         genesis, eras = self._genesis, self._eras
@@ -273,7 +279,7 @@ class Store:
                     statements.append(Statement(SET_GENESIS, (value.command,)))
                 genesis, after = _voters_after(entry, genesis, eras)
                 if after is not None and after != eras:
-                    statements.extend(self._voting(after))
+                    statements.extend(self._record_voters(after))
                 eras = after
         slot = last.slot if last is not None else self._slot
         chain = last.chain if last is not None else self._chain
@@ -296,7 +302,7 @@ class Store:
             self._remember(batch.slots)
         if self.fills and last is not None:
             held = genesis or NOT_FORMED
-            self._here = Stored(slot, chain, held, batch.sessions, batch.metadata, eras)
+            self._stored = Stored(slot, chain, held, batch.sessions, batch.metadata, eras)
 
     def reset(
         self,
@@ -309,11 +315,11 @@ class Store:
         *,
         tip: int = 0,
     ) -> None:
-        """Replace everything by the state of a snapshot at ``slot``, in one transaction. Without
-        ``eras`` the voters of ``genesis`` vote.
+        """Replace the stored state with that of a snapshot at ``slot``, in one transaction. Without
+        ``eras``, the voters are those of ``genesis``.
 
-        If nobody fills what this leaves out, ``commits`` and ``history`` are empty afterwards and
-        begin at ``slot + 1``. Raises ``ValueError`` if ``slot`` is below the stored one.
+        Without a backfill, ``commits`` and ``history`` are empty afterwards and begin at ``slot +
+        1``. Raises ``ValueError`` if ``slot`` is below the stored slot.
         """
         if slot < self._slot:
             raise ValueError(f"slot {self._slot} is stored already; a snapshot at {slot} is older")
@@ -322,7 +328,7 @@ class Store:
         eras = eras_after(eras, formed, slot + 1, ())
         raised = (table for step in level_steps(metadata.level) for table in step.tables)
         statements = joined(
-            self._raising(metadata),
+            self._raise_level(metadata),
             (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
             inserts(MEMBERS, map(row_json, metadata.members.values())),
             inserts(config_table(metadata.level), map(row_json, metadata.config.values())),
@@ -333,17 +339,17 @@ class Store:
             inserts(SESSIONS, map(session_json, sessions.open.items())),
             (
                 Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)),
-                *self._leaving_out(slot, format_number(format_of(metadata), eras)),
+                *self._skip_history(slot, format_number(format_of(metadata), eras)),
                 Statement(MOVE_CURSOR, (slot, chain, metadata.slot, slot, max(tip, slot))),
             ),
             () if eras is None else (Statement(LEAVE_VOTERS, (self._slot, eras.now.first)),),
-            () if eras is None else self._voting(eras),
+            () if eras is None else self._record_voters(eras),
         )
-        past = self._here if self._filled is None else self.past
+        past = self._stored if self._filled is None else self.past
         self._commit(list(statements), slot, self._filled, whole=True)
         if self.fills:
             self.past = past
-            self._here = Stored(slot, chain, genesis, sessions, metadata, eras)
+            self._stored = Stored(slot, chain, genesis, sessions, metadata, eras)
         self._read_history()  # before other threads see the new slot
         self._slot, self._chain, self._ring = slot, chain, ring
         self.jumped_to = slot
@@ -354,9 +360,9 @@ class Store:
         self._recent_bytes = 0
 
     def fill(self, begin: int, past: Stored, slots: Sequence[AppliedSlot]) -> bool:
-        """Add ``slots``, which follow ``past``, to ``commits`` and ``history``, as far as they are
-        missing there. No slot before ``begin`` can be had: the two tables begin there if they end
-        before it. False: ``slots`` do not continue what is there.
+        """Add those of ``slots`` that are missing to ``commits`` and ``history``. ``slots`` follow
+        the state ``past``. ``begin`` is the oldest slot that is available: if the tables end before
+        it, they restart there. Returns False if ``slots`` do not continue the tables.
 
         Requires that ``past.slot`` is stored. Errors are those of :meth:`write`.
         """
@@ -368,17 +374,17 @@ class Store:
             return False
         last = min(past.slot + len(slots), self._slot)
         if last < first - 1:
-            return True  # so old are none wanted
+            return True  # these slots are too old to be kept
         added = [slot for slot in slots if first <= slot.slot <= last]
         if self._recent and self._recent[0].slot <= last + 1:
             added.extend(slot for slot in self._recent if slot.slot > last)
             last = self._slot
-        statements = list(_beginning(begin)) if begin > self._filled + 1 else []
+        statements = list(_restart_history(begin)) if begin > self._filled + 1 else []
         statements.extend(logged(added))
-        statements.extend(self._voted(past, slots))
+        statements.extend(self._record_earlier_voters(past, slots))
         filled = last if last < self._slot else None
         statements.extend(
-            _whole(format_number(self._file.format, self._eras))
+            _mark_complete(format_number(self._file.format, self._eras))
             if filled is None
             else (Statement(SET_FILLED, (last,)),)
         )
@@ -401,14 +407,14 @@ class Store:
     # --- opening
 
     def _open(self) -> None:
-        """Open the file, and bring its tables to FORMAT. Without room for that it can be read, and
-        :attr:`refusal` says why it cannot be written."""
+        """Open the file and upgrade its tables to FORMAT. If the disk refuses the upgrade, the file
+        can still be read, and :attr:`refusal` gives the reason."""
         self._file.open(self._read)
         if self._file.format >= FORMAT or self.refusal is not None:
             return
         step = [Statement(sql, ()) for sql in (*ADD_VOTERS, VOTERS.prepare)]
         if self._eras is not None:
-            step.extend(self._voting(self._eras))
+            step.extend(self._record_voters(self._eras))
         try:
             with translating_errors(self.path):
                 self._file.transact(step)
@@ -418,8 +424,8 @@ class Store:
             self._file.refusal = error
 
     def _define(self) -> None:
-        """Bring views and macros to this version's, and voters to what the files say; without room
-        for that, older ones do."""
+        """Update the views and macros to this version's, and the voters to those of the listener's
+        files. If the disk refuses that, the old ones stay in use."""
         if self.refusal is not None:
             return
         try:
@@ -427,11 +433,11 @@ class Store:
             statements = [Statement(sql, ()) for sql in (*MACROS, *views)]
             if self._filled is not None and self.fills:
                 statements.extend(
-                    self._leaving_out(self._slot, format_number(self._file.format, self._eras))
+                    self._skip_history(self._slot, format_number(self._file.format, self._eras))
                 )
             eras = self._eras
             if eras is not None and not eras.now.slot and (self._in_files or not self._voter_ids):
-                statements.extend(self._voting(eras))  # the files may have changed
+                statements.extend(self._record_voters(eras))  # the files may have changed
             with translating_errors(self.path):
                 self._file.transact(statements)
             self._read_history()
@@ -439,7 +445,7 @@ class Store:
             self._open()
 
     def _read(self) -> None:
-        """Read the state back, unless it is the one that is known."""
+        """Load the state from the file, unless the file is at the known slot."""
         cursor = load_cursor(self._file)
         slot = cursor.slot
         self._read_history()
@@ -448,7 +454,7 @@ class Store:
         self.jumped_to = slot
         self._recent.clear()
         self._recent_bytes = 0
-        self._genesis = self._eras = self._here = None
+        self._genesis = self._eras = self._stored = None
         if slot == 0:
             self._slot, self._chain = 0, b""
             self._ring, self._session_names = EMPTY_RING, frozenset()
@@ -461,19 +467,19 @@ class Store:
         self._ring = ring_of(stored.metadata)
         self._session_names = frozenset(stored.sessions.open)
         self._loaded = stored
-        self._here = stored if self.fills else None
+        self._stored = stored if self.fills else None
 
     # --- writing
 
-    def _leaving_out(self, slot: int, number: int) -> Iterator[Statement]:
-        """Before a jump to ``slot``: have somebody fill in what is between, or begin after it.
-        ``number`` is the format of a complete file."""
+    def _skip_history(self, slot: int, number: int) -> Iterator[Statement]:
+        """Statements before a jump to ``slot``: mark the skipped slots for the backfill, or restart
+        history after them. ``number`` is the format number of a complete file."""
         if self.fills:
             yield from (Statement(sql, ()) for sql in BEGIN_FILLING)
             yield Statement(SET_FORMAT, (number + FILLING_FORMAT,))
         else:
-            yield from _beginning(slot + 1)
-            yield from _whole(number)
+            yield from _restart_history(slot + 1)
+            yield from _mark_complete(number)
 
     def _oldest(self, slot: int) -> int:
         """The first slot whose rows are wanted when ``slot`` is stored."""
@@ -489,7 +495,7 @@ class Store:
         )
 
     def _remember(self, slots: Sequence[AppliedSlot]) -> None:
-        """``slots`` were stored, but not added to ``commits`` and ``history``."""
+        """Keep ``slots``, which were stored but not added to ``commits`` and ``history``."""
         recent = self._recent
         recent.extend(slots)
         self._recent_bytes += sum(slot.size_bytes for slot in slots)
@@ -497,7 +503,7 @@ class Store:
             self._recent_bytes -= recent.popleft().size_bytes
 
     def _read_history(self) -> None:
-        """Read what ``commits`` and ``history`` hold."""
+        """Read which slots ``commits`` and ``history`` hold."""
         ((self._history_from_slot,),) = self._file.rows(
             "SELECT history_from_slot FROM internal.cursor"
         )
@@ -511,37 +517,40 @@ class Store:
             self._recent.clear()
             self._recent_bytes = 0
 
-    def _voting(self, eras: Eras) -> Iterator[Statement]:
-        """Write down who votes by ``eras``, in place of what was known of these."""
+    def _record_voters(self, eras: Eras) -> Iterator[Statement]:
+        """Statements that record the voters of ``eras``, replacing earlier rows of these eras."""
         yield Statement(SET_ERAS, (msgspec.msgpack.encode(eras),))
         for era in (eras.now, eras.coming):
             if era is not None:
                 yield Statement(END_VOTERS, (era.first - 1,))
-                yield from self._seated(era)
+                yield from self._record_era(era)
         if voters_changed(eras):
             yield Statement(VOTERS_CHANGED, ())
 
-    def _voted(self, past: Stored, slots: Sequence[AppliedSlot]) -> Iterator[Statement]:
-        """Write down who voted before today's voters did, as ``slots``, which follow ``past``, tell
-        it."""
+    def _record_earlier_voters(
+        self, past: Stored, slots: Sequence[AppliedSlot]
+    ) -> Iterator[Statement]:
+        """Statements that record the earlier voters that ``slots`` name. ``slots`` follow
+        ``past``."""
         genesis, eras = past.genesis if past.genesis != NOT_FORMED else None, past.eras
         for entry in slots:
             if entry.value.kind in (Kind.GENESIS, Kind.ERA):
                 genesis, eras = _voters_after(entry, genesis, eras)
                 for era in () if eras is None else (eras.now, eras.coming):
                     if era is not None and self._eras and era.first < self._eras.now.first:
-                        yield from self._seated(era)
+                        yield from self._record_era(era)
                         yield Statement(ORDER_VOTERS, ())
 
-    def _seated(self, era: Era) -> Iterator[Statement]:
-        """Write down who votes from the first slot of ``era`` on, without an end."""
+    def _record_era(self, era: Era) -> Iterator[Statement]:
+        """Statements that record the voters of ``era`` from its first slot on, without a last
+        slot."""
         yield Statement("DELETE FROM main.voters WHERE first_slot = $1", (era.first,))
         held = ((seat, self._in_files.get(seat.id, seat)) for seat in era.seats)
         yield from inserts(VOTERS, (voter_json(era.first, *seats) for seats in held))
 
-    def _raising(self, metadata: MetadataState) -> Iterator[Statement]:
-        """Write down the feature level of ``metadata`` if the file does not say it, and make the
-        tables that this level adds."""
+    def _raise_level(self, metadata: MetadataState) -> Iterator[Statement]:
+        """Statements that raise the file to the feature level of ``metadata``, with the tables that
+        this level adds. None if the file has that level."""
         if metadata.level > self._file.level:
             for step in level_steps(metadata.level, self._file.level):
                 prepared = (table.prepare for table in step.tables)
@@ -552,7 +561,8 @@ class Store:
     def _sessions_after(
         self, batch: StoreBatch
     ) -> tuple[frozenset[int] | set[int], list[Statement]]:
-        """The names of the open sessions after a batch, and what to write of them."""
+        """The names of the open sessions after a batch, and the statements that store the changed
+        ones."""
         opened = batch.sessions.open
         names = self._session_names
         touched: set[int] = set()
@@ -585,8 +595,8 @@ class Store:
         *,
         whole: bool = False,
     ) -> None:
-        """Run ``statements``, which store up to ``slot`` and fill up to ``filled``, in one
-        transaction; again after a lack of memory. ``whole``: they replace all that is there."""
+        """Run ``statements`` in one transaction, and retry if memory runs out. They store up to
+        ``slot`` and fill up to ``filled``. ``whole`` means that they replace the whole state."""
         try:
             self._commit_in_attempts(statements, slot, filled, whole=whole)
         finally:
@@ -606,9 +616,9 @@ class Store:
                         found = self._slot, self._filled
                         if found != before and not whole:
                             if found == (slot, filled):
-                                if refusal is not None:  # only the checkpoint found no room
+                                if refusal is not None:  # only the checkpoint ran out of disk space
                                     raise refusal
-                                return  # what failed was in the file by then
+                                return  # the failed commit did reach the file
                             raise StoreMovedError(f"{self.path} is at slot {self._slot}")
                     refusal = refusal or self.refusal
                     if refusal is not None:
@@ -618,7 +628,7 @@ class Store:
             except StoreDiskError as error:
                 if refusal is not None or self.refusal is not None:
                     raise
-                refusal = error  # and open the file, so that queries go on
+                refusal = error  # reopen the file first, so that queries still work
                 self.relieve()
             except OUT_OF_MEMORY as error:
                 if attempt == MEMORY_ATTEMPTS:
@@ -643,13 +653,13 @@ def _voters_after(
     return genesis, eras_after(eras, genesis, entry.slot, values)
 
 
-def _beginning(slot: int) -> Iterator[Statement]:
-    """Have ``commits`` and ``history`` begin at ``slot``, empty."""
+def _restart_history(slot: int) -> Iterator[Statement]:
+    """Statements that empty ``commits`` and ``history`` and restart them at ``slot``."""
     yield from (Statement(table.clear, ()) for table in LOG_TABLES)
     yield Statement(SET_HISTORY, (slot,))
 
 
-def _whole(number: int) -> Iterator[Statement]:
-    """``commits`` and ``history`` lack nothing; ``number`` is the format."""
+def _mark_complete(number: int) -> Iterator[Statement]:
+    """Statements that mark ``commits`` and ``history`` as complete. ``number`` is the format."""
     yield Statement(END_FILLING, ())
     yield Statement(SET_FORMAT, (number,))

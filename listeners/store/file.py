@@ -36,23 +36,25 @@ from trex_paxos.listeners.store.schema import (
 )
 
 FIRST_FORMAT: Final = 1
-"""A file says so while the first release can go on with it: at feature level 1, until other voters
-vote than at the beginning. One that was made by it lacks ``voters``, and gets that table."""
+"""The format number of a file that the first release can still use: at feature level 1, until the
+voters change. A file that the first release created lacks the table ``voters``, which is then
+added."""
 FORMAT: Final = 2
-"""Version of the tables. The number in the file also says the feature level of the state: it is
+"""Version of the tables. The number in the file also encodes the feature level of the state: it is
 FORMAT at level 1, and one more for each level above. So a program refuses the file of a level that
 it does not know."""
 FORMAT_MAX: Final = FORMAT + LEVEL - 1
-"""A file with a higher number is refused, but for FILLING_FORMAT: it is added while ``commits`` and
-``history`` lack slots that are to be filled in, for only a program that does so may go on."""
+"""The highest format number that this program opens, not counting FILLING_FORMAT. That is added
+while ``commits`` and ``history`` wait for a backfill, because only a program with a backfill may
+use such a file."""
 STORAGE_VERSION: Final = "v1.5.0"
-"""The file format: the newest that every DuckDB allowed by ``pyproject.toml`` reads."""
+"""DuckDB's file format: the newest that every version allowed by ``pyproject.toml`` can read."""
 MEMORY_BYTES: Final = 256 << 20
-"""DuckDB's memory limit, the store's and the users' queries together, in bytes."""
+"""DuckDB's memory limit for the store and the users' queries together, in bytes."""
 ROW_GROUP_ROWS: Final = 2048
-"""Rows of a table that are written together, the least DuckDB knows. A checkpoint holds the last
-group of each table in memory, whole: with its own 122,880 rows, ``history`` of values of 4 KiB
-would outgrow MEMORY_BYTES, and the store would be lost for this process."""
+"""Rows in one row group, the minimum that DuckDB allows. A checkpoint holds the whole last group of
+each table in memory. With the default of 122,880 rows, a ``history`` of 4 KiB values would exceed
+MEMORY_BYTES, and this process could no longer use the store."""
 LET_GO_S: Final = 2.0
 """How long reopening the file waits for users' connections to be closed, in seconds."""
 OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
@@ -62,14 +64,17 @@ Connection: TypeAlias = duckdb.DuckDBPyConnection
 
 
 class StoreError(Exception):
-    """The store cannot be used, or no longer; the text says which file, why, and what to do.
-    What was stored before is intact unless the text says that the file is damaged."""
+    """The store cannot be used. The message names the file, the reason and what to do. Data that
+    was stored earlier is intact, unless the message calls the file damaged."""
 
 
 class StoreDiskError(StoreError):
-    """The file cannot be written for now: the disk is full, read-only or away. What was stored
-    before is intact. With ``by_hand`` only a person can end that (rights, another process), so that
-    :meth:`Store.open` raises it; what follows an open store tries again."""
+    """The file cannot be written for now: the disk is full, read-only or unavailable. Data that was
+    stored earlier is intact.
+
+    ``by_hand`` means that an operator must act (permissions, another process), so
+    :meth:`Store.open` raises the error. The writer of an open store retries in either case.
+    """
 
     def __init__(self, text: str, *, by_hand: bool = False) -> None:
         super().__init__(text)
@@ -141,9 +146,12 @@ class StoreFile:
             raise
 
     def open(self, read: Callable[[], None]) -> None:
-        """Open the file, or make it, and believe what it says, even if that is another slot.
+        """Open or create the file, and check that it is this listener's. Then call ``read``, in
+        which the caller takes the state from the file, before any query can connect. If the disk
+        refuses writes, the file is opened read-only and :attr:`refusal` gives the reason.
 
-        Raises ``MemoryError`` if a query does not let go of what was open before."""
+        Raises ``MemoryError`` if a query still holds a connection after LET_GO_S.
+        """
         with self._gate:
             if not self._gate.wait_for(lambda: self._lent == 0, LET_GO_S):
                 raise MemoryError("a query still uses the memory of the store")
@@ -192,10 +200,11 @@ class StoreFile:
 
     @contextmanager
     def connect(self) -> Iterator[Connection]:
-        """A connection for one user query, closed at the end. Any thread may call this.
+        """A connection for one user query, closed at the end of the block. Any thread may call
+        this.
 
-        Raises :class:`SqlUnavailableError` if the disk cannot be read, and ``MemoryError`` while
-        a failed transaction is tried again: try again, too.
+        Raises :class:`SqlUnavailableError` if the disk cannot be read. Raises ``MemoryError`` while
+        a failed transaction is being retried: the caller should retry too.
         """
         with self._gate:
             if self._failed and self.refusal is not None:
@@ -213,7 +222,7 @@ class StoreFile:
                 self._gate.notify_all()
 
     def close(self) -> None:
-        """Close the file. No query may be running (``sql.Queries.close`` first)."""
+        """Write a checkpoint and close the file. No query may be running."""
         with self._gate:
             with suppress(duckdb.Error):
                 if not self._failed and self.refusal is None:
@@ -222,8 +231,8 @@ class StoreFile:
         _in_use.discard(self.path)
 
     def try_disk(self, size_bytes: int) -> None:
-        """Raise :class:`StoreDiskError` if the disk refuses ``size_bytes``. To try a transaction
-        instead would interrupt the queries of users."""
+        """Raise :class:`StoreDiskError` if the disk does not accept ``size_bytes``. Testing that
+        with a transaction would interrupt the users' queries."""
         trial = self.path.with_name(self.path.name + ".trial")
         with translating_errors(self.path):
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -233,7 +242,8 @@ class StoreFile:
                 trial.unlink(missing_ok=True)
 
     def _identify(self) -> None:
-        """Refuse a file that is not ours."""
+        """Read the format. Raises :class:`StoreError` unless this is a usable store of this
+        listener."""
         cluster_id, name = self._cluster_id, self._name
         found = self.rows("SELECT schema_name, table_name FROM duckdb_tables()")
         if ("internal", "identity") not in found:
@@ -291,22 +301,22 @@ class StoreFile:
 
 
 def format_of(metadata: MetadataState) -> int:
-    """The number that says the feature level of ``metadata``."""
+    """The format for the feature level of ``metadata``."""
     return FORMAT + metadata.level - 1
 
 
 def voters_changed(eras: Eras | None) -> bool:
-    """Whether others vote, or are about to, than at the beginning."""
+    """Whether the voters differ from the first ones, or are about to."""
     return eras is not None and (eras.now.number > 0 or eras.coming is not None)
 
 
 def format_number(held: int, eras: Eras | None) -> int:
-    """What a file of format ``held`` says of itself."""
+    """The format number to write into a complete file whose tables have format ``held``."""
     return FIRST_FORMAT if held == FORMAT and not voters_changed(eras) else held
 
 
 def level_steps(level: int, above: int = 1) -> Iterator[LevelStep]:
-    """What a file has at feature level ``level`` that it had not at level ``above``."""
+    """The schema steps from feature level ``above`` to ``level``."""
     return (step for at, step in LEVEL_STEPS.items() if above < at <= level)
 
 
@@ -316,13 +326,14 @@ def _inode_of(path: Path) -> tuple[int, int]:
 
 
 _in_use: Final[set[Path]] = set()
-"""Files open in this process: DuckDB's own lock only keeps other processes away."""
+"""The files that are open in this process. DuckDB's own lock only excludes other processes."""
 
 
 def _attached(
     path: Path, memory_bytes: int, threads: int, options: str = f"ROW_GROUP_SIZE {ROW_GROUP_ROWS}"
 ) -> duckdb.DuckDBPyConnection:
-    """A database in memory to which the file is attached, and to which nothing else can be."""
+    """An in-memory database with the file attached. It is locked against attaching anything
+    else."""
     root = duckdb.connect(
         ":memory:",
         config={
@@ -352,9 +363,10 @@ def _attached(
 
 
 def _make(path: Path, cluster_id: bytes, name: str) -> None:
-    """Make a new store: beside, then renamed, so that a crash leaves all of it or none."""
+    """Create a store under a temporary name and rename it, so that a crash leaves no partial
+    file."""
     beside = path.with_name(path.name + ".new")
-    # A log without its file is of one that was moved away: it must not be replayed into this one.
+    # A leftover WAL belongs to a store that was moved away. It must not be replayed into this one.
     for leftover in (
         beside,
         path.with_name(path.name + ".new.wal"),
@@ -405,21 +417,22 @@ _REFUSALS: Final = tuple(
         errno.ENOENT,
     )
 )
-"""How the system says that a disk is full, read-only or away. DuckDB passes it on as text."""
+"""The system's messages for a disk that is full, read-only or unavailable. DuckDB passes them on as
+text."""
 _BY_HAND: Final = (os.strerror(errno.EACCES), os.strerror(errno.EPERM))
 
 
 @contextmanager
 def translating_errors(path: Path) -> Iterator[None]:
-    """DuckDB's and the system's errors as :class:`StoreError`, but for lack of memory, which may
-    pass."""
+    """Raise errors of DuckDB and of the system as :class:`StoreError`. A lack of memory, which may
+    be temporary, is raised as one of OUT_OF_MEMORY."""
     try:
         yield
     except duckdb.OutOfMemoryException:
         raise
     except (duckdb.Error, OSError) as error:
         text = (str(error).strip() or type(error).__name__).splitlines()[0]
-        # What a commit says when it lacks memory: for a block, or for data, or to pin a block.
+        # A commit's messages for a lack of memory: for a block, for data, or to pin a block.
         lacks = ("could not allocate", "failed to allocate", "failed to pin")
         if any(words in text for words in lacks):
             raise duckdb.OutOfMemoryException(text) from error

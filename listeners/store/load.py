@@ -24,7 +24,7 @@ _attributes_decoder: Final = msgspec.json.Decoder(dict[str, str])
 
 
 class Stored(NamedTuple):
-    """What a restart begins with: everything as of ``slot``."""
+    """The whole replicated state at ``slot``, from which a listener can continue."""
 
     slot: int
     chain: bytes

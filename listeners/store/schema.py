@@ -1,38 +1,38 @@
-"""What is in the listener's DuckDB file: tables, views and macros, and how rows get there.
+"""The schema of a listener's store: tables, views and macros, and the statements that fill them.
 
-This module holds SQL and makes rows; ``database`` runs it.
+This module builds SQL and rows; ``database`` runs them.
 
 Tables::
 
     members   id, address, zone, weight, state, attributes JSON, tokens (NULL: derived from id),
               joined_slot, updated_slot, lease (NULL: none)
-    ring      start_token, end_token (inclusive; they part 0 .. 2**64 - 1), replicas, owner first
+    ring      start_token, end_token (inclusive; they cover 0 .. 2**64 - 1), replicas, owner first
     config    key, value (NULL: it is not text in UTF-8), slot, value_base64 (of such a value; the
               column is there from feature level 3 on)
     leases    lease, ttl_ms, granted_slot
-    leased    key, lease: the keys of ``config`` that live on a lease (from feature level 2 on)
-    locks     who holds a lock and who waits for it, in order: name, claim (the slot that asked),
+    leased    key, lease: the keys of ``config`` attached to a lease (from feature level 2 on)
+    locks     holders and waiters of each lock, in order: name, claim (the slot of the request),
               value (the holder's), lease, shared, permits, token (the slot that granted it; NULL:
               it waits), waiting
-    elections as ``locks``; who holds one leads
+    elections as ``locks``; the holder is the leader
     commits   slot, ballot ("era.round.voter" first proposed under), voter, time (the proposer's
               clock, UTC, informational), kind, key, bytes (of the command), chain
     history   slot, kind ("member", "config", "lease", "claim"), key, old JSON, new JSON, op
     listener  one row: name, applied, stored, tip, lag (slots behind the tip), history_from_slot;
               applied and tip are as of the last transaction
-    voters    who votes: for each change of the voters a row of each, with id, host, peer_port,
-              client_port, archive_port, key (its public key; NULL: it stands in keys.toml),
-              first_slot, last_slot (NULL: no end is known). Changes are known before they count:
-              both may be above ``stored``. Before the first change address and key are those of
+    voters    one row for each voter after each change of the voters: id, host, peer_port,
+              client_port, archive_port, key (its public key; NULL: it is in keys.toml),
+              first_slot, last_slot (NULL: no end is known). Changes are announced in advance, so
+              both may be above ``stored``. Before the first change, address and key come from
               the listener's files
     ballots   leadership as the log shows it, ordered by first_slot: ballot, voter, first_slot,
               last_slot, slots (how many were first proposed under it; what a later leader took
               over keeps its ballot), first_time, last_time (the proposer's clock)
-    internal.*  the rest of the state; no promise to users
+    internal.*  the rest of the state; internal, may change
 
 Time travel, by walking back from the present through ``history``::
 
-    members_at(slot)  the rows of ``members`` as they were at ``slot``, with the very same columns
+    members_at(slot)  the rows of ``members`` as they were at ``slot``, with the same columns
     config_at(slot)   as members_at, of ``config``
     diff(a, b)        kind, key, old, new (JSON): the rows that differ between the states at slot a
                       (``old``) and at slot b (``new``); a may be the later one. A row that was
@@ -42,13 +42,13 @@ Time travel, by walking back from the present through ``history``::
 All times are UTC, and so are ``now()`` and ``current_date``, whatever the machine's time zone.
 
 A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``; any other
-is an error that says so.
+is an error.
 
-A statement costs 1 to 3 ms of planning whatever it does and a bound Python object 0.4 µs with the
-interpreter locked, so rows go in as JSON lines: one text for a table, made by ``msgspec``, taken
-apart with ``unnest`` by DuckDB outside the lock (32,000 ranges: 45 ms; as bound lists 200, by its
-appender 155, row by row minutes).  There are no indexes: a delete by keys is one scan and a hash
-join, uniqueness comes from the state, and a primary key costs every batch more than it saves.
+Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
+So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits it
+with ``unnest`` without the GIL. For 32,000 ranges this takes 45 ms; bound lists take 200 ms, the
+appender 155 ms, and single rows minutes. There are no indexes: a delete by keys is one scan and a
+hash join, the state guarantees uniqueness, and a primary key costs every batch more than it saves.
 """
 
 from __future__ import annotations
@@ -73,11 +73,11 @@ from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
-"""Rows are cut into statements of about this many bytes of text."""
+"""Approximate limit on the text of one insert statement, in bytes."""
 LITERAL_CHARS_MAX: Final = 16 << 10
 """Rows up to this many characters go through a prepared statement."""
 TIME_MS_MAX: Final = 253_402_300_799_999
-"""Latest proposer's clock that ``commits.time`` shows: the end of the year 9999."""
+"""The latest time that ``commits.time`` shows: the end of the year 9999."""
 
 
 class AppliedSlot(msgspec.Struct, frozen=True, gc=False):
@@ -98,9 +98,9 @@ class _Column(NamedTuple):
     name: str
     sql_type: str
     json_type: object
-    """As ``from_json`` wants it."""
+    """The type in the notation of ``from_json``."""
     take: str = "r.{}"
-    """From the parsed line ``r`` to the column."""
+    """The expression that takes the column from the parsed line ``r``."""
 
 
 class _Table:
@@ -113,7 +113,7 @@ class _Table:
         shape = msgspec.json.encode({column.name: column.json_type for column in columns}).decode()
         key = columns[0]
         self.empty: Final = ", ".join(f'NULL::{c.sql_type} AS "{c.name}"' for c in columns)
-        """The select list of no row."""
+        """A select list of typed NULLs, for a branch without rows."""
         self.past: Final = (
             f'SELECT {names} FROM {name} WHERE "{key.name}" NOT IN (SELECT key FROM changed)'  # noqa: S608
             f" UNION ALL SELECT {taken} FROM (SELECT from_json(old, '{shape}') AS r"
@@ -175,7 +175,7 @@ CONFIG_3: Final = _Table(
     _column("slot", "BIGINT"),
     _column("value_base64", "VARCHAR"),
 )
-"""The same table from feature level 3 on."""
+"""The table ``config`` from feature level 3 on."""
 LEASES: Final = _Table(
     "main.leases",
     _column("lease", "BIGINT"),
@@ -247,9 +247,9 @@ CREATE: Final = (
     greatest(tip - slot, 0) AS lag, history_from_slot FROM internal.identity, internal.cursor""",
 )
 ADD_VOTERS: Final = ("ALTER TABLE internal.cursor ADD COLUMN eras BLOB", VOTERS.create)
-"""What the stores of the first release lack. A new store takes this step too."""
+"""Statements that add what a store of the first release lacks. A new store runs them too."""
 VOTERS_CHANGED: Final = "UPDATE internal.identity SET format = format + 1 WHERE format % 65536 = 1"
-"""From now on the first release cannot go on with the store."""
+"""Raises the format number, so that the first release refuses the store."""
 MOVE_CURSOR: Final = (
     "UPDATE internal.cursor SET slot = $1, chain = $2, metadata_slot = $3, applied = $4, tip = $5"
 )
@@ -258,23 +258,23 @@ END_VOTERS: Final = "UPDATE main.voters SET last_slot = $1 WHERE last_slot IS NU
 ORDER_VOTERS: Final = """UPDATE main.voters SET last_slot = (
     SELECT min(later.first_slot) - 1 FROM main.voters AS later
     WHERE later.first_slot > voters.first_slot)"""
-"""After earlier ones were added: each votes until others do."""
+"""Run after earlier voters were added: each set of voters ends where the next one begins."""
 LEAVE_VOTERS: Final = """UPDATE main.voters SET last_slot = greatest(first_slot, $1)
     WHERE last_slot IS NULL AND first_slot < $2"""
-"""Before a jump: who voted is known up to the stored slot."""
+"""Run before a jump: the voters are known only up to the stored slot."""
 SET_ERAS: Final = "UPDATE internal.cursor SET eras = $1"
 SET_FORMAT: Final = "UPDATE internal.identity SET format = $1"
 SET_HISTORY: Final = "UPDATE internal.cursor SET history_from_slot = $1"
 FORGET: Final = tuple(f"DELETE FROM {table.name} WHERE slot < $1" for table in LOG_TABLES)  # noqa: S608
-"""Remove what is older than a slot."""
+"""Statements that remove the history before a slot."""
 BEGIN_FILLING: Final = (
     """CREATE TABLE IF NOT EXISTS internal.filling AS
     SELECT slot, false AS begun FROM internal.cursor""",
     "UPDATE internal.filling SET begun = false",
 )
-"""``commits`` and ``history`` hold every slot up to the one in this table. It is there only while
-later ones are missing, which are being filled in. Before that has ``begun``, ``history_from_slot``
-may change: the log may no longer reach back."""
+"""Statements that create ``internal.filling``. That table exists only while a backfill is needed,
+and has the last slot that ``commits`` and ``history`` hold. Until ``begun`` is true,
+``history_from_slot`` may change, because the log may no longer reach back."""
 SET_FILLED: Final = "UPDATE internal.filling SET slot = $1, begun = true"
 END_FILLING: Final = "DROP TABLE IF EXISTS internal.filling"
 
@@ -283,9 +283,9 @@ END_FILLING: Final = "DROP TABLE IF EXISTS internal.filling"
 
 
 def _at(name: str, table: _Table, kind: str) -> str:
-    """The macro ``name``: ``table`` at a slot. What did not change since is as it is now; what did
-    is as the first change after the slot found it. The first branch has no rows; it is what makes
-    a bad slot an error even where all else is empty."""
+    """The macro ``name``, which returns ``table`` as it was at a slot. Rows that have not changed
+    since come from the table, and the others from ``old`` of their first change after the slot. The
+    first branch has no rows; it makes a bad slot an error even if everything else is empty."""
     return f"""CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE
     WITH moment AS (SELECT slot FROM internal.known_slot(at_slot)),
     changed AS (
@@ -296,7 +296,7 @@ def _at(name: str, table: _Table, kind: str) -> str:
 
 
 MACROS: Final = (
-    # The argument is bound where no column is in sight, so that a name in it is an error.
+    # The argument is bound where no column is in scope, so that a name in it is an error.
     """CREATE OR REPLACE MACRO internal.known_slot(asked) AS TABLE
     SELECT CASE
         WHEN asked_slot IS NULL THEN error('the slot is NULL; give the number of a slot')
@@ -332,7 +332,8 @@ MACROS: Final = (
         count(*) AS slots, min(time) AS first_time, max(time) AS last_time
     FROM main.commits GROUP BY ballot ORDER BY first_slot""",
 )
-"""Made anew whenever a store is opened: they hold nothing, and an older file gets them too."""
+"""Macros and views that are recreated whenever a store is opened. They hold no data, and older
+files get them this way."""
 
 
 def _claims(view: str, kind: str, source: str) -> str:
@@ -342,8 +343,8 @@ def _claims(view: str, kind: str, source: str) -> str:
 
 
 class LevelStep(NamedTuple):
-    """What the file of a state has once that was raised to a feature level: ``tables`` of the
-    state, made by ``changes``, and views and macros."""
+    """What a feature level adds to the file: state ``tables``, the statements that create them
+    (``changes``), and ``views`` and macros."""
 
     tables: tuple[_Table, ...]
     changes: tuple[str, ...]
@@ -362,7 +363,8 @@ LEVEL_STEPS: Final = {
         (_at("config_at", CONFIG_3, "config"),),
     ),
 }
-"""By level. So the file of a lower level is one that older versions know."""
+"""The steps by level. A file gets a step only at its level, so that older versions can use it until
+then."""
 
 
 # --- rows as JSON lines -----------------------------------------------------------------------
@@ -502,7 +504,7 @@ def ring_json(row: Range) -> bytes:
 
 
 def describe_value(value: Value) -> tuple[str, str | None]:
-    """(kind, key) of what a slot holds, as in ``commits``."""
+    """The columns ``kind`` and ``key`` of ``commits`` for ``value``."""
     kind = _KIND_NAMES.get(value.kind)
     if kind is None:
         return describe_command(value.command)
@@ -535,7 +537,8 @@ class Statement(NamedTuple):
 
 
 def _insert(table: _Table, lines: list[bytes]) -> Statement:
-    """DuckDB takes no parameter for a prepared statement, only a literal: cheaper while short."""
+    """An insert of ``lines``. Short text goes to the prepared statement as a literal, which is
+    cheaper; DuckDB accepts no parameter there."""
     text = b"\n".join(lines).decode()
     if len(text) > LITERAL_CHARS_MAX:
         return Statement(table.insert, (text,))
@@ -571,7 +574,8 @@ class _Edits:
         self._existed: list[str | int] = []
 
     def note(self, key: str | int, existed: bool, line: bytes | None) -> None:
-        """``key`` becomes ``line`` (None: it goes); ``existed``: it was there before this."""
+        """Set ``key`` to ``line`` (None: delete it). ``existed``: it was there before this
+        write."""
         if key not in self._lines and existed:
             self._existed.append(key)
         self._lines[key] = line
@@ -603,7 +607,7 @@ def config_table(level: int) -> _Table:
 
 
 def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
-    """Bring the tables of a state of feature level ``level`` to what they are after ``changes``."""
+    """Statements that apply ``changes`` to the state tables of feature level ``level``."""
     members, config, leases, leased, claims = (_Edits() for _ in range(5))
     for change in changes:
         line = row_json(change.new) if change.new is not None else None
@@ -628,7 +632,7 @@ def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
 
 
 def is_leased(row: Row | None) -> bool:
-    """Whether it is a key that lives on a lease."""
+    """Whether ``row`` is a key that is attached to a lease."""
     return isinstance(row, ConfigEntry) and row.lease > 0
 
 
@@ -638,8 +642,8 @@ def session_json(item: tuple[int, Any]) -> bytes:
 
 
 def voter_json(first_slot: int, seat: Seat, ours: Seat) -> bytes:
-    """A voter from ``first_slot`` on as a line of ``voters``. What ``seat``, as the log has it,
-    leaves out is taken from ``ours``, as the listener's files have it."""
+    """A line of ``voters`` for a voter from ``first_slot`` on. ``seat`` comes from the log. Fields
+    that it lacks are taken from ``ours``, which comes from the listener's files."""
     at = seat if seat.host else ours
     return _json.encode(
         _VoterRow(

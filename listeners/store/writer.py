@@ -1,4 +1,4 @@
-"""Storing behind a listener: what it has applied goes to the store in batches, while it goes on."""
+"""The store's writer: it stores applied slots in batches, while the listener continues."""
 
 from __future__ import annotations
 
@@ -20,29 +20,31 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event
 
 BATCH_SLOTS_MAX: Final = 2048
-"""Most slots in one transaction."""
+"""Maximum number of slots in one transaction."""
 BATCH_BYTES_MAX: Final = 8 << 20
 """A batch is closed when its values reach this many bytes (one larger value may stand alone)."""
 PENDING_SLOTS_MAX: Final = 16 * BATCH_SLOTS_MAX
-"""Above this many slots not yet stored, :meth:`StoreWriter.wait_for_capacity` waits. They are also what may
-happen while the disk is full and still be in ``history`` afterwards."""
+"""Backlog of unstored slots at which :meth:`StoreWriter.wait_for_capacity` waits. It is also the
+number of slots that can pass while the disk is full and still be in ``history`` afterwards."""
 PENDING_BYTES_MAX: Final = 4 * BATCH_BYTES_MAX
 """As PENDING_SLOTS_MAX, in bytes of values."""
 RETRY_S: Final = 1.0
-"""Seconds between two tries to write to a disk that refused."""
-ROOM_BYTES: Final = 1 << 20
-"""A disk that refused must take so many bytes, and what is to be written, before it is tried."""
+"""Seconds between two attempts to write to a disk that refused a write."""
+SPARE_BYTES: Final = 1 << 20
+"""Free space that a disk must have after a refused write, in addition to the size of the
+transaction, before the transaction is retried."""
 STALLED_S: Final = 30.0
-"""After so many seconds without any progress of the store its backlog is dropped."""
+"""Seconds without any progress of the store after which its backlog is dropped."""
 NOTE_S: Final = 1.0
 """A tip that came without slots is written after this many seconds."""
 REST_RATIO: Final = 5.0
-"""After a small transaction the writer rests this many times as long as it took, unless somebody
-waits for a slot: even a slow stream of slots then costs a listener a sixth of a core at most."""
+"""Pause after a small transaction, as a multiple of its duration. There is no pause while a caller
+waits for a slot. So even a slow stream of slots costs at most a sixth of a core."""
 REST_S_MAX: Final = 0.1
-"""Longest such rest, in seconds: how late a slot may be in SQL that nobody waits for."""
+"""The longest such pause, in seconds. It bounds how late a slot appears in SQL if no caller waits
+for it."""
 REST_SLOTS_MAX: Final = 256
-"""A backlog of this many slots ends the rest: a large transaction costs little for each slot."""
+"""A backlog of this many slots ends the pause: a large transaction is cheap per slot."""
 
 
 _log = logging.getLogger("trex.listener")
@@ -57,12 +59,13 @@ class _Older(NamedTuple):
 
 
 class StoreWriter:
-    """Stores what a listener has applied, behind it: one transaction at a time in one thread, each
-    taking all that gathered during the last, so batches grow with the backlog.
+    """The task that stores a listener's applied slots. It runs one transaction at a time in one
+    thread. Each takes all slots that arrived during the previous one, so batches grow with the
+    backlog.
 
-    :meth:`add` never waits; the listener awaits :meth:`wait_for_capacity` before it applies more. While the disk
-    refuses, the backlog grows up to its limit; then the listener gives its whole state in place of
-    it. When :meth:`run` ends with an error, so does every wait.
+    :meth:`add` never waits. The listener awaits :meth:`wait_for_capacity` before it applies more.
+    While the disk refuses writes, the backlog grows to its limit, and then the listener replaces it
+    with its whole state. If :meth:`run` ends with an error, every wait raises that error.
     """
 
     def __init__(self, store: Store) -> None:
@@ -72,11 +75,12 @@ class StoreWriter:
         self._pending_slots = 0
         self._pending_bytes = 0
         self._whole: Stored | None = None
-        """To be stored before what is pending, in place of all that is there."""
+        """A state that replaces the store's, to be stored before the pending batches."""
         self._lacks_whole = False
-        """What is pending does not continue the store."""
+        """Whether the pending batches do not continue the store, so that a whole state is
+        needed."""
         self._older: _Older | None = None
-        """To be stored when nothing newer waits."""
+        """Slots of the backfill, to be stored after the newer slots that are waiting."""
         self._fits = True
         self._note: StoreBatch | None = None
         self._tip = store.slot
@@ -86,9 +90,9 @@ class StoreWriter:
         self._moved = anyio.Event()
         self._failure: StoreError | None = None
         self.refusal: StoreDiskError | None = None
-        """Why nothing is stored now; None while all is well."""
+        """The reason why nothing is being stored; None if storing works."""
         self.hurried = 0
-        """Who waits for ``commits`` and ``history`` to be filled."""
+        """Number of callers that wait for ``commits`` and ``history`` to be filled."""
         self.transactions = 0
         """Transactions so far."""
         if store.refusal is not None:
@@ -126,8 +130,8 @@ class StoreWriter:
         return self._pending_slots
 
     def add(self, batch: StoreBatch) -> None:
-        """``batch`` was applied. One without slots only tells a new tip, which is written with the
-        next slots, or within NOTE_S."""
+        """Queue an applied batch. A batch without slots only carries a new tip, which is written
+        with the next slots, or within NOTE_S."""
         if batch.slots:
             self._pending.append(batch)
             self._pending_slots += len(batch.slots)
@@ -156,7 +160,7 @@ class StoreWriter:
                     await anyio.sleep(max(RETRY_S, REST_RATIO * (time.monotonic() - began)))
                     continue
                 except StoreMovedError:
-                    continue  # what is next is judged by where it is now
+                    continue  # the next batch is chosen by the file's new slot
                 await self._rest(time.monotonic() - began)
         except StoreError as error:
             self._failure = error
@@ -165,18 +169,18 @@ class StoreWriter:
             if self._failure is None:
                 self._failure = StoreError(f"{self._store.path}: the listener has stopped")
             self._thread.close()
-            self._tell()
+            self._notify()
 
     async def wait_for_capacity(self) -> bool:
-        """Wait until the backlog is below PENDING_SLOTS_MAX and PENDING_BYTES_MAX. False if the
-        store can only go on from the whole state: then call :meth:`reset`.
-        Raises :class:`StoreError` if the store failed."""
+        """Wait until the backlog is below PENDING_SLOTS_MAX and PENDING_BYTES_MAX. Returns False if
+        the store can only continue from the whole state: then call :meth:`reset`. Raises
+        :class:`StoreError` if the store failed."""
         while not self._lacks_whole and (
             self._pending_slots >= PENDING_SLOTS_MAX or self._pending_bytes >= PENDING_BYTES_MAX
         ):
-            with anyio.move_on_after(0 if self.refusal is not None else STALLED_S) as patience:
+            with anyio.move_on_after(0 if self.refusal is not None else STALLED_S) as timeout:
                 await self._change()
-            self._lacks_whole = patience.cancelled_caught
+            self._lacks_whole = timeout.cancelled_caught
         return not self._lacks_whole
 
     async def wait_stored(self, slot: int) -> None:
@@ -192,14 +196,14 @@ class StoreWriter:
             self._waiters -= 1
 
     def left(self) -> Stored | None:
-        """What was stored before the jump by which history came to lack slots. Only the first call
-        after a jump answers."""
+        """The stored state before the jump that left a gap in history. Only the first call after a
+        jump returns it."""
         past, self._store.past = self._store.past, None
         return past
 
     def is_filled(self, *, begin: bool = False) -> bool:
-        """Whether ``commits`` and ``history`` are complete, or (``begin``) it is known at least
-        where they begin."""
+        """Whether ``commits`` and ``history`` are complete or, with ``begin``, whether at least
+        their first slot is known."""
         return self._store.filled is None or (begin and self._store.begun)
 
     async def wait_filled(self, *, begin: bool = False) -> None:
@@ -218,24 +222,24 @@ class StoreWriter:
             await self._change()
 
     async def fill(self, begin: int, past: Stored, slots: Sequence[AppliedSlot]) -> None:
-        """Begin :meth:`Store.fill`, in a transaction of its own, after what waits now; the disk may
-        refuse meanwhile. One at a time: call :meth:`fitted` before the next."""
+        """Queue :meth:`Store.fill` as a separate transaction, after the slots that are waiting. It
+        stays queued while the disk refuses writes. Call :meth:`fitted` before the next fill."""
         await self.wait_stored(past.slot)
         assert self._older is None, "one fill at a time"
         self._older = _Older(partial(self._store.fill, begin, past, slots), slots)
         self._wake.set()
 
     async def fitted(self) -> bool:
-        """Wait for the end of the :meth:`fill` under way, if there is one. False, once, if its
-        slots did not continue the store."""
+        """Wait for the queued :meth:`fill`, if there is one. Returns False, once, if its slots did
+        not continue the store."""
         while self._older is not None:
             await self._change()
         fits, self._fits = self._fits, True
         return fits
 
     def reset(self, whole: Stored, tip: int = 0) -> None:
-        """Store ``whole`` in place of all that is there, then what is added after this. What is not
-        stored yet is dropped: ``whole`` holds it."""
+        """Replace the stored state with ``whole``; batches added later follow it. Pending batches
+        are dropped, because ``whole`` includes them."""
         self._pending.clear()
         self._pending_slots = self._pending_bytes = 0
         self._note = None
@@ -244,15 +248,16 @@ class StoreWriter:
         self._wake.set()
 
     async def _work(self) -> bool:
-        """Wait for slots, or for NOTE_S with a tip to note. False: there are only older slots."""
+        """Wait for slots, or for NOTE_S if only a tip is pending. Returns False if only the
+        backfill has work."""
         while self._whole is None and (self._lacks_whole or not self._pending):
             if self._older is not None:
                 return False
             noted = self._note is None or self._lacks_whole
-            with anyio.move_on_after(math.inf if noted else NOTE_S) as patience:
+            with anyio.move_on_after(math.inf if noted else NOTE_S) as timeout:
                 self._wake = anyio.Event()
                 await self._wake.wait()
-            if patience.cancelled_caught and self._note is not None:
+            if timeout.cancelled_caught and self._note is not None:
                 return True
         return True
 
@@ -266,31 +271,31 @@ class StoreWriter:
             batch = self._next_batch()
             if batch is None:
                 self._lacks_whole = True
-                self._tell()
+                self._notify()
                 return
             transaction = partial(self._store.write, batch)
             size_bytes = 3 * _value_bytes(batch)  # a row, and in history the old and the new one
-        await self._thread.run(self._in_thread, transaction, ROOM_BYTES + size_bytes)
+        await self._thread.run(self._in_thread, transaction, SPARE_BYTES + size_bytes)
         self.transactions += 1
         if self._whole is whole:
             self._whole = None
         if self._note is note:
             self._note = None
         self._drop_stored()
-        self._took()
+        self._succeeded()
 
     async def _store_older(self, older: _Older) -> None:
         size_bytes = 3 * sum(slot.size_bytes for slot in older.slots)
-        self._fits = await self._thread.run(self._in_thread, older.store, ROOM_BYTES + size_bytes)
+        self._fits = await self._thread.run(self._in_thread, older.store, SPARE_BYTES + size_bytes)
         self._older = None
-        self._took()
+        self._succeeded()
 
-    def _took(self) -> None:
-        """The disk took a transaction."""
+    def _succeeded(self) -> None:
+        """Record that a transaction succeeded."""
         if self.refusal is not None:
             self.refusal = None
             log_event(_log, logging.INFO, "listener.store.resumed", {"stored": self.stored})
-        self._tell()
+        self._notify()
 
     def _next_batch(self) -> StoreBatch | None:
         """As many of the pending batches as fit one transaction; None if they begin after a gap."""
@@ -326,7 +331,7 @@ class StoreWriter:
         return transaction()
 
     async def _rest(self, took_s: float) -> None:
-        """Let small transactions gather into a larger one, while nobody waits."""
+        """Pause so that small batches combine into a larger one, unless a caller waits."""
         self._resting = True
         with anyio.move_on_after(min(REST_RATIO * took_s, REST_S_MAX)):
             while (
@@ -338,7 +343,7 @@ class StoreWriter:
 
     async def _change(self) -> None:
         moved = self._moved
-        await anyio.lowlevel.checkpoint()  # else a stop looks like a failure to who was cancelled
+        await anyio.lowlevel.checkpoint()  # else a cancelled caller takes a stop for a failure
         if self._failure is not None:
             raise self._failure
         await moved.wait()
@@ -347,9 +352,9 @@ class StoreWriter:
         if str(error) != str(self.refusal):
             log_event(_log, logging.WARNING, "listener.store.refused", {"why": str(error)})
         self.refusal = error
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         moved, self._moved = self._moved, anyio.Event()
         moved.set()
 

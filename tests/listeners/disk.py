@@ -1,6 +1,6 @@
-"""A disk that refuses, for this process and without any rights: the system's limit on file sizes.
+"""A simulated full disk for this process, using the limit on file sizes. It needs no privileges.
 
-The system's answer is "File too large" in place of "No space left on device"; all else is as there.
+Writes fail with "File too large" instead of "No space left on device". All else is the same.
 """
 
 from __future__ import annotations

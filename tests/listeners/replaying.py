@@ -1,4 +1,4 @@
-"""A listener that replays the whole log, as one does whose network cannot ask for the past."""
+"""A network without backfill, so that its listener replays the whole log."""
 
 from __future__ import annotations
 

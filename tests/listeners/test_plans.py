@@ -1,4 +1,4 @@
-"""What a listener knows of plans: who gets a write, and what its node must fetch."""
+"""Plans at a listener: which members get a write, and which ranges its node must fetch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Linearizable reads at a listener: each way to an old answer, with voters that the test plays."""
+"""Linearizable reads at a listener: each possible cause of a stale read, with scripted voters."""
 
 from __future__ import annotations
 

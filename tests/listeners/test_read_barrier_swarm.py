@@ -1,5 +1,5 @@
-"""Linearizable reads in random schedules: writes, changes of the voters, and archives that read
-their disk at one moment and are heard at another."""
+"""Linearizable reads under random schedules: writes, changes of the voters, and archives whose
+answers arrive long after they read their disk."""
 
 from __future__ import annotations
 

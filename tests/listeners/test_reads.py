@@ -1,4 +1,4 @@
-"""Reads of a listener by name: local, at least, linearizable; behind real voters."""
+"""The read levels of a listener (local, at least, linearizable), with real voters."""
 
 from __future__ import annotations
 

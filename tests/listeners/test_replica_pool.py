@@ -1,4 +1,4 @@
-"""Listeners of one event loop that share what follows the cluster for them."""
+"""Listeners of one event loop that share a replica."""
 
 from __future__ import annotations
 

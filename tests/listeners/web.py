@@ -1,4 +1,4 @@
-"""A small HTTP client for tests: it sends what a test wants, also what no library would."""
+"""A small HTTP client for tests. It can also send requests that no library would."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ import msgspec
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.commands import level_of, why_inadmissible
 from trex_paxos.core.metadata.state import MetadataMachine, version_of
-from trex_paxos.core.replica import Capture as Capture  # MOVED
+from trex_paxos.core.replica import Capture as Capture  # noqa: PLC0414  # MOVED
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import next_sequence
 from trex_paxos.voters.logs import LOG
@@ -67,8 +67,8 @@ class Replica(MachineReplica[Machine]):
         return self._leveled.level_command(level)
 
     def why_inadmissible(self, command: bytes) -> str:
-        """Why this command must not be proposed; empty if it may. A command of a feature level
-        that some replica does not know would stop it, and again at each start."""
+        """The reason why ``command`` must not be proposed; "" if it may be. A command of a feature
+        level that some replica does not know would stop that replica, and again at each restart."""
         if level_of(command) <= 1 or not isinstance(self.machine, MetadataMachine):
             return ""
         if why := why_inadmissible(command):
@@ -87,7 +87,7 @@ class Replica(MachineReplica[Machine]):
         return isinstance(self.machine, MetadataMachine)
 
     def version_of(self, table: str, key: str) -> int:
-        """The slot that wrote this row last; 0 if there is none."""
+        """The slot that last wrote this row; 0 if the row does not exist."""
         if not isinstance(self.machine, MetadataMachine):
             return 0
         return version_of(self.machine.state, table, key)
@@ -99,12 +99,12 @@ class Replica(MachineReplica[Machine]):
                 yield change.kind, change.key
 
     def next_sequence(self, session: int) -> bytes:
-        """The encoded number of the sequence that ``session`` expects next, 0 if not open."""
+        """The sequence number that ``session`` expects next, encoded; 0 if it is not open."""
         return _encoder.encode(next_sequence(self.sessions, session))
 
     def lease_times_ms(self) -> Mapping[int, int] | None:
-        """Time to live of each lease; None when the machine has no leases. The same mapping as
-        before unless a lease was granted or ended."""
+        """The time to live of each lease; None if the machine has no leases. The same object is
+        returned until a lease is granted or ends."""
         machine = self.machine
         if not isinstance(machine, MetadataMachine):
             return None

@@ -1,4 +1,4 @@
-"""The HTTP service does what its own OpenAPI document says, whatever is asked."""
+"""The HTTP service conforms to its own OpenAPI document, for any request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The HTTP service: who may ask, how much at once, and the life of its process."""
+"""The HTTP service: access control, concurrency limits, and the life cycle of its process."""
 
 from __future__ import annotations
 

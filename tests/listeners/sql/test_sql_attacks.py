@@ -1,5 +1,5 @@
-"""The SQL socket of a real listener, attacked: each attack is answered by an error with a name or
-by rows within bounds, and the listener goes on following, storing and answering the next query."""
+"""Hostile input on the SQL socket of a real listener. Each attack gets a named error or a bounded
+result, and the listener keeps following, storing and answering queries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""History that is filled in behind a store equals the one of a store that missed nothing."""
+"""Backfilled history equals the history of a store that missed no slot."""
 
 from __future__ import annotations
 

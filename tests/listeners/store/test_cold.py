@@ -1,4 +1,4 @@
-"""A listener that begins has the state at once, and its history later."""
+"""A new listener has the state at once, and its history later."""
 
 from __future__ import annotations
 

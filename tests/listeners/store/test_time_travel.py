@@ -1,4 +1,4 @@
-"""Time travel in SQL: every slot's state as the macros tell it, against the states themselves."""
+"""Time travel in SQL: the macros' result for every slot is compared with the real state."""
 
 from __future__ import annotations
 

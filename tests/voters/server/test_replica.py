@@ -1,4 +1,4 @@
-"""The applied side of a voter: sessions and machine at one slot, whatever it was before."""
+"""A voter's replica: restoring a snapshot, and logging the exceptions of a user's machine."""
 
 from __future__ import annotations
 
