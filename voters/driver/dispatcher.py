@@ -68,7 +68,7 @@ class Dispatcher:
         this is the connection's own method, which saves a call for each command."""
 
     def add(self, request: Request) -> None:
-        """Send ``request`` until it is answered. Always call :meth:`withdraw` afterwards."""
+        """Send ``request`` until it is answered, or :meth:`withdraw` is called."""
         self._queue.append(request)
         self.schedule_send()
 

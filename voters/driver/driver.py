@@ -386,7 +386,8 @@ class Driver:
                 return self._seen(answer)
         while True:
             left_s = ends - loop_time()
-            reply = answer_of(await self._ask(lambda number: Query(number, question, True), left_s))
+            reply = await self._ask(lambda number: Query(number, question, True), left_s)
+            assert isinstance(reply, Answer), f"an Answer was expected, not {type(reply)}"
             if reply.slot >= at_least:
                 return self._seen(reply)
             if ends - loop_time() >= 2 * PAUSE_S_MAX:
@@ -589,7 +590,8 @@ class Driver:
             raise
         finally:
             self._request_permits.release()
-            self._dispatcher.withdraw(request)
+            if request.reply is None:
+                self._dispatcher.withdraw(request)
         if request.reply is None:
             raise self._contact.not_done(since)
         if isinstance(request.reply, Refusal):
