@@ -1,4 +1,4 @@
-"""The parts of the documentation that are made from the code: ``just docs`` writes them."""
+"""The parts of the documentation that are generated from the code. ``just docs`` writes them."""
 
 from __future__ import annotations
 

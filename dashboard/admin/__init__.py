@@ -1,1 +1,1 @@
-"""Making a cluster and keeping it: its files, its certificate authority, its backups."""
+"""Cluster administration: the cluster file, the certificate authority and backups."""

@@ -1,9 +1,9 @@
-"""The cluster's own authority: issuing and renewing certificates, rotating keys.
+"""The cluster's certificate authority: issuing and renewing certificates, rotating keys.
 
-``trex init`` makes one for each cluster, in the folder ``authority`` beside the cluster file: its
-certificate, its private key, and all keys of datagrams.  Whoever holds that folder may let anybody
-in; a running cluster does not need it.  What a node needs is issued from it into a folder of the
-node's own (``trex_core.credentials``), to be copied to its machine.
+``trex init`` creates one for each cluster, in the folder ``authority`` beside the cluster file. The
+folder holds the authority's certificate, its private key and all datagram keys. Anyone who has it
+can grant access to the cluster; a running cluster does not need it. Each node's credentials are
+issued into a separate folder (see ``trex_core.credentials``), to be copied to the node's machine.
 """
 
 from __future__ import annotations
@@ -58,26 +58,26 @@ AUTHORITY_KEY_FILE: Final = "ca.key"
 AUTHORITY_DAYS: Final = 3650
 """How long an authority's certificate is valid, in days."""
 DAYS: Final = 365
-"""How long a node's is, unless said otherwise."""
+"""How long a node's certificate is valid by default, in days."""
 SPREAD: Final = 0.02
-"""Each voter's certificate ends earlier than the one of the voter before by this part of DAYS, a
-week: if nobody renews them, the voters are not lost all at once."""
+"""Each voter's certificate expires earlier than the previous voter's by this fraction of DAYS (a
+week). If they are not renewed, the voters then do not all fail at once."""
 DAY: Final = dt.timedelta(days=1)
 CLOCK_SLACK: Final = dt.timedelta(minutes=10)
-"""A certificate is valid from a little before it was made: clocks differ."""
+"""How far a certificate is backdated, because clocks differ."""
 FIRST_EPOCH: Final = 1
 ISSUED_FOLDER: Final = "issued"
-"""In the authority's folder: a copy of every certificate it ever made, SERIAL.pem."""
+"""The subfolder of the authority with a copy of every certificate it has issued, as SERIAL.pem."""
 REVOKED_FILE: Final = "revoked.json"
-"""In the authority's folder: the revoked serials, as the cluster listed them last."""
+"""The file of the authority with the last known revocation list of the cluster."""
 FILE_NAME_BYTES_MAX: Final = 255
 _SERIAL: Final = re.compile(r"[0-9a-f]{32,40}")
-"""159 random bits without leading zeros: one in 2^31 is shorter."""
+"""A serial number: 159 random bits in hexadecimal, without leading zeros. One in 2^31 is
+shorter."""
 
 
 def write_whole(path: Path, text: str | bytes) -> None:
-    """Write a file that only its owner may read, whole or not at all, replacing what was there.
-    Raises ``OSError``."""
+    """Atomically write or replace a file that only its owner may read. Raises ``OSError``."""
     data = text.encode() if isinstance(text, str) else text
     draft = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -102,7 +102,7 @@ def _pem(key: Ed25519PrivateKey) -> bytes:
 
 
 def _name(text: str) -> x509.Name:
-    """A subject. A common name has at most 64 bytes; the full name stands in the URI."""
+    """An X.509 subject. A common name has at most 64 bytes; the full name is in the URI."""
     cut = text.encode()[:64].decode(errors="ignore")
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, cut)])
 
@@ -139,8 +139,8 @@ def _usage(authority: bool) -> x509.KeyUsage:
 
 
 class Authority:
-    """The authority in ``folder``. Made by :func:`make_authority`, read by
-    :func:`read_authority`."""
+    """The certificate authority in ``folder``. Create it with :func:`make_authority`, or load it
+    with :func:`read_authority`."""
 
     def __init__(
         self,
@@ -159,12 +159,14 @@ class Authority:
     def issue(
         self, grant: Grant, folder: Path, days: int | None = None, *, new_key: bool = False
     ) -> Holder:
-        """Write all that ``grant``'s holder needs into ``folder``: a new certificate and private
-        key, and the keys of datagrams of its role. A voter keeps the key it signs with, a folder
-        its role, and a writer that is limited does not become one that is not. A new voter gets a
-        key to sign with, and with ``new_key`` one that has lost its own. The certificate is valid
-        for ``days``, or else for DAYS, a voter's for a little less (SPREAD). Raises
-        :class:`ConfigError`, ``OSError``."""
+        """Write credentials for ``grant`` into ``folder``: a new certificate, its private key, and
+        the datagram keys of the role.
+
+        Issuing into a used folder keeps a voter's signing key. It cannot change the folder's role,
+        or remove all prefixes of a limited writer. A new voter gets a signing key; ``new_key``
+        replaces a lost one. The certificate is valid for ``days``, by default DAYS (a little less
+        for voters, see SPREAD). Raises :class:`ConfigError`, ``OSError``.
+        """
         if days is not None and not 0 < days <= AUTHORITY_DAYS:
             raise ConfigError(f"a certificate is valid for 1 to {AUTHORITY_DAYS} days, not {days}")
         if len(os.fsencode(folder.name)) > FILE_NAME_BYTES_MAX:
@@ -179,7 +181,7 @@ class Authority:
             voter = voter_of(grant)
             if not 0 < voter <= VOTER_ID_MAX or grant.name != voter_name(voter):
                 raise ConfigError(f"a voter is called voter-N, N being its id, not {grant.name!r}")
-            self._have_signing(voter, folder, new_key=new_key)
+            self._ensure_signing_key(voter, folder, new_key=new_key)
         elif new_key:
             raise ConfigError(f"{grant.name!r} is no voter, so it signs nothing. Omit --new-key")
         key = Ed25519PrivateKey.generate()
@@ -221,7 +223,7 @@ class Authority:
         holder = holder_of(certificate, self._cluster_id)
         issued = self.folder / ISSUED_FOLDER
         _folder(issued)
-        write_whole(issued / f"{holder.serial}.pem", certificate)  # known before it is of use
+        write_whole(issued / f"{holder.serial}.pem", certificate)  # recorded before it can be used
         _folder(folder)
         write_whole(folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
         write_whole(folder / KEYS_FILE, keys_text(keys))
@@ -232,8 +234,8 @@ class Authority:
     def renew(
         self, base: Path, names: Sequence[str], days: int | None
     ) -> list[tuple[Path, Holder]]:
-        """Issue a new certificate to each holder of ``names`` into its folder in ``base``, or with
-        no names to all that are not revoked. Raises :class:`ConfigError`, ``OSError``."""
+        """Issue new certificates into the credentials folders ``names`` in ``base``. Without names,
+        renew all that are not revoked. Raises :class:`ConfigError`, ``OSError``."""
         revoked = self.revoked()
         held = read_holders(base, self._cluster_id)
         known = {path.parent.name for path, _ in held}
@@ -255,20 +257,20 @@ class Authority:
         return DAYS * DAY * (1 - SPREAD * place)
 
     def _prolong(self) -> None:
-        """Make the authority a new certificate for the same key: what it signed stays valid, and
-        nodes take up the new one with the next certificate of their own."""
+        """Renew the authority's own certificate with the same key. Issued certificates stay valid,
+        and each node gets the new one with its next renewal."""
         self._certificate = _authority_certificate(self._certificate.subject, self._key)
         write_whole(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
 
     def revoked(self) -> frozenset[str]:
-        """The revoked serials, as far as :meth:`save_revoked` was given them."""
+        """The revoked serials that :meth:`save_revoked` stored."""
         try:
             return revoked_serials((self.folder / REVOKED_FILE).read_text())
         except FileNotFoundError:
             return frozenset()
 
     def save_revoked(self, serials: frozenset[str]) -> None:
-        """Keep the revoked serials where they can be read without the cluster."""
+        """Store the revoked serials, so that they can be read without the cluster."""
         write_whole(self.folder / REVOKED_FILE, revoked_text(serials))
 
     def _why_taken(self, grant: Grant, folder: Path) -> str:
@@ -277,7 +279,7 @@ class Authority:
         try:
             held = holder_of((folder / CERTIFICATE_FILE).read_bytes(), self._cluster_id).grant
         except (OSError, ConfigError):
-            held = grant  # nobody's that can be read: it may be repaired
+            held = grant  # no readable certificate, so the folder may be repaired
         if held.role != grant.role:
             return f"{folder} holds the credentials of {held.name!r} ({held.role}). {instead}"
         if held.prefixes and not grant.prefixes:
@@ -289,11 +291,11 @@ class Authority:
             return f"{folder} holds the only copy of the key that a voter signs with. {instead}"
         return ""
 
-    def _have_signing(self, voter: int, folder: Path, *, new_key: bool) -> None:
-        """Have a key in ``folder`` that ``voter`` signs with, if it is new or lost its own."""
+    def _ensure_signing_key(self, voter: int, folder: Path, *, new_key: bool) -> None:
+        """Put a signing key for ``voter`` into ``folder``, if the voter is new or lost its key."""
         if voter in self.keys.public and not new_key:
             return
-        signing = b"" if new_key else _signing_of(folder)  # of a command that was interrupted
+        signing = b"" if new_key else _signing_of(folder)  # left by an interrupted command
         signing = signing or secrets.token_bytes(KEY_BYTES)
         public = Signer(signing, self._cluster_id, voter).public
         keys = replace(self.keys, public={**self.keys.public, voter: public})
@@ -302,7 +304,7 @@ class Authority:
         self.save_keys(keys)
 
     def spread_keys(self, base: Path) -> None:
-        """Give the keys of today to every folder of credentials in ``base``."""
+        """Write the current keys into every credentials folder in ``base``."""
         self._write_keys(read_holders(base, self._cluster_id), self.keys)
 
     def _keys_of(self, grant: Grant, folder: Path, keys: Keys) -> Keys:
@@ -326,10 +328,12 @@ class Authority:
         return Keys(keys.public)
 
     def rotate(self, base: Path, *, voter: bool, stream: bool) -> str:
-        """Take the next step to new keys, here and in every folder of credentials in ``base``;
-        returns what was done. If a folder is not as the authority has it, it is written again and
-        no step taken. Raises :class:`ConfigError`, ``OSError``, and then the same may be given
-        again."""
+        """Take the next step of a key rotation, in the authority and in every credentials folder in
+        ``base``. Returns a description of the step.
+
+        If a folder's keys differ from the authority's, the folder is repaired and no step is taken.
+        Raises :class:`ConfigError` or ``OSError``; it is then safe to retry.
+        """
         holders = read_holders(base, self._cluster_id)
         if self._write_keys(holders, self.keys):
             return (
@@ -350,8 +354,8 @@ class Authority:
         return "; ".join(steps)
 
     def _write_keys(self, holders: Sequence[tuple[Path, Holder]], keys: Keys) -> bool:
-        """Give each of ``holders`` its part of ``keys``; whether one of them did not have it. What
-        can be refused is refused before anything is written."""
+        """Write each holder's part of ``keys``, and return whether any file changed. All checks run
+        before the first write."""
         due = {}
         for path, holder in holders:
             place = path.parent / KEYS_FILE
@@ -363,14 +367,14 @@ class Authority:
         return bool(due)
 
     def save_keys(self, keys: Keys) -> None:
-        """Keep ``keys``: those issued from now on. Raises ``OSError``."""
+        """Store ``keys`` as the keys to issue from now on. Raises ``OSError``."""
         write_whole(self.folder / KEYS_FILE, keys_text(keys))
         self.keys = keys
 
 
 def _why_reserved(grant: Grant) -> str:
-    """Why nobody of that role may be called so; "" if they may. Processes find their credentials by
-    these names."""
+    """Why this role may not have this name, or "" if it may. Processes find their credentials by
+    the reserved names."""
     named = re.fullmatch(r"(voter)-\d+|listener|admin", grant.name)
     role = named and (named[1] or named[0])
     if role in (None, grant.role):
@@ -379,7 +383,7 @@ def _why_reserved(grant: Grant) -> str:
 
 
 def _signs(folder: Path) -> bool:
-    """Whether a key to sign with is in ``folder``, perhaps in a file that is damaged."""
+    """Whether ``folder`` holds a signing key, even in a damaged file."""
     try:
         return b"signing" in (folder / KEYS_FILE).read_bytes()
     except FileNotFoundError:
@@ -394,9 +398,9 @@ def _signing_of(folder: Path) -> bytes:
 
 
 def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
-    """A new authority for ``cluster``, beside its file in ``base``, with the credentials of each
-    voter, of ``listener`` and of ``admin``. Raises :class:`ConfigError` if there is one, and
-    ``OSError``."""
+    """Create an authority for ``cluster`` in ``base``, the folder of its cluster file. Issue
+    credentials for each voter, ``listener`` and ``admin``. Raises :class:`ConfigError` if an
+    authority exists, and ``OSError``."""
     folder = base / AUTHORITY_FOLDER
     if (folder / AUTHORITY_KEY_FILE).exists():
         raise ConfigError(f"{folder} exists already, so nothing was written")
@@ -425,7 +429,7 @@ def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
 
 
 def _next_step(ring: KeyRing) -> tuple[KeyRing, str]:
-    """The ring after the next step of a rotation, and what that was."""
+    """The key ring after the next step of a rotation, and a description of that step."""
     newest = ring.keys[-1]
     if len(ring.keys) == 1:
         new = Key(next_epoch(ring), secrets.token_bytes(KEY_BYTES))
@@ -444,7 +448,7 @@ def _new_ring() -> KeyRing:
 
 
 def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
-    """The authority beside the cluster file in ``base``. Raises :class:`ConfigError`."""
+    """Load the authority beside the cluster file in ``base``. Raises :class:`ConfigError`."""
     folder = base / AUTHORITY_FOLDER
     try:
         for name in (AUTHORITY_KEY_FILE, KEYS_FILE):
@@ -476,9 +480,9 @@ def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]
 
 
 def serials_of(base: Path, who: str, cluster_id: bytes) -> set[str]:
-    """The serials of all certificates that were ever issued to ``who`` by the authority in
-    ``base``, of the one in the folder of that name, and of ``who`` if that is a serial. Raises
-    :class:`ConfigError`."""
+    """The serials that ``who`` refers to: of every certificate that the authority in ``base``
+    issued to that name, of the certificate in the folder of that name, or ``who`` itself if it is a
+    serial. Raises :class:`ConfigError`."""
     found = {holder.serial for holder in _issued(base, cluster_id) if holder.grant.name == who}
     for path, holder in read_holders(base, cluster_id):
         if who in (path.parent.name, holder.grant.name):

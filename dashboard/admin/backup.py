@@ -1,5 +1,4 @@
-"""Backups: taking one from a voter or from the store of a listener, reading what is in it, and
-saying what several seeds are worth together."""
+"""Backups: taking one from a voter or a listener's store, inspecting it, and merging seeds."""
 
 from __future__ import annotations
 
@@ -26,17 +25,20 @@ from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Unavailable
 
 TRIES: Final = 3
-"""A voter may delete a snapshot while it is downloaded, because it has newer ones: then the newest
-is taken. After so many tries something else is wrong."""
+"""Download attempts. A voter may delete a snapshot during the download because it has newer ones;
+the next attempt takes the newest."""
 LOOK_AGAIN_S: Final = 0.05
-"""Between two looks whether a voter has caught up."""
+"""Seconds between two checks of whether a voter has caught up."""
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """What is in a snapshot file. ``cluster`` and ``cluster_id`` are None for a file out of a
-    voter's ``snapshots`` folder, which does not name its cluster. ``keys``, ``members`` and
-    ``leases`` are None for a state machine of one's own. ``voter`` was salvaged, and had accepted
-    ``accepted`` slots more; None: this is no salvaged file."""
+    """A summary of a snapshot file.
+
+    ``cluster`` and ``cluster_id`` are None for a file from a voter's ``snapshots`` folder, which
+    does not name its cluster. ``keys``, ``members`` and ``leases`` are None for a custom state
+    machine. For a salvaged file, ``voter`` is its source and ``accepted`` the number of further
+    slots that voter had accepted; otherwise both are None.
+    """
 
     file: str
     cluster: str | None
@@ -51,13 +53,13 @@ class Contents(msgspec.Struct, frozen=True):
 
 
 async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s: float) -> bytes:
-    """Download from ``voter`` (0: the leader) a snapshot that holds every write acknowledged before
-    this call; the bytes of a backup. ``deadline_s`` is for the cluster to write the snapshot; the
-    download may take as long as it goes on. Raises ``TrexError``."""
+    """Return a backup: a snapshot from ``voter`` (0: the leader) with every write that was
+    acknowledged before this call. ``deadline_s`` limits the time to write the snapshot; the
+    download has no limit while it makes progress. Raises ``TrexError``."""
     least = await driver.settled_slot(deadline_s)
-    leader = await driver.find_leader(deadline_s)  # so that the driver knows the voters of today
+    leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
     chosen = voter or leader.voter
-    seat = (await driver.status(chosen, deadline_s)).seat  # one without a vote is in no era
+    seat = (await driver.status(chosen, deadline_s)).seat  # a non-voting node is in no era
     places = Voters(driver.cluster, () if seat is None else (seat,))
     for _ in range(TRIES):
         slot = await _written(driver, chosen, least, deadline_s)
@@ -75,8 +77,8 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
 
 
 def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
-    """The backup that the store of listener ``name`` is, as of its stored slot. Raises
-    :class:`ConfigError`; a running listener has its store locked."""
+    """Return a backup made from the store of listener ``name``, as of its stored slot. Raises
+    :class:`ConfigError`, also if the listener is running, because it locks its store."""
     path = directory / STORE_FILE
     if not path.exists():
         raise ConfigError(f"listener {name} has no store: there is no {path}")
@@ -94,7 +96,7 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
 
 
 async def _written(driver: Driver, voter: int, least: int, deadline_s: float) -> int:
-    """Have ``voter`` write a snapshot at slot ``least`` or above; its slot."""
+    """Have ``voter`` write a snapshot at slot ``least`` or above, and return its slot."""
     slot = 0
     with anyio.move_on_after(deadline_s):
         while (slot := await driver.snapshot_now(voter, deadline_s)) < least:
@@ -131,7 +133,7 @@ async def _fetched(places: Voters, credentials: Credentials, voter: int, slot: i
 
 
 def contents(file: Path, data: bytes) -> Contents:
-    """What is in ``data``, which was read from ``file``. Raises :class:`SnapshotError`."""
+    """Summarize ``data``, which was read from ``file``. Raises :class:`SnapshotError`."""
     seed = decode_seed(str(file), data)
     tail = seed.tail
     try:
@@ -153,8 +155,7 @@ def contents(file: Path, data: bytes) -> Contents:
 
 
 def read_seeds(files: Sequence[Path]) -> Merged:
-    """What these seeds know together. Raises :class:`ConfigError`, which names the file at
-    fault."""
+    """Read and merge seed files. Raises :class:`ConfigError`, which names the faulty file."""
     seeds: list[Seed] = []
     for file in files:
         try:
@@ -170,7 +171,7 @@ def read_seeds(files: Sequence[Path]) -> Merged:
 
 
 def in_words(merged: Merged) -> str:
-    """What a person must know of the data that a new cluster will begin with."""
+    """A message for the operator: which data the new cluster begins with, and what may be lost."""
     last = merged.newest.snapshot.slot + len(merged.values)
     if merged.is_backup:
         return f"The new cluster begins with the data as of slot {last:,}."

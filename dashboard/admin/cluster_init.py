@@ -1,8 +1,8 @@
-"""Making a new cluster: its cluster file, with every setting, its unit and default.
+"""Creating a cluster: its cluster file, which lists every setting with its unit and default.
 
-``trex_core.cluster`` decides what the settings mean; a test compares the two, so that none is
-missing here and each default shown is the one used. Nodes of an older version refuse settings that
-they do not know: those are written as comments.
+``trex_core.cluster`` defines the settings. A test checks that none is missing here and that the
+defaults match. Settings with their default value are written as comments, because nodes refuse
+settings that their version does not know.
 """
 
 from __future__ import annotations
@@ -36,10 +36,11 @@ from trex_paxos.voters.recovery.restore import LIFE_FILE, Life, format_files
 from trex_paxos.voters.storage.snapshots import write_whole
 
 BASE_PORT: Final = 7400
-"""First port of a cluster that is not all on this machine."""
+"""Default first port of a cluster that is not entirely on this machine."""
 STREAM_PORTS: Final = 2
 VOTER_COUNTS: Final = (1, 3, 5, 7)
-"""How many voters a new cluster may have. One more would not let one more fail."""
+"""Allowed numbers of voters in a new cluster. An even number tolerates no more failures than the
+odd number below it."""
 
 KNOBS: Final = {
     "stream": {
@@ -98,19 +99,21 @@ TABLES: Final[dict[str, type[msgspec.Struct]]] = {
 }
 
 
-def _knobs(table: str, changed: Mapping[str, object]) -> list[str]:
+def _setting_lines(table: str, changed: Mapping[str, object]) -> list[str]:
     """The lines of a table: settings that are not the default, and the others as comments."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(TABLES[table])}
     lines = []
-    for knob, meaning in KNOBS[table].items():
-        default = defaults[knob]
+    for setting, meaning in KNOBS[table].items():
+        default = defaults[setting]
         shown = f'"{default}"' if isinstance(default, str) else str(default)
         lines.append(f"# {meaning} (default: {shown})")
-        if knob in changed:
-            value = changed[knob]
-            lines.append(f'{knob} = "{value}"' if isinstance(value, str) else f"{knob} = {value}")
+        if setting in changed:
+            value = changed[setting]
+            lines.append(
+                f'{setting} = "{value}"' if isinstance(value, str) else f"{setting} = {value}"
+            )
         else:
-            lines.append(f"# {knob} = {shown}")
+            lines.append(f"# {setting} = {shown}")
     return lines
 
 
@@ -123,9 +126,9 @@ def cluster_file(
     timing: Mapping[str, object] = MappingProxyType({}),
     journal: Mapping[str, object] = MappingProxyType({}),
 ) -> str:
-    """The text of a cluster file with one voter on each of ``hosts``; ``ports`` are three for each
-    voter, then two for the stream. ``mode`` is that of the stream (None: not written, for nodes of
-    older versions refuse it); ``timing`` and ``journal`` hold what is not to be default."""
+    """The text of a cluster file with one voter on each of ``hosts``. ``ports`` has three ports for
+    each voter, then two for the stream. ``mode`` is the stream mode (None: written only as a
+    comment). ``timing`` and ``journal`` hold the settings that differ from their defaults."""
     local = all(_is_loopback(host) for host in hosts)
     group = f"239.255.{secrets.randbelow(256)}.{1 + secrets.randbelow(254)}"
     stream: dict[str, object] = {} if local else {"interface": "0.0.0.0", "ttl": 1}
@@ -148,17 +151,17 @@ def cluster_file(
         "[stream]",
         f'group = "{group}"',
         f"port = {ports[len(hosts) * PORTS_A_VOTER]}",
-        *_knobs("stream", stream),
+        *_setting_lines("stream", stream),
         "",
         "[timing]",
-        *_knobs("timing", timing),
+        *_setting_lines("timing", timing),
         "",
         "[journal]",
-        *_knobs("journal", journal),
+        *_setting_lines("journal", journal),
         "",
         "# To use these settings, remove the # before [listeners] too. Version 0.1.0 refuses them.",
         "# [listeners]",
-        *_knobs("listeners", {}),
+        *_setting_lines("listeners", {}),
         "",
         "# The voters.",
         *(
@@ -202,9 +205,12 @@ def init_cluster(
     mode: str | None = None,
 ) -> tuple[Path, ClusterConfig]:
     """Write ``directory/cluster.toml``, and beside it the cluster's authority and the credentials
-    of all nodes. ``hosts`` are none (all voters on 127.0.0.1), one for all, or one for each.
-    ``life`` makes the seed that the cluster begins with, which is written to LIFE_FILE. ``mode`` is
-    as in :func:`cluster_file`. Raises :class:`ConfigError`; never overwrites."""
+    of all nodes.
+
+    ``hosts`` is empty (all voters on 127.0.0.1), one host for all voters, or one for each. ``life``
+    encodes the initial data of the cluster, which is written to LIFE_FILE. ``mode`` is as in
+    :func:`cluster_file`. Never overwrites anything. Raises :class:`ConfigError`.
+    """
     if voters not in VOTER_COUNTS:
         raise ConfigError(f"--voters must be 1, 3, 5 or 7, not {voters}")
     if len(hosts) not in (0, 1, voters):
@@ -241,7 +247,7 @@ def init_cluster(
             raise ConfigError(f"{each} exists and is not overwritten. Choose another folder")
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        # All or nothing: after a failure the same command may be given again.
+        # All or nothing: after a failure it is safe to run the command again.
         with tempfile.TemporaryDirectory(prefix=".init-", dir=directory) as draft:
             make_authority(Path(draft), config)
             (Path(draft) / path.name).write_text(text, encoding="utf-8")
@@ -255,7 +261,7 @@ def init_cluster(
 
 
 def format_voters(path: Path, config: ClusterConfig, life: Life | None = None) -> None:
-    """Make the journal of every voter, here, empty or with the data of ``life``. Raises
+    """Format the journal of every voter on this machine, empty or with the data of ``life``. Raises
     ``JournalError``, ``OSError``."""
     for voter in config.voter_ids:
         paths = voter_paths(config, voter, path.parent)

@@ -1,4 +1,4 @@
-"""Free ports of this machine, reserved while they are used."""
+"""Finding and reserving free ports on this machine."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ PORTS_A_VOTER: Final = 3
 
 
 class PortBlock:
-    """Consecutive ports of the loopback interface that no other block on this machine uses while it
-    is open.
+    """A reserved block of consecutive loopback ports. Open blocks on one machine never overlap.
 
-    The first one is bound for as long as the block is open and so keeps others out; the rest are
-    checked to be free for TCP and UDP. Raises ``OSError`` when the machine has no free block.
+    The first port stays bound while the block is open, which reserves the block. The other ports
+    are checked to be free for TCP and UDP. Raises ``OSError`` if there is no free block.
     """
 
     def __init__(self) -> None:
@@ -51,5 +50,5 @@ class PortBlock:
         )
 
     def close(self) -> None:
-        """Let others have the ports."""
+        """Release the ports."""
         self._guard.close()

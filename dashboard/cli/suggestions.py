@@ -1,4 +1,4 @@
-"""What ``trex`` answers to a verb or option that it does not have: the one that was meant."""
+"""Suggestions for a subcommand or option that ``trex`` does not have."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ MEANT: Final = {
     "query": ("sql",),
     "select": ("sql",),
 }
-"""Verbs that people try, and the ones of TRex that do it."""
+"""Words that users may try, and the TRex commands that do what they want."""
 PROGRAMS: Final = {
     "run": "Start a voter with `trex-voter run`, a listener with `trex-listener run`",
     "start": "Start a voter with `trex-voter run`, a listener with `trex-listener run`",
@@ -57,18 +57,18 @@ PROGRAMS: Final = {
     "dashboard": "The dashboard is the command `trex-dash`",
     "top": "The dashboard is the command `trex-dash`",
 }
-"""The same for what other programs do."""
+"""Words that users may try for tasks of the other TRex programs, with advice for each."""
 
 UsageError: Final[Any] = typer.BadParameter.__mro__[1]
-"""The base of all errors of a command line. typer has no public name for it, nor for the context
-that its own classes take."""
+"""The base class of all usage errors. typer has no public name for it, nor for the context that its
+own classes take."""
 
 
 class Verbs(TyperGroup):
-    """A group of verbs that explains what is wrong with a command line."""
+    """A group of subcommands that adds advice to usage errors."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
-        """Find the verb that is called, or say which one was meant."""
+        """Find the subcommand, or fail with a suggestion."""
         word = args[0]
         if self.get_command(ctx, word) is None and not ctx.resilient_parsing:
             here = ctx.command_path.partition(" ")[2]
@@ -82,7 +82,7 @@ class Verbs(TyperGroup):
         return super().resolve_command(ctx, args)
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
-        """Parse the options between the name of this group and the verb."""
+        """Parse the options between the name of this group and the subcommand."""
         try:
             return super().parse_args(ctx, args)
         except UsageError as error:
@@ -92,7 +92,7 @@ class Verbs(TyperGroup):
             raise
 
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401
-        """Call the verb. An option that it lacks may be a value, or belong to another place."""
+        """Run the subcommand. If an unknown option may be a value, explain how to pass it."""
         try:
             return super().invoke(ctx)
         except UsageError as error:

@@ -1,9 +1,9 @@
-"""A member of the demo's ring: an engine's node, reduced to what TRex does for it.
+"""A member process of the demo: the part of a database node that uses TRex.
 
-This module alone is that process.  It embeds a listener without a store, joins the ring on a lease
-that it keeps alive, and tells its parent what it does and sees, a JSON object a line: ``joined``
-(id, slot, lease) each time it joined, ``members`` (slot, members) each time they changed.  SIGTERM
-ends it; its lease is then given back, so that it leaves at once.
+It embeds a listener without a store, and joins the ring with a lease that it keeps renewing. It
+reports to its parent, one JSON object a line: ``joined`` (id, slot, lease) each time it joins, and
+``members`` (slot, members) each time they change. On SIGTERM it revokes its lease, so that it
+leaves at once, and exits.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from trex_paxos.voters.client import Client, Rejected, connect
 ZONE = "demo"
 """The zone of all members of the demo."""
 WRITER = "members"
-"""Whose credentials they change the ring with."""
+"""Name of the credentials with which members change the ring."""
 LISTENER = "listener"
-"""And follow it with."""
+"""Name of the credentials with which members follow the stream."""
 PREFIX = "member-"
-"""How their ids begin."""
+"""Prefix of the members' ids."""
 DEADLINE_S = 30.0
 """How long a command of a member may take, in seconds: longer than any change of leader."""
 
 
-def tell(event: str, **fields: object) -> None:
-    """Tell the parent."""
+def report(event: str, **fields: object) -> None:
+    """Print an event for the parent process."""
     print(json.dumps({"event": event, **fields}), flush=True)
 
 
@@ -50,8 +50,8 @@ async def first_of(*events: anyio.Event) -> None:
 
 
 async def be_member(client: Client, name: str, lease_ms: int, stop: anyio.Event) -> None:
-    """Be a member of the ring until ``stop``. A lost lease is replaced by a new one; should
-    the old one still be there, the member moves over to the new one."""
+    """Stay a member of the ring until ``stop``. A lost lease is replaced; if the member still
+    exists, it is moved to the new lease."""
     while not stop.is_set():
         async with client.lease(lease_ms) as held:
             try:
@@ -60,12 +60,12 @@ async def be_member(client: Client, name: str, lease_ms: int, stop: anyio.Event)
                 if error.reason != "exists":
                     raise
                 done = await client.update(name, lease=held.id)
-            tell("joined", id=name, slot=done.slot, lease=held.id)
+            report("joined", id=name, slot=done.slot, lease=held.id)
             await first_of(held.lost, stop)
 
 
 async def watch_members(listener: Listener) -> None:
-    """Tell who the demo's members are, whenever one comes or goes."""
+    """Report the demo's members whenever one joins or leaves."""
     known: set[str] = set()
     async for delivery in listener.changes(since=0, kind="member", prefix=PREFIX):
         match delivery:
@@ -74,7 +74,7 @@ async def watch_members(listener: Listener) -> None:
                 for change in delivery.changes:
                     (known.discard if change.new is None else known.add)(change.key)
                 if known != before:
-                    tell("members", slot=listener.applied, members=sorted(known))
+                    report("members", slot=listener.applied, members=sorted(known))
             case Lagged() | Progress():
                 pass
 

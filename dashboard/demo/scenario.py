@@ -1,9 +1,9 @@
-"""``trex demo``: a real cluster on this machine, in front of a person's eyes, then put to the test.
+"""``trex demo``: start a real cluster on this machine, kill processes, and check the result.
 
-This module alone tells that story: voters, a listener and members start, each a process of its
-own; clients write; the leader and a member are killed; at the end, what a listener's SQL says is
-compared, whole, with what was acknowledged to the clients and nothing else.  Everything happens on
-loopback, in one directory, and ends with this process, however it ends.
+Voters, a listener and members start, each in its own process. Clients write, and the leader and a
+member are killed. At the end, the listener's SQL tables must equal exactly what was acknowledged to
+the clients. Everything runs on loopback and in one directory, and ends with this process, however
+that ends.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.tui.feed import Feed
 
 WRITERS: Final = 8
-"""Clients that write at the same time, each one write after another."""
+"""Number of concurrent writers. Each sends one write at a time."""
 KEYS_EACH: Final = 25
-"""Keys that each of them writes, over and over."""
+"""Number of keys that each writer overwrites in turn."""
 WRITES_BEFORE: Final = 1_000
 """Acknowledged writes before the leader is killed, and as many again after it."""
 VOTER_CHOICES: Final = (3, 5, 7)
@@ -63,37 +63,37 @@ MEMBERS_MIN: Final = 2
 LEASE_MS: Final = 5_000
 """Lease of a member, in milliseconds: longer than any change of leader here."""
 START_S: Final = 30.0
-"""Patience with anything that starts, elects or catches up, in seconds."""
+"""Timeout for a start, an election or a catch-up, in seconds."""
 IMPORT_ROWS_BEFORE: Final = 5_000
 """Rows of a trace that are imported before the leader is killed."""
 IMPORT_IN_FLIGHT: Final = 256
-"""Rows of a trace under way at a time."""
+"""Maximum number of unacknowledged rows during an import."""
 REFRESH_S: Final = 0.1
-"""How often the line that lives is written anew, in seconds."""
+"""Seconds between two updates of the status line."""
 OBSERVER: Final = "observer"
 """Name of the demo's listener."""
 SOCKET_PATH_BYTES_MAX: Final = 107
-"""Longest path of a unix socket that Linux takes, in bytes."""
+"""Longest path of a unix socket that Linux accepts, in bytes."""
 LOG_FILE: Final = "demo.log"
-"""What the demo tells, where the dashboard has the terminal: in its directory."""
-TOLD_LINES: Final = 20
-"""Its last lines, printed should it fail."""
+"""The file in the demo's directory that gets its output while the dashboard uses the terminal."""
+TAIL_LINES: Final = 20
+"""Number of last lines of that output that are printed if the demo fails."""
 DONE, HARM = "✓", "✗"
-"""How lines of the story begin."""
+"""Marks at the beginning of the demo's lines: a success, and a kill or failure."""
 STARTED: Final = "voters started"
 JOINED: Final = '"event": "joined"'
 LISTENING: Final = "listener.started"
 WITHOUT: Final = r'"event": "members".*"members": \[(?!.*"{}")'
-"""Lines of the children that the story waits for."""
+"""Patterns of the children's output that the demo waits for."""
 
 
 class DemoFailedError(Exception):
-    """The demo could not go on, or its end state was wrong; the text says where to look."""
+    """The demo could not continue, or its end state was wrong. The message has the details."""
 
 
 @dataclass
 class Acknowledged:
-    """What clients were told is done: the table that SQL must equal at the end."""
+    """The writes that were acknowledged to clients. The SQL table must equal them at the end."""
 
     config: dict[str, tuple[str, int]] = field(default_factory=dict)
     writes: int = 0
@@ -101,7 +101,7 @@ class Acknowledged:
     took_ms: list[float] = field(default_factory=list)
 
     def note(self, key: str, value: str, slot: int, took_ms: float) -> None:
-        """``key`` was written in ``slot``. Of two writes, the one in the higher slot stays."""
+        """Record that ``key`` was written in ``slot``. The write with the highest slot wins."""
         if slot > self.config.get(key, ("", 0))[1]:
             self.config[key] = (value, slot)
         self.writes += 1
@@ -116,7 +116,7 @@ def demo(
     keep: bool = False,
     directory: Path | None = None,
 ) -> int:
-    """Run the demo; its exit code. ``directory`` is kept afterwards, a temporary one is not."""
+    """Run the demo and return its exit code. ``directory`` is kept; a temporary one is removed."""
     console = Console(highlight=False)
     if voters not in VOTER_CHOICES or members < MEMBERS_MIN:
         return _refused(
@@ -142,7 +142,7 @@ def demo(
                 f"{SOCKET_PATH_BYTES_MAX} bytes; name a shorter one with --dir",
             )
         try:
-            return anyio.run(_Story(console, place, voters, members, trace, keep).tell)
+            return anyio.run(_Scenario(console, place, voters, members, trace, keep).run)
         except DemoFailedError as error:
             logs = place / LOGS_FOLDER
             if directory is None and logs.is_dir():  # the rest of the folder is removed
@@ -159,8 +159,8 @@ def demo_on_screen(
     trace: Path | None = None,
     directory: Path | None = None,
 ) -> int:
-    """Run the demo as a child process and show the dashboard on it, here in this terminal, until
-    the operator leaves it; then everything ends. The exit code."""
+    """Run the demo as a child process, and show its cluster in the dashboard. Everything ends when
+    the operator quits the dashboard. Returns the exit code."""
     from trex_paxos.dashboard.tui import main
     from trex_paxos.listeners.sql.memory import use_frugal_allocators
 
@@ -175,7 +175,7 @@ def demo_on_screen(
         except OSError as error:
             return _refused(1, f"{place} cannot be used: {error.strerror}; name another --dir")
         imported = () if trace is None else ("--import", trace)
-        told = Child(
+        child = Child(
             "demo",
             [
                 *(
@@ -196,55 +196,55 @@ def demo_on_screen(
         code, failed = 0, False
         try:
             _aside("the demo starts its voters …")
-            told.wait_for_line(STARTED, START_S)
+            child.wait_for_line(STARTED, START_S)
             cluster = parse_cluster((place / "cluster.toml").read_text())
             name = main.default_name(kept=False)
             admin = place / FOLDER / ADMIN
             main.show(
-                lambda: _on_demo(told, cluster, admin, name, Path(scratch) / "dash"),
+                lambda: _on_demo(child, cluster, admin, name, Path(scratch) / "dash"),
                 act=main.performer(admin),
             )
         except ChildProcessError:
             failed = True  # it closed its output, so it is ending
             with suppress(TimeoutExpired):
-                told.wait(START_S)
+                child.wait(START_S)
         except TimeoutError as error:
             code = 1
             _aside(f"trex: {error}\n")
-        except Exception as error:  # noqa: BLE001 - told in one line, or raised again as it is
+        except Exception as error:  # noqa: BLE001 - printed as one line, or raised again
             code, words = main.told(error)
             print(f"trex: {words}", file=sys.stderr)
         finally:
-            failed = failed or not told.running
+            failed = failed or not child.running
             _aside("every process stops …")
-            told.terminate(START_S)
+            child.terminate(START_S)
             _aside("")
         if failed:
-            code = max(1, told.process.returncode)
-            print("\n".join(told.output.splitlines()[-TOLD_LINES:]), file=sys.stderr)
+            code = max(1, child.process.returncode)
+            print("\n".join(child.output.splitlines()[-TAIL_LINES:]), file=sys.stderr)
         return code
 
 
 def _aside(text: str) -> None:
-    """A line at the terminal that the next one replaces."""
+    """Show a temporary line on the terminal, replacing the previous one."""
     print(f"\r\x1b[2K{text}", end="", file=sys.stderr, flush=True)
 
 
-class _ToldFeed:
-    """The feed of a demo's cluster, and beside it what the demo does and how it ends."""
+class _DemoFeed:
+    """The feed of the demo's cluster, with the demo's own steps and its end added as events."""
 
-    def __init__(self, feed: Feed, told: Child) -> None:
+    def __init__(self, feed: Feed, child: Child) -> None:
         self.cluster = feed.cluster
         self.source = feed.source
         self.listener = feed.listener
         self._feed = feed
-        self._told = told
+        self._child = child
         self._lines = 0
         self._ended = False
 
     @property
     def speed(self) -> float:
-        """Of the feed."""
+        """The speed of the underlying feed."""
         return self._feed.speed
 
     @speed.setter
@@ -253,23 +253,23 @@ class _ToldFeed:
 
     @property
     def progress(self) -> tuple[int, int] | None:
-        """Of the feed."""
+        """The progress of the underlying feed."""
         return self._feed.progress
 
     def take(self) -> tuple[Event, ...]:
-        """What the feed heard and the demo told."""
+        """The new events of the underlying feed and of the demo."""
         *events, clock = self._feed.take()
-        if self._told.line_count != self._lines:
+        if self._child.line_count != self._lines:
             lines, self._lines = (
-                self._told.output.splitlines()[self._lines :],
-                self._told.line_count,
+                self._child.output.splitlines()[self._lines :],
+                self._child.line_count,
             )
             for line in lines:
                 if line[:1] in (DONE, HARM):
                     events.append(Did(clock.at_ms, line[0] == DONE, f"demo: {line[1:].strip()}"))
-        if not self._ended and not self._told.running:
+        if not self._ended and not self._child.running:
             self._ended = True
-            last = (self._told.output.splitlines() or ["nothing was said"])[-1]
+            last = (self._child.output.splitlines() or ["nothing was said"])[-1]
             events.append(
                 Trouble(clock.at_ms, f"the demo has ended, and its voters with it: {last}")
             )
@@ -278,23 +278,24 @@ class _ToldFeed:
 
 @asynccontextmanager
 async def _on_demo(
-    told: Child, cluster: ClusterConfig, credentials: Path, name: str, directory: Path
+    child: Child, cluster: ClusterConfig, credentials: Path, name: str, directory: Path
 ) -> AsyncIterator[Feed]:
     from trex_paxos.dashboard.tui.feed import open_feed
 
     async with open_feed(cluster, credentials, name=name, directory=directory) as feed:
-        yield _ToldFeed(feed, told)
+        yield _DemoFeed(feed, child)
 
 
 def _refused(code: int, why: str) -> int:
-    """Say on stderr why there is no demo; the exit code."""
+    """Print why the demo cannot run on stderr, and return the exit code."""
     print(f"trex: {why}", file=sys.stderr)
     return code
 
 
 def recorded_members(path: Path) -> tuple[tuple[str, str, str, str], ...]:
-    """What a trace of machine events leaves: id, platform, cpus and memory of each machine, as
-    texts, by number. Read here by itself: nothing of the import is used."""
+    """The machines that remain at the end of a trace of machine events: id, platform, cpus and
+    memory as text, ordered by id. It uses none of the importer's code, so that it can check the
+    importer."""
     alive: dict[str, tuple[str, str, str, str]] = {}
     with path.open("rb") as file:
         opened = gzip.open if file.read(2) == b"\x1f\x8b" else open
@@ -310,8 +311,8 @@ def recorded_members(path: Path) -> tuple[tuple[str, str, str, str], ...]:
     return tuple(alive[machine] for machine in sorted(alive, key=int))
 
 
-class _Story:
-    """One telling. Scenes are methods, told in the order of :meth:`_scenes`."""
+class _Scenario:
+    """One run of the demo. Each scene is a method; :meth:`_scenes` calls them in order."""
 
     def __init__(
         self,
@@ -332,8 +333,8 @@ class _Story:
         self._live = console.status("starting")
         self._began_s = time.monotonic()
 
-    async def tell(self) -> int:
-        """Tell it all; the exit code."""
+    async def run(self) -> int:
+        """Run all scenes and return the exit code."""
         cluster = self._cluster
         voters = len(cluster.voter_ids)
         self._console.print(
@@ -371,7 +372,7 @@ class _Story:
             await self._start_followers()
             async with self._writing(client), anyio.create_task_group() as importing:
                 await self._write_more(WRITES_BEFORE)
-                self._say_rate()
+                self._print_rate()
                 if self._trace is not None:
                     await importing.start(self._import, config, self._trace)
                 killed = await self._kill_leader(client)
@@ -454,12 +455,13 @@ class _Story:
         *,
         task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Import a recorded trace beside the writers; started once rows are acknowledged."""
+        """Import a recorded trace while the writers run. The task counts as started once
+        IMPORT_ROWS_BEFORE rows are acknowledged."""
         source = await anyio.to_thread.run_sync(examine, path)
         began_s = time.monotonic()
         started = False
 
-        def told(row: int, rows: int) -> None:
+        def report_progress(row: int, rows: int) -> None:
             nonlocal started
             self._imported = f"; row {row:,} of {rows:,} imported"
             if row >= IMPORT_ROWS_BEFORE and not started:
@@ -472,21 +474,21 @@ class _Story:
             source,
             in_flight_max=IMPORT_IN_FLIGHT,
             deadline_s=START_S,
-            told=told,
+            told=report_progress,
         )
         if not started:
             task_status.started()
         took_s = time.monotonic() - began_s
         self._known.slot = max(self._known.slot, imported.last_slot)
-        self._say(
+        self._print_success(
             f"{imported.rows:,} recorded rows imported through all this, one slot each:"
             f" {imported.rows / took_s:,.0f}/s"
         )
 
-    def _say_rate(self) -> None:
+    def _print_rate(self) -> None:
         took_ms = self._known.took_ms
         seconds = sum(took_ms) / WRITERS / 1000
-        self._say(
+        self._print_success(
             f"{len(took_ms):,} writes acknowledged, each on a majority's disks:"
             f" {len(took_ms) / seconds:,.0f}/s, median {median(took_ms):.1f} ms"
         )
@@ -495,14 +497,14 @@ class _Story:
         leader = (await client.driver.find_leader(START_S)).voter
         self._cluster.voter(leader).kill()
         began_s = time.monotonic()
-        self._harm(f"voter {leader}, the leader, killed (SIGKILL) while they write")
+        self._print_failure(f"voter {leader}, the leader, killed (SIGKILL) while they write")
         self._live.update("the other voters elect a new leader")
         key = "demo/after the leader was killed"
         done = await client.put(key, "still here")
         took_s = time.monotonic() - began_s
         self._known.note(key, "still here", done.slot, took_s * 1000)
         now = await client.driver.find_leader(START_S)
-        self._say(
+        self._print_success(
             f"failover took [bold]{took_s:.2f} s[/]: voter {now.voter} leads, and the next write is"
             " acknowledged"
         )
@@ -528,7 +530,7 @@ class _Story:
         seen = [witness.line_count for witness in witnesses]
         self._cluster.children[victim].kill()
         began_s = time.monotonic()
-        self._harm(f"{victim} killed (SIGKILL): nobody renews its lease now")
+        self._print_failure(f"{victim} killed (SIGKILL): nobody renews its lease now")
         self._live.update(f"the lease of {victim} runs out")
         for witness, since in zip(witnesses, seen, strict=True):
             left = await _line(witness, WITHOUT.format(re.escape(victim)), since)
@@ -576,9 +578,9 @@ class _Story:
             ] = recorded.rows == machines
         for text, holds in checks.items():
             if holds:
-                self._say(text)
+                self._print_success(text)
             else:
-                self._harm(f"[red bold]NOT SO:[/] {text}")
+                self._print_failure(f"[red bold]NOT SO:[/] {text}")
         if not all(checks.values()):
             raise DemoFailedError("the end state is not what was acknowledged")
         self._console.print(
@@ -600,14 +602,14 @@ class _Story:
         self._live.update("running until Ctrl-C or SIGTERM")
         await anyio.sleep_forever()
 
-    # --- small verbs ------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------
 
     async def _sql(self, sql: str) -> QueryResult:
         path = self._cluster.directory / OBSERVER / SOCKET_FILE
         return await query_socket_async(path, sql, at_least_slot=self._known.slot)
 
     def _joined(self) -> tuple[tuple[str, str, str, int, int], ...]:
-        """What the members that live were acknowledged last: id, zone, state, lease, slot."""
+        """The last acknowledged row of each surviving member: id, zone, state, lease, slot."""
         rows = []
         for name in self._names[1:]:
             lines = self._cluster.children[name].output.splitlines()
@@ -616,12 +618,12 @@ class _Story:
         return tuple(sorted(rows))
 
     def _done(self, text: str, began_s: float) -> None:
-        self._say(f"{text} [dim]({time.monotonic() - began_s:.1f} s)[/]")
+        self._print_success(f"{text} [dim]({time.monotonic() - began_s:.1f} s)[/]")
 
-    def _say(self, text: str) -> None:
+    def _print_success(self, text: str) -> None:
         self._console.print(f"[green]{DONE}[/] {text}")
 
-    def _harm(self, text: str) -> None:
+    def _print_failure(self, text: str) -> None:
         self._console.print(f"[red]{HARM}[/] {text}")
 
     def _explained(self, errors: BaseExceptionGroup[BaseException]) -> str:
@@ -652,7 +654,7 @@ async def _line(child: Child, pattern: str, since: int = 0) -> re.Match[str]:
 
 
 async def _on_signal(interrupted: anyio.Event, scope: anyio.CancelScope) -> None:
-    """Ctrl-C and SIGTERM end the story where it is."""
+    """Stop the demo on Ctrl-C or SIGTERM."""
     with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async for _ in signals:
             interrupted.set()

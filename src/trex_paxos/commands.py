@@ -1,5 +1,8 @@
-"""The commands that an installation has. Importing a program may take seconds on a busy machine:
-Ctrl-C ends it without a traceback also then."""
+"""Entry points of the installed commands.
+
+Importing a program may take seconds on a busy machine. Ctrl-C during that time also ends it without
+a traceback.
+"""
 
 import gc
 import sys
@@ -11,7 +14,7 @@ INTERRUPTED: Final = 130
 
 def _run(program: str) -> None:
     try:
-        gc.disable()  # nothing that is imported is garbage
+        gc.disable()  # imports create almost no garbage
         module = import_module(f"trex_paxos.{program}")
         gc.enable()
         module.main()
@@ -20,20 +23,20 @@ def _run(program: str) -> None:
 
 
 def trex() -> None:
-    """Client, administration and demo."""
+    """Run ``trex``: client, administration and demo."""
     _run("dashboard.cli.__main__")
 
 
 def trex_voter() -> None:
-    """One voter."""
+    """Run ``trex-voter``."""
     _run("voters.__main__")
 
 
 def trex_listener() -> None:
-    """One listener."""
+    """Run ``trex-listener``."""
     _run("listeners.__main__")
 
 
 def trex_dash() -> None:
-    """The dashboard."""
+    """Run ``trex-dash``, the dashboard."""
     _run("dashboard.tui.main")

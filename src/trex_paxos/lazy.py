@@ -1,4 +1,4 @@
-"""Packages that import their modules when something of theirs is first used."""
+"""Lazy exports: a package imports a module only when one of its names is first used."""
 
 import sys
 from collections.abc import Callable, Sequence
@@ -6,8 +6,9 @@ from importlib import import_module
 
 
 def lazily(package: str, names: Sequence[str], modules: Sequence[str]) -> Callable[[str], object]:
-    """A ``__getattr__`` for ``package``: it takes each of ``names`` from the first of ``modules``
-    (below ``trex_paxos``) that has it. ``dir(package)`` lists them from now on."""
+    """Return a ``__getattr__`` for ``package`` that takes each of ``names`` from the first of
+    ``modules`` (relative to ``trex_paxos``) that has it. Also adds the names to
+    ``dir(package)``."""
     inside = vars(sys.modules[package])
     inside["__dir__"] = lambda: sorted({*inside, *names})
 

@@ -49,7 +49,7 @@ class _AliasFinder:
 
 
 def stand_for(alias: str) -> None:
-    """Make the module ``alias``, which is being imported, the package of ``trex_paxos``."""
+    """Replace the module ``alias``, which is being imported, with its ``trex_paxos`` package."""
     if alias == "__main__":  # python -m voters
         spec = sys.modules[alias].__spec__
         assert spec is not None

@@ -1,3 +1,3 @@
-"""The version of TRex: what a distribution is called, and what every process reports."""
+"""The version of TRex, used by the distribution and reported by every process."""
 
 VERSION = "0.2.0"

@@ -1,4 +1,4 @@
-"""Warnings before a certificate ends: early enough, and not again and again."""
+"""Warnings before a certificate expires: logged early enough, and not repeated too often."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which errors of a start are waited for, how long, and which exit code is left in the end."""
+"""The start of a process: which errors are retried, for how long, and the final exit code."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ def cert_issue(
     voters = authority.keys.public
     holder = authority.issue(grant, folder, days, new_key=new_key)
     if authority.keys.public != voters:
-        with suppress(ConfigError):  # `trex keys rotate` will say which folder is damaged
+        with suppress(ConfigError):  # `trex keys rotate` will report which folder is damaged
             authority.spread_keys(base)
     call.show([_certificate_row(folder, holder, frozenset())])
 

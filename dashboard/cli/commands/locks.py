@@ -144,7 +144,7 @@ def _run(
         end(NO_QUORUM, f"{error}. The command was not started")
     except Fenced:
         raise typer.Exit(LOST) from None
-    except ValueError as error:  # of --ttl: only the cluster file says how short it may be
+    except ValueError as error:  # --ttl is below the minimum that the cluster file sets
         end(USAGE, f"{error}. The command was not started")
     raise typer.Exit(code)
 

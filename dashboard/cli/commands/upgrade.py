@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 upgrade_app = typer.Typer(help="Show the feature level of the cluster, or raise it.")
 
 RAISE_S: Final = 30.0
-"""Default deadline of `raise`: a voter that has just started waits for all listeners' reports."""
+"""Default deadline of `raise`, in seconds. A voter that has just started first waits for reports
+from all listeners."""
 
 
 @upgrade_app.callback(invoke_without_command=True)

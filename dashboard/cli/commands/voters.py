@@ -239,7 +239,7 @@ class _Progress:
         self._width = 0
 
 
-# --- what is shown --------------------------------------------------------------------------
+# --- output ---------------------------------------------------------------------------------
 
 
 def _rows(
@@ -282,7 +282,7 @@ def _rows(
 
 
 def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
-    """What is wrong with voters, and how many may fail."""
+    """Lines on the problems of each voter, and on how many voters may fail."""
     from trex_paxos.dashboard.health import status_report
 
     lines = [
@@ -301,7 +301,7 @@ def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
 
 
 def _sum(eras: Eras, failed: int, why: str = "") -> str:
-    """How many voters there are, and how many may fail; or ``why`` writes fail already."""
+    """One line: the number of voters and how many may fail, or ``why`` writes already fail."""
     number = len(eras.now.voters)
     spare = (number - 1) // 2 - failed
     text = f"{number} voter{'s' if number > 1 else ''}, "

@@ -1,2 +1,2 @@
-"""What voters, listeners and tools need from their machine: files, log lines, the process
-itself."""
+"""Operating-system support shared by voters, listeners and tools: files, logs, networking and
+process control."""

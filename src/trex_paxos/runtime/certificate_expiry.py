@@ -1,4 +1,4 @@
-"""Warnings in the log before a node's certificate ends."""
+"""Log warnings before a node's certificate expires."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from trex_paxos.runtime.credentials import date
 from trex_paxos.runtime.logs import log_event
 
 AGAIN_S: Final = 86400
-"""The same warning is logged once in so many seconds."""
+"""Seconds before the same warning is logged again."""
 
 
 class Expiry:
-    """Looks at the certificate of one process. ``logger`` and ``fields`` are as in
+    """Checks the certificate of one process for expiry. ``logger`` and ``fields`` are as in
     :func:`runtime.logs.log_event`."""
 
     def __init__(self, logger: logging.Logger, fields: dict[str, object]) -> None:
         self._logger = logger
         self._fields = fields
-        self._said: tuple[str, bool] | None = None
+        self._logged: tuple[str, bool] | None = None
         self._again_s = 0.0
 
     def look(self, holder: Holder) -> str:
-        """Log a warning if the certificate ends within CERTIFICATE_WARN_S, and an error if it is
-        not valid now: at once, and then once a day. Returns why it is not valid; "" if it is."""
+        """Log a warning if the certificate expires within CERTIFICATE_WARN_S, or an error if it is
+        not valid now. Each is logged at once, then daily. Returns why it is invalid, or ""."""
         now_s = time.time()
         why = why_not_good(holder, now_s, date)
         if not why and holder.not_after_s - now_s > CERTIFICATE_WARN_S:
-            self._said = None
+            self._logged = None
             return ""
         found = holder.serial, bool(why)
-        if found != self._said or time.monotonic() >= self._again_s:
-            self._said, self._again_s = found, time.monotonic() + AGAIN_S
+        if found != self._logged or time.monotonic() >= self._again_s:
+            self._logged, self._again_s = found, time.monotonic() + AGAIN_S
             part = self._logger.name.rpartition(".")[2]
             if why:
                 event, level = f"{part}.certificate.invalid", logging.ERROR

@@ -13,18 +13,18 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError, parse_cluster
 from trex_paxos.core.credentials import FOLDER
 
 ADMIN: Final = "admin"
-"""The name of the credentials that a client uses if it is given no others."""
+"""The name of a client's default credentials."""
 
 ClusterSource: TypeAlias = ClusterConfig | tuple[ClusterConfig, Path] | Path | str | None
-"""What a program may give as a cluster: see :func:`find_cluster`."""
+"""The ways in which a program can name a cluster: see :func:`find_cluster`."""
 
 
 def read_cluster(
     path: tuple[ClusterConfig, Path] | Path | str | None = None,
 ) -> tuple[ClusterConfig, Path]:
     """Read the cluster file at ``path``, or else at ``TREX_CONFIG``, or else ``cluster.toml`` in
-    the current folder. Returns it with its folder; so it does if it is given what it returned
-    before. Raises :class:`ConfigError`."""
+    the current folder. Returns the configuration and the file's folder. Such a pair is also
+    accepted as ``path``, and returned unchanged. Raises :class:`ConfigError`."""
     if isinstance(path, tuple):
         return path
     file = Path(path or os.environ.get("TREX_CONFIG") or "cluster.toml")
@@ -49,10 +49,12 @@ def credentials_folder(base: Path, given: Path | str | None, name: str) -> Path:
 def find_cluster(
     cluster: ClusterSource, credentials: Path | str | None, name: str
 ) -> tuple[ClusterConfig, Path]:
-    """The cluster and the credentials folder that a program means: ``cluster`` is a configuration,
-    what :func:`read_cluster` returned, the path of a cluster file, or None for the one that
-    :func:`read_cluster` finds; ``credentials`` and ``name`` are as in :func:`credentials_folder`.
-    Raises :class:`ConfigError`."""
+    """Resolve a program's arguments to a cluster configuration and a credentials folder.
+
+    ``cluster`` is a configuration, a result of :func:`read_cluster`, the path of a cluster file, or
+    None for the default of :func:`read_cluster`. ``credentials`` and ``name`` are as in
+    :func:`credentials_folder`. Raises :class:`ConfigError`.
+    """
     base = Path()
     if not isinstance(cluster, ClusterConfig):
         cluster, base = read_cluster(cluster)

@@ -1,7 +1,8 @@
-"""Credentials of a process: reading its folder, and TLS with them.
+"""Credentials of a process: loading its folder, and its TLS contexts.
 
-``trex init`` or ``trex cert issue`` wrote the folder; ``trex_core.credentials`` says what is in it.
-A running process notices when its files change, and uses the renewed certificate and rotated keys.
+``trex init`` or ``trex cert issue`` writes the folder; ``trex_core.credentials`` describes its
+files. A running process notices when the files change, and uses the renewed certificate and rotated
+keys.
 """
 
 from __future__ import annotations
@@ -31,20 +32,22 @@ _FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, KEYS_FILE)
 
 
 def date(seconds: int) -> str:
-    """A time in seconds since 1970 as a day and minute, for people."""
+    """Format seconds since 1970 as a UTC date and time, to the minute."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(seconds))
 
 
 class Credentials:
-    """The credentials in ``folder``, of a node of the cluster ``cluster_id``. Raises
-    :class:`ConfigError` when they are missing, exposed, damaged or of another cluster;
-    :class:`NotYetValidError` when their certificate becomes valid later, and
-    :class:`ExpiredError` when it has expired."""
+    """The credentials in ``folder``, for a node of the cluster ``cluster_id``.
+
+    Raises :class:`ConfigError` if they are missing, exposed to other users, damaged or from another
+    cluster; :class:`NotYetValidError` if the certificate is not valid yet; and
+    :class:`ExpiredError` if it has expired.
+    """
 
     def __init__(self, folder: Path, cluster_id: bytes) -> None:
         self.folder: Final = folder.absolute()
         self._cluster_id = cluster_id
-        self._stamp = self._written()
+        self._stamp = self._file_stamps()
         self.holder, self.keys = self._read()
         now_s = time.time()
         if why := why_not_good(self.holder, now_s, date):
@@ -55,28 +58,28 @@ class Credentials:
 
     @property
     def grant(self) -> Grant:
-        """Name and role."""
+        """The holder's name, role and prefixes."""
         return self.holder.grant
 
     def refresh(self) -> bool:
-        """Read the folder again if it was written anew; whether it was. Contexts stay the same
-        objects. Raises :class:`ConfigError`, and then all is as before."""
-        stamp = self._written()
+        """Reload the folder if its files changed, and return whether they did. The TLS contexts
+        stay the same objects. Raises :class:`ConfigError`, and then keeps the old credentials."""
+        stamp = self._file_stamps()
         if stamp == self._stamp:
             return False
-        self._stamp = stamp  # what is wrong with it is said once
+        self._stamp = stamp  # so that a fault is reported only once
         holder, keys = self._read()
         if why := why_another(self.grant, holder.grant):
             raise ConfigError(f"{self.folder}: {why}")
-        # A context takes a certificate that is not its key's, and drops its key: what is loaded
-        # into those in use was good in one thrown away.
+        # Loading a certificate that does not match its key leaves a context without a key. So
+        # try the files in a throwaway context before loading them into the live ones.
         self._context(ssl.PROTOCOL_TLS_CLIENT)
         for context in (self.server, self.client):
             self._load(context)
         self.holder, self.keys = holder, keys
         return True
 
-    def _written(self) -> tuple[tuple[int, ...], ...]:
+    def _file_stamps(self) -> tuple[tuple[int, ...], ...]:
         found: list[tuple[int, ...]] = []
         for name in _FILES:
             try:
@@ -101,7 +104,7 @@ class Credentials:
         context.check_hostname = False  # voters move; names are in the certificates' URIs
         context.verify_mode = ssl.CERT_REQUIRED
         if protocol == ssl.PROTOCOL_TLS_SERVER:
-            context.num_tickets = 0  # connections are long; each shows its certificate anew
+            context.num_tickets = 0  # no resumption: every connection presents its certificate
         self._load(context)
         return context
 
@@ -117,8 +120,8 @@ class Credentials:
 
 
 def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) -> Holder:
-    """Who is at the other end of a TLS connection; its authority was checked by TLS. Raises
-    :class:`ConfigError` when its certificate is none of this cluster."""
+    """The holder of the peer's certificate on a TLS connection. TLS has already verified the
+    issuer. Raises :class:`ConfigError` if the certificate does not belong to this cluster."""
     certificate = session.getpeercert(binary_form=True) if session is not None else None
     if not certificate:
         raise ConfigError("no certificate was shown")
@@ -126,10 +129,10 @@ def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) 
 
 
 def tls_trouble(error: BaseException) -> str:
-    """What is wrong with a TLS connection and what to do, for people; "" if it was not about TLS.
+    """A message that explains a TLS error and what to do, or "" for any other error.
 
-    Either this process refused the certificate of the other side, or the other side refused ours
-    and sent an alert that says why.
+    Either this process rejected the peer's certificate, or the peer rejected ours and sent an alert
+    with the reason.
     """
     if not isinstance(error, ssl.SSLError):
         return ""

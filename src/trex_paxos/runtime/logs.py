@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Final
 
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
-"""What TREX_LOG_LEVEL may say; another word means INFO."""
+"""Valid values of TREX_LOG_LEVEL. Any other value means INFO."""
 
 
 def log_event(logger: logging.Logger, level: int, event: str, fields: dict[str, object]) -> None:
@@ -25,7 +25,7 @@ def log_event(logger: logging.Logger, level: int, event: str, fields: dict[str, 
 
 
 def command_id(session: int, sequence: int) -> str:
-    """The name of a command in the log of each process that it passes."""
+    """The id of a command in the logs of all processes that handle it."""
     return f"{session}.{sequence}"
 
 
@@ -36,14 +36,15 @@ def fields_of(record: logging.LogRecord) -> dict[str, object]:
 
 
 class JsonLines(logging.Formatter):
-    """One JSON object a line: time (UTC), level, event, ``who`` says it, then the fields."""
+    """Formats each record as one JSON object: time (UTC), level, event, the fields ``who`` that
+    identify the process, then the fields of the event."""
 
     def __init__(self, who: Mapping[str, object]) -> None:
         super().__init__()
         self._who = who
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line of one record."""
+        """Format one record."""
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         entry = {
             "time": f"{moment}.{int(record.msecs):03d}Z",
@@ -58,10 +59,10 @@ class JsonLines(logging.Formatter):
 
 
 class TextLines(logging.Formatter):
-    """``event key=value ...`` for people."""
+    """Formats each record as ``event key=value ...``, for a terminal."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line of one record."""
+        """Format one record."""
         words = [record.getMessage()]
         words += [f"{key}={value}" for key, value in fields_of(record).items()]
         text = " ".join(words)
@@ -71,9 +72,9 @@ class TextLines(logging.Formatter):
 
 
 def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: object) -> None:
-    """Write what ``logger`` logs to standard error, as JSON lines unless that is a terminal. The
-    environment variable TREX_LOG_LEVEL says from which ``level`` on, unless it is given. ``who``
-    are fields that each line has, unless it has its own: many processes may log to one place."""
+    """Send the records of ``logger`` to standard error: as text to a terminal, otherwise as JSON
+    lines. ``level`` defaults to TREX_LOG_LEVEL. ``who`` are default fields of every JSON line; they
+    identify the process when many processes log to one place."""
     if sys.stderr.isatty():
         from rich.console import Console
         from rich.logging import RichHandler

@@ -1,8 +1,8 @@
-"""A process of TRex: its start, which waits for what the machine does not have yet, and its end.
+"""Start and exit of a TRex process: waiting for missing resources, signals and exit codes.
 
-After a power cut every machine starts at once. Names, addresses, disks and the right time may come
-some seconds later than TRex. :func:`serve` waits for them, and ends the process with an exit code
-that says whether starting it again can help:
+After a power cut all machines start at once. Name service, addresses, disks and the correct time
+may become available some seconds after TRex starts. :func:`serve` waits for them. The exit code
+shows whether a restart can help:
 
 ====  ==========================  ================================================================
 code  name                        means
@@ -48,27 +48,30 @@ CRASHED: Final = os.EX_SOFTWARE
 NOT_YET: Final = os.EX_TEMPFAIL
 
 START_WAIT_S: Final = 20.0
-"""A start waits for each missing thing for this many seconds, then the process ends. Long enough
-for most of what comes late. Short enough for a person or script that made a mistake and waits for
-the exit code: a port or file that is missing for good is reported as 1 or 3, as it always was."""
+"""Seconds that a start waits for each missing resource before the process exits. It is long enough
+for most delays, and short enough for a user or script that made a mistake and waits for the exit
+code. A port or file that stays missing gives exit code 1 or 3."""
 SERVICE_WAIT_S: Final = 300.0
-"""The same for a service of systemd: nobody waits for its exit code, and after 1 or 3 it stays
-down, although a disk may need minutes to be checked and mounted."""
+"""The same for a systemd service. It is longer because a disk may need minutes to be checked and
+mounted, no user is waiting, and systemd does not restart the service after exit code 1 or 3."""
 AGAIN_S_MIN: Final = 0.25
 AGAIN_S_MAX: Final = 2.0
-"""Seconds between two tries: the first and the longest pause."""
+"""The first and the longest pause between two attempts, in seconds."""
 LIFE_S_MIN: Final = 2.0
-"""A process that is to be started again lives for this many seconds at least. systemd gives up
-after 5 starts within 10 s, unless the unit says otherwise, and those of older versions do not."""
+"""Minimum lifetime, in seconds, of a process that is to be restarted. By default systemd gives up
+after 5 starts within 10 s, and installed unit files may not override that."""
 
 GC_OBJECTS: Final = 50_000
-"""Young objects between two collections of garbage. What lives long is frozen at the start."""
+"""New objects between two garbage collections. Long-lived objects are frozen at the start."""
 
 
 class Missing(NamedTuple):
-    """Something that a start can wait for. ``comes``: it usually comes without a person, so if it
-    is still missing at the end of the wait, the exit code is NOT_YET. ``unless`` is when there is
-    nothing to do, for the log."""
+    """A resource that a start can wait for.
+
+    ``comes`` is true if it usually appears without an operator; if it is still missing after the
+    wait, the exit code is then NOT_YET. ``unless`` is text for the log: the condition under which
+    the operator need not act.
+    """
 
     comes: bool
     unless: str
@@ -100,12 +103,12 @@ _BY_NUMBER: Final[Mapping[int, Missing]] = {
     errno.ETIMEDOUT: _FILE,
     errno.EAGAIN: _LOCK,
 }
-"""By the error of the operating system. EIO is not among them: after a disk failed to write, what
-is read back may never have been stored."""
+"""The missing resource for each errno. EIO is left out: after a failed write, data that is read
+back may never have reached the disk."""
 
 
 def missing(error: BaseException | None) -> Missing | None:
-    """What a start that failed with ``error`` can wait for; None: a person is needed now."""
+    """The resource to wait for after a start failed with ``error``. None: an operator must act."""
     while error is not None:
         match error:
             case NotYetValidError():
@@ -115,25 +118,28 @@ def missing(error: BaseException | None) -> Missing | None:
             case AddressError():
                 return _NETWORK
             case ssl.SSLError():
-                return None  # its numbers are those of another library
+                return None  # its errno is an OpenSSL code
             case OSError(errno=int(number), filename=file) if number in _BY_NUMBER:
                 found = _BY_NUMBER[number]
-                if found is not _FILE or file is not None:  # a port may be forbidden, too
+                if found is not _FILE or file is not None:  # EACCES may also be about a port
                     return found
         error = error.__cause__
     return None
 
 
 def start_wait_s(parent: int, environment: Mapping[str, str]) -> float:
-    """How long a start waits; of the process with that parent."""
+    """Seconds that a start waits, given the parent's process id and the environment."""
     is_service = parent == 1 and "INVOCATION_ID" in environment
     return SERVICE_WAIT_S if is_service else START_WAIT_S
 
 
 async def look_up(cluster: ClusterConfig, host: str = "") -> None:
-    """Raise :class:`AddressError` if ``host``, on which a process listens, is not known now, or the
-    interface of a stream that needs multicast. A name server that does not answer takes many
-    seconds; the thread that asks it is left alone, so that SIGTERM ends the process meanwhile."""
+    """Check that ``host``, on which the process will listen, can be resolved, and also the
+    interface of a multicast stream. Raises :class:`AddressError`.
+
+    An unresponsive name server blocks for many seconds. The lookup therefore runs in a daemon
+    thread, so that SIGTERM can end the process meanwhile.
+    """
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[OSError | None] = loop.create_future()
 
@@ -179,7 +185,7 @@ async def _serve(
         loop.add_signal_handler(number, stopping, number)
     wait_s = start_wait_s(os.getppid(), os.environ)
     until_s: dict[Missing, float] = {}
-    pause_s, say_s, said = AGAIN_S_MIN, 0.0, ""
+    pause_s, next_log_s, logged = AGAIN_S_MIN, 0.0, ""
     while not stop.is_set():
         attempt = anyio.CancelScope()
         with attempt:
@@ -199,21 +205,21 @@ async def _serve(
                 if runs or wanted is None or now_s >= until_s.setdefault(wanted, now_s + wait_s):
                     raise
                 why, left_s = str(cause), until_s[wanted] - now_s
-            if why != said or now_s >= say_s:
-                said, say_s = why, now_s + 4 * pause_s
-                told = {
+            if why != logged or now_s >= next_log_s:
+                logged, next_log_s = why, now_s + 4 * pause_s
+                details = {
                     "why": why,
                     "advice": f"Nothing to do if {wanted.unless}: the start is tried again",
                     "ends_s": round(left_s),
                 }
-                log_event(logger, logging.WARNING, f"{part}.start.waits", {**fields, **told})
+                log_event(logger, logging.WARNING, f"{part}.start.waits", {**fields, **details})
                 notify(f"STATUS=waits to start: {' '.join(why.split())}")
             await asyncio.sleep(min(pause_s, left_s))
             pause_s = min(AGAIN_S_MAX, 2 * pause_s)
 
 
 def only(error: BaseException) -> BaseException:
-    """The one exception in a group, or else the error itself."""
+    """Unwrap exception groups that hold a single exception. Other errors are returned unchanged."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error
@@ -226,34 +232,36 @@ def serve(
     opened: Callable[[], AbstractAsyncContextManager[object]],
     code_of: Callable[[BaseException], int],
 ) -> int:
-    """Run a service until SIGTERM or Ctrl-C; the exit code. ``opened`` starts it and runs it while
-    its context is open; it is called again while something is :func:`missing`. ``fields`` are in
-    each log line. ``code_of`` is the exit code of an error that needs a person: REFUSED, BROKEN, or
-    CRASHED for one that nobody foresaw.
+    """Run a service until SIGTERM or Ctrl-C, and return the exit code.
 
-    SIGHUP is ignored: a closed terminal must not end a voter, and files that changed (credentials)
-    are read again without a signal."""
+    ``opened`` returns a context in which the service runs; it is retried while a resource is
+    :func:`missing`. ``fields`` are added to each log line. ``code_of`` maps an error that needs an
+    operator to its exit code: REFUSED, BROKEN, or CRASHED for an unexpected one.
+
+    SIGHUP is ignored: a closed terminal must not end a voter, and changed credentials are reloaded
+    without a signal.
+    """
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         anyio.run(_serve, logger, fields, opened, backend_options=loop_options())
         return 0
     except BaseExceptionGroup as group:
         error = only(group)
-    except Exception as raised:  # noqa: BLE001 - what it is decides the exit code
+    except Exception as raised:  # noqa: BLE001 - its type decides the exit code
         error = raised
     wanted = missing(error)
     code = NOT_YET if wanted is not None and wanted.comes else code_of(error)
     if code == CRASHED:
         part = logger.name.rpartition(".")[2]
         logger.error("%s.run.crashed", part, exc_info=error, extra={"trex_fields": fields})
-    with suppress(OSError):  # whoever read it may be gone
+    with suppress(OSError):  # the reader of stderr may have exited
         sys.stderr.write(f"{program}: {str(error) or type(error).__name__}\n")
     return code
 
 
 def run_program(program: str, main: Callable[..., object]) -> NoReturn:
-    """Run the command line ``main`` of ``program`` and exit. An error that nobody foresaw becomes
-    CRASHED, not Python's 1, which means REFUSED here."""
+    """Run the command line ``main`` of ``program`` and exit. An unexpected error exits with
+    CRASHED, because Python's usual 1 means REFUSED here."""
     began_s = time.monotonic()
     _fill_streams()
     if sys.flags.optimize:
@@ -263,7 +271,7 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
         code: str | int | None = 0
     except SystemExit as end:
         code = end.code
-    except Exception:  # noqa: BLE001 - the traceback says what it was
+    except Exception:  # noqa: BLE001 - the traceback is printed
         traceback.print_exc()
         code = CRASHED
     if code in (CRASHED, NOT_YET):
@@ -272,8 +280,9 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
 
 
 def _fill_streams() -> None:
-    """Open what the caller closed of standard input, output and error (``2>&-``). Otherwise the
-    journal gets that number, and the error messages of a child process are written into it."""
+    """Open /dev/null on each standard stream that the caller closed (``2>&-``). Otherwise the
+    journal could get that file descriptor, and a child's error messages would be written into
+    it."""
     while (number := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
     os.close(number)
@@ -281,7 +290,7 @@ def _fill_streams() -> None:
 
 
 def collect_rarely() -> None:
-    """Exempt from garbage collection what the process has loaded by now, and collect rarely."""
+    """Exempt everything loaded so far from garbage collection, and collect less often."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_OBJECTS, 20, 50)

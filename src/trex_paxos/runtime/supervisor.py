@@ -1,8 +1,8 @@
-"""A process beside its owner: started, started again when it ends, and ended with its owner.
+"""Supervision of a child process: it is restarted when it exits, and ends with its owner.
 
-The child gets its configuration as arguments, and prints ``ready`` once it works. Its standard
-input ends with the owner, however that ends, and then the child does too (:func:`watch_owner`).
-The owner works without it.
+The child gets its configuration as arguments, and prints ``ready`` once it works. However the owner
+ends, the child's standard input is closed, and the child then exits (:func:`watch_owner`). The
+owner keeps working while the child is down.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ from trex_paxos.runtime.logs import log_event
 
 RESTART_S_MIN: Final = 0.5
 RESTART_S_MAX: Final = 10.0
-"""Seconds between the end of a child and its next start: after the first end, and at most."""
+"""The first and the longest delay before a child is restarted, in seconds."""
 END_S_MAX: Final = 2.0
-"""How long a child may take to end once its standard input has ended, in seconds."""
+"""Seconds that a child may take to exit after its standard input is closed."""
 
 
 class Supervisor:
-    """``python -m`` with ``arguments``; :meth:`run` keeps it running. ``name`` begins its events in
-    ``logger``, and all have ``fields``. It inherits the files ``fds``."""
+    """A supervised ``python -m`` process with ``arguments``; :meth:`run` keeps it running. Its
+    events in ``logger`` have the prefix ``name`` and include ``fields``. The child inherits the
+    file descriptors ``fds``."""
 
     def __init__(
         self,
@@ -46,25 +47,24 @@ class Supervisor:
         self._line = b""
 
     def tell(self, line: bytes) -> None:
-        """Write ``line`` to its standard input: now, and first thing at each start."""
+        """Write ``line`` to the child's standard input, now and first after each restart."""
         self._line = line
-        self._tell()
+        self._write_line()
 
     def report(self, line: bytes) -> None:
-        """Write ``line`` too, unless it has not read all that was written before: another report
-        will follow."""
+        """Write ``line`` once. Drop it if earlier lines are still buffered: another will follow."""
         process = self._process
         pipe = process.stdin if process is not None and process.returncode is None else None
         if pipe is not None and not pipe.transport.get_write_buffer_size():
             pipe.write(line)
 
-    def _tell(self) -> None:
+    def _write_line(self) -> None:
         process = self._process
         if process is not None and process.returncode is None and process.stdin is not None:
             process.stdin.write(self._line)
 
     async def run(self) -> None:
-        """Run the process until cancelled; when it ends by itself, run it again."""
+        """Run the child until cancelled, and restart it whenever it exits."""
         restart_s = RESTART_S_MIN
         loop = asyncio.get_running_loop()
         while True:
@@ -78,7 +78,7 @@ class Supervisor:
                 pass_fds=self._fds,
             )
             self._process = child
-            self._tell()
+            self._write_line()
             try:
                 assert child.stdout is not None
                 if (await child.stdout.readline()).strip() == b"ready":
@@ -115,8 +115,8 @@ async def _end(child: asyncio.subprocess.Process) -> None:
 
 
 def watch_owner(stop: Callable[[], None], take: Callable[[bytes], None] | None = None) -> None:
-    """Call ``stop`` once the owner has ended, and ``take`` with each line it writes. Both are
-    called in a thread: standard input may be any kind of file."""
+    """Call ``take`` with each line that the owner writes, and ``stop`` when the owner has ended.
+    Both are called in a thread, because standard input may be any kind of file."""
 
     def watch() -> None:
         rest = b""
@@ -132,6 +132,6 @@ def watch_owner(stop: Callable[[], None], take: Callable[[bytes], None] | None =
 
 
 def say_ready() -> None:
-    """Tell the owner that this process works."""
+    """Report to the owner that this process is ready."""
     with suppress(BrokenPipeError):  # the owner has ended, and so does standard input
         os.write(1, b"ready\n")

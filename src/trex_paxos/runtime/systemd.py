@@ -1,5 +1,5 @@
-"""What a service of ``Type=notify`` tells systemd: see sd_notify(3). Elsewhere all of it does
-nothing."""
+"""Notifications to systemd for a service of ``Type=notify``: see sd_notify(3). Outside such a
+service these functions do nothing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import suppress
 
 
 def notify(*fields: str) -> None:
-    """Tell systemd ``fields``, such as "READY=1". Never waits."""
+    """Send ``fields``, such as "READY=1", to systemd. Never blocks."""
     where = os.environ.get("NOTIFY_SOCKET", "")
     if not where:
         return
@@ -21,14 +21,14 @@ def notify(*fields: str) -> None:
 
 
 def watchdog_s() -> float:
-    """How often it wants to hear from this process, in seconds; 0: it does not."""
+    """Seconds between two watchdog notifications, or 0 if this process has no watchdog."""
     wanted = os.environ.get("WATCHDOG_USEC", "")
     is_ours = os.environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
     return int(wanted) / 2e6 if wanted.isdecimal() and is_ours else 0.0
 
 
 async def feed_watchdog() -> None:
-    """Say that the event loop of the caller goes on, as often as systemd wants, until cancelled."""
+    """Send watchdog notifications from the caller's event loop until cancelled."""
     every_s = watchdog_s()
     while every_s:
         notify("WATCHDOG=1")

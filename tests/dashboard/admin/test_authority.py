@@ -1,4 +1,4 @@
-"""The authority: what it refuses to write over, and what a command that failed leaves behind."""
+"""The certificate authority: what it refuses to overwrite, and the state after a failed command."""
 
 from __future__ import annotations
 

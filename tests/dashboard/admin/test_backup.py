@@ -1,4 +1,4 @@
-"""Where a backup is taken from."""
+"""The choice of the voter from which a backup is downloaded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command ``trex``: its words, its JSON, its exit codes, what it costs to start."""
+"""The command ``trex``: its messages, its JSON, its exit codes and its imports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``trex txn``: what may stand in its file, and what it shows."""
+"""``trex txn``: the format of its file, and its output."""
 
 import json
 

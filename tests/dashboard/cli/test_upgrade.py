@@ -1,4 +1,4 @@
-"""``trex upgrade``: who knows which feature level, and what to do."""
+"""``trex upgrade``: the feature level of each node, and the advice that it prints."""
 
 import anyio
 import anyio.from_thread

@@ -1,4 +1,4 @@
-"""``trex voters``: what it shows, how it changes who votes, and what it says when it cannot."""
+"""``trex voters``: its output, changes of the voters, and its error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How ``trex watch`` words a change."""
+"""How ``trex watch`` prints a change."""
 
 from __future__ import annotations
 
