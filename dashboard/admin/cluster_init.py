@@ -159,7 +159,7 @@ def cluster_file(
         "[journal]",
         *_setting_lines("journal", journal),
         "",
-        "# To use these settings, remove the # before [listeners] too. Version 0.1.0 refuses them.",
+        "# To use these settings, remove the # before [listeners] too.",
         "# [listeners]",
         *_setting_lines("listeners", {}),
         "",

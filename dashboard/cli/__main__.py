@@ -71,9 +71,10 @@ def _trex(
 ) -> None:
     """A strongly consistent metadata backbone: its client, administration and demo.
 
-    --config and --credentials can stand before or after the verb. Flags can also be set by a
-    variable of the environment: TREX_DEADLINE=10 is --deadline 10. Flags of which the name could be
-    meant for another command have the verb in their variable: TREX_MEMBERS_UPDATE_ZONE.
+    --config and --credentials may come before or after the subcommand. Most flags can also be set
+    by an environment variable, which the help shows: TREX_DEADLINE=10 is --deadline 10. If a flag
+    has different meanings in different commands, its variable includes the command:
+    TREX_MEMBERS_UPDATE_ZONE.
     """
     del version
     if "TREX_LOG_LEVEL" in os.environ:

@@ -66,8 +66,7 @@ def init(
         Literal["auto", "multicast", "unicast"] | None,
         typer.Option(
             "--stream", envvar="TREX_STREAM",
-            help="How listeners get the stream (default: auto, and not written: nodes of older "
-            "versions refuse this setting).",
+            help="How listeners get the stream (default: auto).",
         ),
     ] = None,
     format_: Annotated[
