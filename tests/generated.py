@@ -20,7 +20,7 @@ COMMON = (
         "| `--credentials` | `TREX_CREDENTIALS` | Folder of your certificate and keys (default: "
         "credentials/admin beside the cluster file). |"
     ),
-    "| `--deadline` | `TREX_DEADLINE` | Give up after so many seconds. |",
+    "| `--deadline` | `TREX_DEADLINE` | Give up after this many seconds. |",
     "| `--json` | `TREX_JSON` | Print an array of objects. |",
 )
 """Options that have one meaning wherever they are."""

@@ -48,19 +48,19 @@ KNOBS: Final = {
         "address,\n# a network such as 10.0.0.0/24, a name such as eth1, or auto (the interface "
         "that leads\n# to the voters)",
         "ttl": "how far multicast goes; 0: stays on this machine, 1: on this network, more: routed",
-        "repair_bytes_per_s_max": "most bytes per second that one voter multicasts as repairs",
-        "burst_datagrams": "most datagrams multicast without a pause, unless over 1024 slots wait",
+        "repair_bytes_per_s_max": "maximum bytes per second that one voter multicasts as repairs",
+        "burst_datagrams": "maximum datagrams sent without a pause, unless over 1024 slots wait",
         "mode": "how listeners get the stream: multicast, unicast (through TCP), or auto "
         "(multicast\n# where it arrives, else unicast)",
     },
     "timing": {
         "tick_ms": "length of a tick, in milliseconds; the times below are in ticks",
         "heartbeat_ticks": "ticks between two heartbeats of the leader",
-        "election_ticks_min": "least time without a leader before an election, in ticks; at least "
-        "3 heartbeats",
-        "election_ticks_max": "most time without a leader before an election, in ticks; each voter "
-        "draws its own",
-        "lease_drift_ms": "a client stops using its lease so many milliseconds before it ends",
+        "election_ticks_min": "minimum time without a leader before an election, in ticks; at "
+        "least 3 heartbeats",
+        "election_ticks_max": "maximum time without a leader before an election, in ticks; each "
+        "voter\n# picks a random time",
+        "lease_drift_ms": "a client stops using its lease this many milliseconds before it ends",
     },
     "journal": {
         "segment_bytes": "size of a journal segment, preallocated, in bytes (65536 at least)",
@@ -141,7 +141,7 @@ def cluster_file(
         "# The cluster file. Copy it unchanged to the machine of every voter, listener and client.",
         "# Settings in comments show their default. Unknown settings are refused.",
         "",
-        "# the name of this cluster, for people",
+        "# display name of this cluster",
         f'name = "{name}"',
         "# never change it: every message and every journal contains it (32 hexadecimal digits)",
         f'cluster_id = "{secrets.token_hex(16)}"',

@@ -91,7 +91,7 @@ _trex.__doc__ = help_of(_trex)
 
 @app.command("help", hidden=True)
 def _help(verb: Annotated[list[str] | None, typer.Argument(metavar="VERB")] = None) -> None:
-    """Show the help of a verb."""
+    """Show the help of a subcommand."""
     app([*(verb or ()), "--help"], prog_name="trex")
 
 

@@ -56,7 +56,7 @@ Json = Annotated[
 Deadline = Annotated[
     float,
     typer.Option(
-        "--deadline", envvar="TREX_DEADLINE", min=0.001, help="Give up after so many seconds."
+        "--deadline", envvar="TREX_DEADLINE", min=0.001, help="Give up after this many seconds."
     ),
 ]
 Local = Annotated[

@@ -34,7 +34,7 @@ Days = Annotated[
         "--days",
         envvar="TREX_CERT_DAYS",
         min=1,
-        help="How long it is valid (default: 365; the voters' end a week apart).",
+        help="Days of validity (default: 365; voters' certificates expire a week apart).",
     ),
 ]
 
@@ -75,12 +75,12 @@ def cert_issue(
         typer.Option(
             "--new-key",
             envvar="TREX_CERT_NEW_KEY",
-            help="Make a new key to sign with, for a voter whose folder and disk were lost.",
+            help="Make a new signing key, for a voter whose folder and disk were lost.",
         ),
     ] = False,
 ) -> None:
     """Issue a certificate, with the keys that its role needs. Run it where `trex init` made the
-    cluster. A new voter gets a key to sign with.
+    cluster. A new voter gets a signing key.
 
     If NAME has a certificate already, the new one replaces it in its folder. The old one stays
     valid until it expires or is revoked. A running process uses the new one within seconds.
@@ -115,7 +115,7 @@ def cert_renew(
         list[str] | None, typer.Argument(metavar="[NAME]...", help="Folders in `credentials`.")
     ] = None,
     everybody: Annotated[
-        bool, typer.Option("--all", help="All that are in `credentials` and not revoked.")
+        bool, typer.Option("--all", help="All unrevoked certificates in `credentials`.")
     ] = False,
     days: Days = None,
 ) -> None:
@@ -306,7 +306,7 @@ def keys_rotate(
         str, typer.Option("--ring", envvar="TREX_RING", help="voter, stream or both.")
     ] = "both",
 ) -> None:
-    """Take the next of three steps to new keys. Nothing is interrupted.
+    """Take the next of the three steps of a key rotation. The cluster keeps running.
 
     Step 1: every node can decrypt with the new key. Step 2: every node encrypts with it. Step 3:
     the old key is removed. Each step writes the folders in `credentials`. Copy them to their

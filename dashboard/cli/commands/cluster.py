@@ -56,11 +56,11 @@ def init(
         int | None,
         typer.Option(
             "--base-port", envvar="TREX_BASE_PORT", min=1, max=65535,
-            help="First of the ports used (default: free ones here, 7400 elsewhere).",
+            help="First of the ports used (default: free ports on loopback, otherwise 7400).",
         ),
     ] = None,
     name: Annotated[
-        str, typer.Option("--name", envvar="TREX_NAME", help="Name of the cluster, for people.")
+        str, typer.Option("--name", envvar="TREX_NAME", help="Display name of the cluster.")
     ] = "trex",
     stream: Annotated[
         Literal["auto", "multicast", "unicast"] | None,
@@ -72,7 +72,7 @@ def init(
     format_: Annotated[
         bool,
         typer.Option(
-            "--format", envvar="TREX_INIT_FORMAT", help="Format the journals of voters here."
+            "--format", envvar="TREX_INIT_FORMAT", help="Also format the voters' journals."
         ),
     ] = False,
     seed: Annotated[
@@ -86,12 +86,12 @@ def init(
         bool,
         typer.Option(
             "--accept-loss", envvar="TREX_INIT_ACCEPT_LOSS",
-            help="Do not ask, though the seeds may lack acknowledged writes.",
+            help="Do not ask for confirmation if the seeds may lack acknowledged writes.",
         ),
     ] = False,
 ) -> None:  # fmt: skip
-    """Write DIR/cluster.toml for a new cluster, with every setting in it, and its certificates and
-    keys. With --seed, the cluster goes on with the data of an old one."""
+    """Create a cluster: write DIR/cluster.toml with every setting, and the certificates and keys.
+    With --seed, the cluster starts with the data of an old one."""
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
     from trex_paxos.dashboard.admin.cluster_init import format_voters, init_cluster
@@ -159,7 +159,10 @@ def status(
         bool, typer.Option("--watch", "-w", envvar="TREX_WATCH", help="Repeat until Ctrl-C.")
     ] = False,
     interval: Annotated[
-        float, typer.Option("--interval", envvar="TREX_INTERVAL", min=0.05, help="Seconds.")
+        float,
+        typer.Option(
+            "--interval", envvar="TREX_INTERVAL", min=0.05, help="Seconds between updates."
+        ),
     ] = 0.5,
     count: Annotated[
         int,
@@ -168,8 +171,8 @@ def status(
         ),
     ] = 0,
 ) -> None:
-    """Show who leads, whether writes succeed, what is wrong with each voter, and which one may be
-    stopped.
+    """Show the leader, whether writes succeed, the problems of each voter, and which voter can be
+    stopped safely.
 
     Exit code 0: writes succeed; 4: they fail, or the leader does not answer.
     """
@@ -257,9 +260,9 @@ def doctor(
         ),
     ] = 3.2,
 ) -> None:
-    """Check the cluster, its stream and this machine, and say what is wrong and what to do.
+    """Check the cluster, its stream and this machine, and report each problem with advice.
 
-    Exit code 0: all is well (there may be notes); 1: something is wrong; 4: no voter leads.
+    Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
     """
     import anyio
     import msgspec
@@ -293,7 +296,7 @@ def doctor(
 @leader_app.callback(invoke_without_command=True)
 @on_cluster()
 async def leader(client: Client) -> Rows:
-    """Show who leads, and since which ballot."""
+    """Show the leader and the ballot under which it was elected."""
     found = await client.driver.find_leader()
     return [{"leader": found.voter, "ballot": str(found.ballot), "fixed": found.fixed}]
 

@@ -139,8 +139,8 @@ def config_delete(
 ) -> None:
     """Remove KEY, or all keys that begin with --prefix PREFIX.
 
-    With --prefix, the removed keys are shown as `trex config apply` shows them, and a key that
-    somebody changes meanwhile stays. If it is interrupted, the same command goes on.
+    With --prefix, the removed keys are shown as in `trex config apply`, and a key that another
+    client changes meanwhile is kept. If it is interrupted, run the same command again to continue.
     """
     if (key is None) == (prefix is None):
         end(USAGE, "Give a KEY, or --prefix PREFIX for all keys that begin so")
@@ -182,7 +182,7 @@ def config_cas(
     ] = 0,
     file: FromFile = None,
 ) -> None:
-    """Write VALUE at KEY only if nobody has changed KEY since --slot.
+    """Write VALUE at KEY only if KEY has not changed since --slot.
 
     A VALUE that begins with a dash comes after `--`: trex config cas KEY --slot 7 -- -5
     """
@@ -218,7 +218,7 @@ DryRun = Annotated[
         "--dry-run",
         envvar="TREX_CONFIG_DRY_RUN",
         help="Only show what would change. Exit code: 0 if nothing would, 1 if something would, 2 "
-        "or higher after an error, as `diff` has it.",
+        "or higher after an error, like `diff`.",
     ),
 ]
 
@@ -244,8 +244,8 @@ def config_export(
 ) -> None:
     """Print all keys and values as a file that `trex config apply` reads.
 
-    What the cluster notes for itself (keys that begin with trex/, the progress of imports, and
-    plans of the ring) is left out, unless --prefix names it.
+    The cluster's internal keys (those that begin with trex/, the progress of imports, and plans of
+    the ring) are left out, unless --prefix names them.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.dashboard.keyfiles import bulk, formats
@@ -291,20 +291,20 @@ def config_apply(
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_APPLY_FORMAT",
-            help="toml, json or yaml (default: as the name of FILE ends; else JSON if it begins "
-            "with a brace, and TOML if not).",
+            help="toml, json or yaml (default: by the extension of FILE; otherwise JSON if it "
+            "begins with a brace, else TOML).",
         ),
     ] = None,
 ) -> None:
     """Show how the keys and values in FILE differ from those in the cluster, then write them.
 
     A table in FILE stands for the keys that begin with its name and a slash. Values are text:
-    numbers, true and false are kept as FILE spells them.
+    numbers, true and false are stored as written in FILE.
 
-    A key that somebody has changed since the difference was made is not overwritten. Up to 2,048
-    keys of 1 MiB together are written at once, all or none, if the cluster has feature level 2
-    (`trex upgrade`). Others are written one after the other. If that is interrupted, the same
-    command completes it.
+    A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
+    and 1 MiB in total are written atomically, if the cluster has feature level 2 (`trex upgrade`).
+    Otherwise the keys are written one by one. If that is interrupted, run the same command again to
+    complete it.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import formats
@@ -350,16 +350,16 @@ def config_import(
         typer.Option(
             "--skip-binary",
             envvar="TREX_CONFIG_IMPORT_SKIP_BINARY",
-            help="Leave out what is not text in UTF-8, and name the keys.",
+            help="Leave out keys and values that are not UTF-8 text, and list those keys.",
         ),
     ] = False,
     dry_run: DryRun = False,
 ) -> None:
     """Write the keys and values that Consul or etcd exported.
 
-    It shows and writes the difference as `trex config apply` does, and removes nothing. A value
-    that is not text in UTF-8 needs feature level 3 (`trex upgrade`), and a key must be text. Else
-    nothing is written, unless --skip-binary leaves it out.
+    It shows and writes the difference like `trex config apply`, and removes nothing. Keys must be
+    UTF-8 text, and binary values need feature level 3 (`trex upgrade`). Otherwise nothing is
+    written, unless --skip-binary leaves those keys out.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import consul_etcd, formats

@@ -66,7 +66,7 @@ def import_(
             envvar="TREX_IN_FLIGHT",
             min=1,
             max=1024,
-            help="Rows or commits that may wait for their answer at once.",
+            help="Maximum number of unacknowledged rows or commits.",
         ),
     ] = 256,
     listener: ListenerName = None,
@@ -75,7 +75,8 @@ def import_(
     """Replay the changes of a recorded cluster: machine events, or commits of conftool.
 
     The whole file is checked before anything is sent. If the import is interrupted, the same
-    command goes on without repeating or losing a row, even if the file was corrected or has grown.
+    command continues without repeating or losing a row, even if the file was corrected or has
+    grown.
     """
     from trex_paxos.dashboard.importers import common, conftool, machine_events
 

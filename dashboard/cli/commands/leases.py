@@ -80,7 +80,7 @@ async def _until_signal(lost: anyio.Event) -> None:
 async def lease_renew(
     client: Client, call: Call, lease: Annotated[list[int], typer.Argument(metavar="LEASE")]
 ) -> None:
-    """Renew leases once, each for its own time."""
+    """Renew leases once, each for its own TTL."""
     alive = await client.renew(tuple(lease))
     call.show([{"lease": each, "alive": each in alive} for each in lease])
     gone = [each for each in lease if each not in alive]

@@ -43,8 +43,8 @@ Wait = Annotated[
         "--deadline",
         envvar="TREX_LOCK_DEADLINE",
         min=0,
-        help="Wait so many seconds at most for others (default: as long as it takes). COMMAND may "
-        "take longer.",
+        help="Maximum seconds to wait for other holders (default: no limit). COMMAND may take "
+        "longer.",
     ),
 ]
 Ttl = Annotated[
@@ -53,7 +53,7 @@ Ttl = Annotated[
         "--ttl",
         envvar="TREX_LOCK_TTL",
         min=0.1,
-        help="If this machine dies, others wait so many seconds.",
+        help="Seconds that others must wait if this machine fails.",
     ),
 ]
 
@@ -61,10 +61,10 @@ Ttl = Annotated[
 @app.command()
 @on_cluster(deadline=None, json=False)
 def lock(call: Call, name: Name, command: Command, deadline: Wait = None, ttl: Ttl = 10.0) -> None:
-    """Run a command while you hold the lock NAME. Who waits is served in the order of the requests.
+    """Run a command while holding the lock NAME. Waiting clients get the lock in request order.
 
-    COMMAND finds its fencing token in TREX_FENCING_TOKEN. SIGINT and SIGTERM are passed on to it,
-    and without a terminal to all that it has started. The lock is released when it has ended.
+    COMMAND finds its fencing token in TREX_FENCING_TOKEN. SIGINT and SIGTERM are forwarded to it,
+    and without a terminal to its whole process group. The lock is released when COMMAND ends.
 
     Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was sent SIGTERM. 4: COMMAND was
     not started, because the lock was not free in time or too few voters answer.
@@ -90,8 +90,8 @@ def elect(
     deadline: Wait = None,
     ttl: Ttl = 10.0,
 ) -> None:
-    """Run a command while you are the one elected for NAME. The next one that waits follows when it
-    has ended, or when this machine died.
+    """Run a command as the elected leader for NAME. The next candidate takes over when the command
+    ends or this machine fails.
 
     TREX_FENCING_TOKEN, signals and exit codes are as for `trex lock`.
     """
@@ -111,7 +111,7 @@ def elect(
 async def locks(
     client: Client, call: Call, prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = ""
 ) -> None:
-    """List who holds locks and elections, and who waits for them, in the order of their turns."""
+    """List the holders of locks and elections, and the waiting clients in order."""
     import msgspec
 
     found = [*await client.locks(prefix), *await client.elections(prefix)]

@@ -120,7 +120,7 @@ async def members_update(
     token: Annotated[list[int] | None, flag("token", "MEMBERS_UPDATE_")] = None,
     lease: Annotated[int | None, flag("lease", "MEMBERS_UPDATE_")] = None,
 ) -> Rows:
-    """Change MEMBER. What you do not give stays as it is.
+    """Change MEMBER. Fields that you omit stay unchanged.
 
     --attribute replaces all attributes. An empty --address or --zone removes it. With --lease 0 the
     member stays when its lease ends.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.metadata.plans import Plan
     from trex_paxos.voters.client import Client
 
-ring_app = typer.Typer(help="Show who owns how much of the ring, and change it in steps.")
+ring_app = typer.Typer(help="Show each member's share of the ring, and change it in steps.")
 
 PLANS: Final = "RING_"
 """Part of the environment variables of the options that describe a plan."""
@@ -32,7 +32,7 @@ Wait = Annotated[
         "--wait",
         envvar="TREX_RING_WAIT",
         min=0,
-        help="Wait so many seconds for other plans that are in the way.",
+        help="Seconds to wait for conflicting plans to end.",
     ),
 ]
 
@@ -40,9 +40,9 @@ Wait = Annotated[
 @ring_app.callback(invoke_without_command=True)
 @on_cluster()
 async def ring(client: Client, call: Call) -> None:
-    """Show how many ranges of the ring each member owns, and what share of all keys.
+    """Show how many ranges of the ring each member owns, and its share of all keys.
 
-    The other verbs change the ring in steps, so that data can move before its owners change: join,
+    The subcommands change the ring in steps, so that data can move before its owners change: join,
     leave or move prepares a plan, and run takes it through all steps.
     """
     from trex_paxos.voters.client.plan_steps import read_ring
@@ -104,7 +104,7 @@ async def ring_plans(
     call: Call,
     member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
 ) -> None:
-    """List the changes of the ring that are under way, and who still has to fetch ranges. With
+    """List the ring changes in progress, and the members that still have to fetch ranges. With
     MEMBER, list the ranges that its plan moves."""
     from trex_paxos.voters.client.plan_steps import look
 
@@ -138,8 +138,8 @@ async def ring_join(
     lease: Annotated[int | None, flag("lease", PLANS)] = None,
     wait: Wait = 0.0,
 ) -> Rows:
-    """Prepare that MEMBER gets ranges of the ring. If there is no such member, it is added, in the
-    state joining."""
+    """Prepare a plan that gives MEMBER ranges of the ring. If there is no such member, it is added
+    in the state joining."""
     return _after_step(
         await client.plans.join(
             member,
@@ -157,7 +157,7 @@ async def ring_join(
 @ring_app.command("leave")
 @on_cluster()
 async def ring_leave(client: Client, member: MemberId, wait: Wait = 0.0) -> Rows:
-    """Prepare that MEMBER leaves. It keeps its ranges until others have fetched them."""
+    """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them."""
     return _after_step(await client.plans.leave(member, wait_s=wait))
 
 
@@ -171,7 +171,7 @@ async def ring_move(
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     wait: Wait = 0.0,
 ) -> Rows:
-    """Prepare that MEMBER gets another weight, zone or other tokens."""
+    """Prepare a plan that changes the weight, zone or tokens of MEMBER."""
     tokens = tuple(token) if token else None
     return _after_step(
         await client.plans.move(member, zone=zone, weight=weight, tokens=tokens, wait_s=wait)
@@ -181,8 +181,8 @@ async def ring_move(
 @ring_app.command("start")
 @on_cluster()
 async def ring_start(client: Client, member: MemberId) -> Rows:
-    """Have the members that gain ranges by the plan for MEMBER fetch them. First make sure that all
-    that write have applied the slot of the plan, or use `trex ring run`."""
+    """Start the transfer: members that gain ranges in the plan for MEMBER begin to fetch them.
+    First make sure that all writers have applied the slot of the plan, or use `trex ring run`."""
     return _after_step(await client.plans.start(member))
 
 
@@ -193,8 +193,8 @@ async def ring_fetched(
     member: MemberId,
     by: Annotated[list[str] | None, typer.Argument(metavar="[BY]...")] = None,
 ) -> Rows:
-    """Say that the members BY (default: all) have fetched the ranges that they gain by the plan for
-    MEMBER."""
+    """Record that the members BY (default: all) have fetched the ranges that they gain in the plan
+    for MEMBER."""
     from trex_paxos.voters.client.plan_steps import look
 
     await client.plans.fetched(member, *(by or ()))
@@ -206,14 +206,14 @@ async def ring_fetched(
 @ring_app.command("finish")
 @on_cluster()
 async def ring_finish(client: Client, member: MemberId) -> Rows:
-    """Change the ring as the plan for MEMBER says, once all have fetched their ranges."""
+    """Apply the plan for MEMBER to the ring, once all members have fetched their ranges."""
     return _after_step(await client.plans.finish(member), "finished")
 
 
 @ring_app.command("cancel")
 @on_cluster()
 async def ring_cancel(client: Client, member: MemberId) -> Rows:
-    """End the plan for MEMBER. The ring stays as it is."""
+    """Cancel the plan for MEMBER. The ring stays unchanged."""
     return _after_step(await client.plans.cancel(member), "cancelled")
 
 
@@ -236,15 +236,15 @@ def ring_run(
             "--deadline",
             envvar="TREX_RING_DEADLINE",
             min=0,
-            help="Stop after so many seconds (default: go on as long as it takes).",
+            help="Stop after this many seconds (default: no limit).",
         ),
     ] = None,
 ) -> None:
-    """Take the plan for MEMBER through all steps that are left.
+    """Take the plan for MEMBER through all remaining steps.
 
-    In between it waits until all members have applied each step, and until those that gain ranges
-    have fetched them. Each member needs a listener with its name. Stop it when you like, and run it
-    again to go on, also on another machine.
+    Between steps it waits until all members have applied the step, and until those that gain ranges
+    have fetched them. Each member needs a listener with its name. You can stop it at any time, and
+    run it again to continue, also on another machine.
     """
     from trex_paxos.voters.driver.errors import Behind
 

@@ -28,14 +28,15 @@ snapshot_app = typer.Typer(
 
 File = Annotated[Path, typer.Argument(metavar="FILE", dir_okay=False)]
 Voter = Annotated[
-    int, typer.Option("--voter", envvar="TREX_VOTER", min=0, help="Its id (0: the leader).")
+    int,
+    typer.Option("--voter", envvar="TREX_VOTER", min=0, help="Id of the voter (0: the leader)."),
 ]
 
 
 @snapshot_app.callback(invoke_without_command=True)
 @on_cluster(deadline=30.0)
 async def snapshot(client: Client, voter: Voter = 0) -> Rows:
-    """Have a voter write a snapshot into its own folder. `save` brings one here, as a backup."""
+    """Have a voter write a snapshot into its own folder. `save` downloads one as a backup."""
     chosen = voter or (await client.driver.find_leader()).voter
     slot = await client.driver.snapshot_now(chosen)
     return [{"voter": chosen, "slot": slot}]
@@ -58,10 +59,10 @@ def save(
     ] = None,
     directory: ListenerDirectory = None,
 ) -> None:
-    """Save a backup of the cluster: every write that was acknowledged before.
+    """Save a backup of the cluster, with every write that was acknowledged before this command.
 
-    FILE is written whole or not at all, and replaced if it exists. Only you can read it.
-    `trex init DIR --seed FILE` makes a new cluster from it.
+    FILE is written atomically, and replaced if it exists. Only you can read it. `trex init DIR
+    --seed FILE` makes a new cluster from it.
     """
     import msgspec
 
@@ -94,7 +95,7 @@ def save(
 def verify(file: File, as_json: Json = False) -> None:
     """Check a snapshot file, byte for byte, and show what is in it. Needs no cluster.
 
-    Exit code 3: it is damaged, or no snapshot.
+    Exit code 3: the file is damaged, or is not a snapshot.
     """
     import msgspec
 

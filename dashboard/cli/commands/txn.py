@@ -36,7 +36,7 @@ def txn(
     FILE is JSON, or the same in TOML: {"compare": [{"config": "a", "slot": 12}], "then": [{"put":
     {"key": "a", "value": "1"}}], "else": [{"get": {"key": "a"}}]}. See docs/scripts.md.
 
-    Exit code 0: the comparison held; 1: it did not, and `else` was done; 2: FILE or the transaction
+    Exit code 0: the comparison held; 1: it did not, and `else` was run; 2: FILE or the transaction
     was refused, and nothing was changed.
     """
     from trex_paxos.dashboard.keyfiles.formats import FileFaultError

@@ -29,10 +29,10 @@ from all listeners."""
 @upgrade_app.callback(invoke_without_command=True)
 @on_cluster()
 async def upgrade(client: Client, call: Call) -> None:
-    """Show the feature level of the cluster, the highest that each voter and listener knows, and
-    what to do.
+    """Show the feature level of the cluster, the highest level that each voter and listener
+    supports, and what to do next.
 
-    New commands need a new level. It is raised once all run a version that knows it.
+    New commands need a new level. Raise it once all nodes support it.
     """
     await _show(client, call)
 
@@ -40,7 +40,7 @@ async def upgrade(client: Client, call: Call) -> None:
 @upgrade_app.command("status")
 @on_cluster()
 async def status(client: Client, call: Call) -> None:
-    """The same as `trex upgrade` alone: versions, levels, and who is to be upgraded first."""
+    """The same as `trex upgrade`: versions, levels, and which nodes to upgrade first."""
     await _show(client, call)
 
 
@@ -91,14 +91,14 @@ async def raise_(
     level: Annotated[
         int | None,
         typer.Argument(
-            metavar="[LEVEL]", min=1, help="Default: the highest that the leader knows."
+            metavar="[LEVEL]", min=1, help="Default: the highest that the leader supports."
         ),
     ] = None,
 ) -> None:
-    """Raise the feature level, so that new commands can be used. There is no way back to a version
-    that does not know the level.
+    """Raise the feature level, so that new commands can be used. This cannot be undone: versions
+    that lack the level can no longer be used.
 
-    It is refused, with their names, while a voter or listener could not follow.
+    It is refused while a voter or listener does not support the level. The error names those nodes.
     """
     from trex_paxos.voters.client import Rejected
 

@@ -50,8 +50,8 @@ def voters(
         ),
     ] = False,
 ) -> None:
-    """Show who votes, how far each voter is, and how many may fail. The subcommands change who
-    votes, while the cluster runs.
+    """Show the voters, the progress of each, and how many may fail. The subcommands change the set
+    of voters while the cluster runs.
 
     Exit code 4: no voter answers.
     """
@@ -85,13 +85,13 @@ def add(
     call: Call,
     addresses: Annotated[
         list[str],
-        typer.Argument(metavar="HOST:PORT...", help="Where it runs, with its client_port."),
+        typer.Argument(metavar="HOST:PORT...", help="Host and client_port of each new voter."),
     ],
 ) -> None:
-    """Let new voters vote. They must run already: see docs/changing-voters.md.
+    """Add new voters. They must be running already: see docs/changing-voters.md.
 
-    It waits until each has copied the log. Interrupted before that, nothing has changed. The same
-    command may be given again at any time.
+    The command waits until each has copied the log. If it is interrupted before that, nothing has
+    changed. It is safe to run it again at any time.
     """
     _change(call, addresses, [])
 
@@ -107,11 +107,11 @@ def replace(
             "--by",
             envvar="TREX_VOTERS_REPLACE_BY",
             metavar="HOST:PORT",
-            help="Where the new voter runs, with its client_port (default: where ID ran).",
+            help="Host and client_port of the new voter (default: those of ID).",
         ),
     ] = None,
 ) -> None:
-    """Give the vote of a lost voter to a new disk or machine.
+    """Replace a lost voter with a new disk or machine.
 
     Format the new disk (`trex-voter format --id ID`) and start the voter first. With --by, the new
     one may have another id.
@@ -127,7 +127,7 @@ def remove(
         list[int], typer.Argument(metavar="ID...", min=1, max=65535, help="Ids of voters.")
     ],
 ) -> None:
-    """Take the vote from voters. Stop them once this is done, not before."""
+    """Remove voters from the cluster. Stop them after this command has finished, not before."""
     _change(call, [], ids)
 
 

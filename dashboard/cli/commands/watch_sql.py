@@ -35,7 +35,7 @@ def watch(
         int | None,
         typer.Option(
             "--since", envvar="TREX_SINCE", min=0,
-            help="Begin after this slot; 0: with all that exists (default: from now on).",
+            help="Begin after this slot; 0: with the whole state (default: from now on).",
         ),
     ] = None,
     kind: Annotated[
@@ -43,12 +43,13 @@ def watch(
         typer.Option("--kind", envvar="TREX_KIND", help="Only config, member, lease or claim."),
     ] = None,
     prefix: Annotated[
-        str, typer.Option("--prefix", envvar="TREX_WATCH_PREFIX", help="Only keys that begin so.")
+        str,
+        typer.Option("--prefix", envvar="TREX_WATCH_PREFIX", help="Only keys with this prefix."),
     ] = "",
     count: Annotated[
         int,
         typer.Option(
-            "--count", envvar="TREX_COUNT", min=0, help="Stop after so many changes (0: never)."
+            "--count", envvar="TREX_COUNT", min=0, help="Stop after this many changes (0: never)."
         ),
     ] = 0,
 ) -> None:  # fmt: skip
@@ -176,8 +177,8 @@ def sql(
         Literal["local", "linearizable"],
         typer.Option(
             "--read", envvar="TREX_READ",
-            help="linearizable: with every write that was acknowledged before. It asks a majority "
-            "of the voters.",
+            help="linearizable: include every write that was acknowledged before. It asks a "
+            "majority of the voters.",
         ),
     ] = "local",
 ) -> None:  # fmt: skip
