@@ -50,7 +50,8 @@ from trex_paxos.core.credentials import (
     parse_keys,
     why_exposed,
 )
-from trex_paxos.core.wire.crypto import EPOCH_MAX, KEY_BYTES, Key, KeyRing, Signer
+from trex_paxos.core.wire.crypto import Signer
+from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 
 AUTHORITY_FOLDER: Final = "authority"

@@ -12,7 +12,8 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import TooOld
-from trex_paxos.core.metadata.state import StateError, state_chunks, state_from
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Merged, Seed, SeedError, SeedTail, decode_seed, encode_seed, merge
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest

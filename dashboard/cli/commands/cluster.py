@@ -265,7 +265,6 @@ def doctor(
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
     """
     import anyio
-    import msgspec
 
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.health import doctor as checks
@@ -284,7 +283,7 @@ def doctor(
         except ConfigError as error:
             diagnosis = checks.no_cluster(str(error), "credentials")
     if call.as_json:
-        call.show([msgspec.structs.asdict(each) for each in diagnosis.checks])
+        call.show(diagnosis.as_json())
     else:
         from trex_paxos.dashboard.cli import tables
 

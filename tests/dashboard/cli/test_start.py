@@ -46,7 +46,7 @@ def loaded(*words: str) -> set[str]:
 def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert Ran("config", "put", "a", "b").code == 0
     modules = loaded("config", "get", "a")
-    assert not modules & {*NEVER, "rich", "pygments", "trex_paxos.dashboard.health"}
+    assert not modules & {*NEVER, "rich", "nacl", "opentelemetry", "trex_paxos.dashboard.health"}
     prefix = f"{commands.__name__}."
     assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}
 
