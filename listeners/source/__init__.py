@@ -1,4 +1,4 @@
-"""Where a listener's slots come from: multicast, unicast and catch-up. Start with ``network``."""
+"""The sources of a listener's slots: multicast, unicast and catch-up. Start with ``network``."""
 
 from trex_paxos.listeners.source.network import Network
 

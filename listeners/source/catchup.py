@@ -1,7 +1,7 @@
-"""Catch-up: how a listener fetches what it missed.
+"""Catch-up for listeners: fetching missed slots.
 
-It asks the archive of a voter, or another listener, over TLS: for entries, or for a snapshot if the
-log no longer reaches back.  Voters have signed what comes of it (``trust``), whoever sends it.
+A listener asks a voter's archive or another listener over TLS. It gets entries, or a snapshot if
+the log no longer has them. Whichever node sends the data, voters have signed it (``trust``).
 """
 
 from __future__ import annotations
@@ -56,24 +56,24 @@ from trex_paxos.runtime.net.sockets import resolved
 CONNECT_DEADLINE_S: Final = 2.0
 """Longest wait for a TCP connection, in seconds."""
 ANSWER_DEADLINE_S: Final = 5.0
-"""Longest wait for the whole answer to one request, in seconds."""
+"""Seconds to wait for the complete answer to one request."""
 SNAPSHOT_BYTES_MAX: Final = 1 << 32
 """Largest snapshot a listener downloads, in bytes."""
 MARK_SPREAD_S: Final = 1.0
-"""A voter is asked for its address mark at a random time within so many seconds: hundreds of
-listeners may want to know at once."""
+"""The request for a voter's address mark is delayed at random by up to this many seconds, because
+hundreds of listeners may need it at once."""
 LOG: Final = logging.getLogger("trex.listener")
 _READ_BYTES: Final = 1 << 18
 _BROKEN: Final = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, ConfigError)
 """What ends a conversation, or keeps it from beginning."""
 _BEYOND: Final = 1 << 62
-"""No voter has this slot: asked for it, it answers with its signed tip alone."""
+"""A slot that no voter has. A request for it returns only the signed tip."""
 
 CatchupAnswer: TypeAlias = CatchupEntries | SnapshotOffer | AskOther
 
 
 class CatchupError(Exception):
-    """A catch-up request to ``helper`` failed (``reason``). Another one may answer."""
+    """A catch-up request to ``helper`` failed for ``reason``. Another helper may succeed."""
 
     def __init__(self, helper: int, reason: str) -> None:
         who = "voter" if helper <= VOTER_ID_MAX else "listener"
@@ -83,7 +83,7 @@ class CatchupError(Exception):
 
 
 def values_good(values: tuple[bytes, ...]) -> bool:
-    """Whether each of them can be decoded."""
+    """Whether all ``values`` can be decoded."""
     try:
         for value in values:
             decode_value(value)
@@ -93,7 +93,7 @@ def values_good(values: tuple[bytes, ...]) -> bool:
 
 
 class _Download:
-    """A snapshot on its way: the bytes so far in an unnamed temporary file, and their digest."""
+    """A partly downloaded snapshot: its bytes in an unnamed temporary file, and their digest."""
 
     def __init__(self, offer: SnapshotOffer, directory: Path | None) -> None:
         self.offer = offer
@@ -114,8 +114,8 @@ class _Download:
 def _why_ignored(
     cluster: ClusterConfig, voter: int, places: Sequence[tuple[str, int]], reason: str
 ) -> str:
-    """For the log. ``reason`` is why ``voter`` could not be asked for its address mark; "": it
-    was asked."""
+    """The log message about an ignored address mark. ``reason`` is why ``voter`` could not be asked
+    for its mark; "" if it answered."""
     there = f"voter {voter} at " + " or ".join(with_port(*place) for place in places)
     copy = f"give it another [stream] group than {cluster.stream.group} in its cluster file."
     if not reason:
@@ -132,8 +132,7 @@ def _why_ignored(
 
 
 def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
-    """Why ``helper`` is not to be believed there, where ``holder`` showed its certificate; "" if it
-    is."""
+    """Why the certificate of ``holder`` is not acceptable for ``helper``; "" if it is."""
     if holder.serial in revoked():
         return f"the certificate of {holder.grant.name!r} was revoked"
     if helper <= VOTER_ID_MAX:
@@ -144,8 +143,9 @@ def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
 
 
 class CatchupConnection:
-    """One TLS connection at a time, to a voter's archive or another listener: one request, one
-    answer. It is kept for the next request to the same helper. Each step has its deadline."""
+    """A listener's catch-up connection to one helper at a time: a voter's archive or another
+    listener. Each request gets one answer, and each step has a deadline. The connection is reused
+    for the next request to the same helper."""
 
     def __init__(
         self,
@@ -156,7 +156,8 @@ class CatchupConnection:
         revoked: Revoked,
         voters: Callable[[], Voters] | None = None,
     ) -> None:
-        """``voters`` says who votes by the log; without it they are those of ``cluster``."""
+        """``voters`` returns the voters according to the log; the default is those of
+        ``cluster``."""
         self._voters = voters or (lambda: Voters(cluster))
         self._addresses = addresses
         self._revoked = revoked
@@ -169,11 +170,12 @@ class CatchupConnection:
         self._buffer = FrameBuffer(cluster.cluster_id_bytes, Channel.CATCHUP)
 
     async def ask(self, helper: int, request: CatchupMessage) -> CatchupMessage:
-        """The answer of ``helper``. Raises :class:`CatchupError`."""
+        """Send ``request`` to ``helper`` and return its answer. Raises :class:`CatchupError`."""
         return (await self.hear(helper, request))[1]
 
     async def hear(self, helper: int, request: CatchupMessage) -> tuple[Frame, CatchupMessage]:
-        """As :meth:`ask`, with the frame of the answer: its header says which disk speaks."""
+        """Like :meth:`ask`, but also return the answer's frame, whose header identifies the
+        sender's disk."""
         self._counters["catchup_requests"] += 1
         try:
             stream = await self._connected(helper)
@@ -212,7 +214,7 @@ class CatchupConnection:
         return await self._connect(helper, *places[-1])
 
     def _places(self, helper: int) -> tuple[tuple[str, int], ...]:
-        """Where ``helper`` may be, at least one host and port."""
+        """The possible hosts and ports of ``helper``; at least one."""
         if helper > VOTER_ID_MAX:
             if helper not in self._addresses:
                 raise ConfigError("it no longer offers catch-up")
@@ -262,10 +264,11 @@ class CatchupConnection:
 
 
 class CatchupClient(CatchupConnection):
-    """Fetches what was missed from voters' archives and other listeners.
+    """Fetches missed slots from voters' archives and from other listeners.
 
-    ``addresses`` says where listeners help, ``revoked`` which certificates are no longer good.
-    ``counters`` counts ``catchup_requests``, ``catchup_bytes`` and ``snapshot_chunks``.
+    ``addresses`` has the catch-up addresses of listeners; ``revoked`` returns the revoked
+    certificates. ``counters`` counts ``catchup_requests``, ``catchup_bytes`` and
+    ``snapshot_chunks``.
     """
 
     def __init__(
@@ -281,7 +284,7 @@ class CatchupClient(CatchupConnection):
         revoked: Revoked = frozenset,
         past: bool = False,
     ) -> None:
-        """With ``past`` archives answer everybody else first."""
+        """With ``past``, requests are for history, and archives give them the lowest priority."""
         super().__init__(cluster, credentials, counters, addresses, revoked, lambda: trust.voters)
         self._trust = trust
         self._name = name
@@ -289,34 +292,34 @@ class CatchupClient(CatchupConnection):
         self._directory = directory
         self._download: _Download | None = None
         self._thread = Workers("trex-catchup")
-        self._questions: set[asyncio.Task[None]] = set()
-        """Conversations about address marks, beside the main one."""
+        self._mark_requests: set[asyncio.Task[None]] = set()
+        """Running requests for address marks, each on its own connection."""
         if trust.ask is None:
             trust.ask = self._ask_mark
 
     async def aclose(self) -> None:
         """Close the connection and forget an unfinished download."""
-        for question in self._questions:
-            question.cancel()
-        if self._questions:
-            await asyncio.wait(self._questions)
+        for request in self._mark_requests:
+            request.cancel()
+        if self._mark_requests:
+            await asyncio.wait(self._mark_requests)
         self._thread.close()
         await self.hang_up()
         self._drop_download()
 
     async def newest(self, voter: int, first: int) -> CatchupAnswer:
-        """As :meth:`entries`, but a snapshot that is beyond slot ``first`` is preferred."""
+        """Like :meth:`entries`, but prefer a snapshot beyond slot ``first``."""
         return await self._entries(
             voter, CatchupRequest(self._name, first, state=True, past=self._past)
         )
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
         """Ask ``helper`` (a voter, or above VOTER_ID_MAX a listener) for fixed entries from slot
-        ``first``; what it answers is signed by voters.
+        ``first``, and verify the voters' signatures on the answer.
 
-        Raises :class:`CatchupError` when it cannot be reached, is silent beyond the deadline, or
-        answers something else than was asked; ``ContradictionError`` when what it answers and what
-        is proven cannot both be.
+        Raises :class:`CatchupError` if the helper is unreachable, misses the deadline, or sends an
+        answer that does not match the request. Raises ``ContradictionError`` if the answer
+        contradicts what is already proven.
         """
         return await self._entries(helper, CatchupRequest(self._name, first, past=self._past))
 
@@ -336,7 +339,7 @@ class CatchupClient(CatchupConnection):
                 signed = good and self._trust.offer(answer)
             case AskOther():
                 if self._past:
-                    await self.hang_up()  # it asks later: its place is for who must catch up now
+                    await self.hang_up()  # free the connection for nodes that must catch up now
                 return answer
             case _:
                 good = signed = False
@@ -349,11 +352,11 @@ class CatchupClient(CatchupConnection):
         raise CatchupError(helper, f"its answer ({type(answer).__name__}) does not fit the request")
 
     async def snapshot(self, offer: SnapshotOffer, voters: Sequence[int]) -> bytes:
-        """Download the offered snapshot and return its bytes, verified by the offer's digest.
+        """Download the offered snapshot and return its bytes, verified against the offer's digest.
 
-        ``voters`` are asked in turn: whoever fails is followed by the next at the offset reached,
-        and it gives up when all failed in a row. An unfinished download is kept, and goes on when
-        the same snapshot is offered again.  Raises :class:`CatchupError`.
+        When one of ``voters`` fails, the download continues at the next, from the same offset. It
+        gives up when all have failed in a row. An unfinished download is kept, and resumes when the
+        same snapshot is offered again. Raises :class:`CatchupError`.
         """
         held = self._download
         if held is None or held.offer.slot != offer.slot or held.offer.digest != offer.digest:
@@ -404,21 +407,20 @@ class CatchupClient(CatchupConnection):
         raise CatchupError(voter, reason)
 
     def _ask_mark(self, voter: int, heard: int) -> None:
-        question = asyncio.get_running_loop().create_task(self._learn_mark(voter, heard))
-        self._questions.add(question)
-        question.add_done_callback(self._questions.discard)
+        request = asyncio.get_running_loop().create_task(self._learn_mark(voter, heard))
+        self._mark_requests.add(request)
+        request.add_done_callback(self._mark_requests.discard)
 
     async def _learn_mark(self, voter: int, heard: int) -> None:
-        """Ask ``voter``, at its address in the log or in the cluster file, for its address mark:
-        somebody who has its key was heard under the mark ``heard``, which is not known; or (0) it
-        is new."""
+        """Ask ``voter`` for its address mark, at its address in the log or in the cluster file.
+        ``heard`` is the unknown mark under which its key was used, or 0 if the voter is new."""
         await asyncio.sleep(random.uniform(0, MARK_SPREAD_S))  # noqa: S311 - spreads questions
-        talk = CatchupConnection(
+        connection = CatchupConnection(
             self._cluster, self._credentials, self._counters, {}, self._revoked, self._voters
         )
         reason = ""
         try:
-            answer = await talk.ask(voter, CatchupRequest(self._name, _BEYOND))
+            answer = await connection.ask(voter, CatchupRequest(self._name, _BEYOND))
             if isinstance(answer, CatchupEntries):
                 self._trust.given(voter, answer.tip)
             else:
@@ -426,7 +428,7 @@ class CatchupClient(CatchupConnection):
         except CatchupError as error:
             reason = error.reason
         finally:
-            await talk.hang_up()
+            await connection.hang_up()
         if heard and not self._trust.marks.knows(heard):
             why = _why_ignored(self._cluster, voter, self._voters().archives(voter), reason)
             LOG.warning(

@@ -1,11 +1,11 @@
-"""Which way the stream comes to a listener: by multicast, or by unicast through a connection.
+"""Choosing how a listener receives the stream: by multicast, or by unicast over a connection.
 
-Multicast costs the voters the same for any number of listeners, so it is used while it brings what
-the leader says. Once that has not arrived for LOST_S, unicast is chosen. Multicast is chosen again
-when it has arrived without a break for STEADY_S, or for longer if it was lost soon after the last
-time; or at once, if unicast brings nothing either.
+Multicast costs the voters the same for any number of listeners, so it is used as long as it
+delivers the leader's messages. After LOST_S without them, unicast is chosen. Multicast is chosen
+again once it has arrived without a break for STEADY_S, or for longer if it failed soon after the
+last switch. If unicast delivers nothing, multicast is chosen as soon as it arrives.
 
-Pure: the caller says what arrives, and what time it is.
+Pure: the caller reports what arrives, and passes the time.
 """
 
 from __future__ import annotations
@@ -13,50 +13,55 @@ from __future__ import annotations
 from typing import Final, Literal
 
 LOST_S: Final = 2.0
-"""Multicast is lost when the leader was not heard by it for so many seconds. It says something at
-least ten times a second."""
+"""Seconds without a multicast from the leader after which multicast counts as lost. A leader sends
+at least ten times a second."""
 STEADY_S: Final = 10.0
-"""Multicast is chosen again when it has arrived for so many seconds."""
+"""Seconds for which multicast must arrive before it is chosen again."""
 STEADY_S_MAX: Final = 640.0
-"""That time doubles, up to this, each time that multicast is lost again too soon."""
+"""The limit of that time, which doubles whenever multicast is lost again too soon."""
 SOON: Final = 6
-"""Too soon is within so many times the time that it had to arrive for."""
+"""A loss is too soon if it comes within this multiple of the time for which multicast had to
+arrive."""
 
 
 class ModeSelector:
-    """The choice of one listener, as ``[stream] mode`` allows it."""
+    """Chooses between multicast and unicast for one listener, as far as ``[stream] mode``
+    allows."""
 
     def __init__(self, mode: Literal["auto", "multicast", "unicast"], now_s: float) -> None:
         self.unicast = mode == "unicast"
-        """Whether the stream is to come by unicast."""
+        """Whether unicast is chosen."""
         self.why = ""
-        """Why so, for people; "" if the mode says so, or if it is multicast."""
+        """Why unicast is chosen, as text for users; "" if ``mode`` requires it, or if it is not
+        chosen."""
         self._is_free = mode == "auto"
         self._steady_s = STEADY_S
         self._again_s: float | None = None
-        """When multicast was chosen again."""
+        """When multicast was last chosen again."""
         self._since_s = self._heard_s = now_s
-        """Since when the leader is heard by multicast without a break, and when it was last."""
+        """The start of the unbroken series of multicasts from the leader, and the time of the
+        latest."""
         self._has_heard = False
         self._other_s = now_s - LOST_S
-        """When another voter was heard last."""
+        """The time of the latest multicast from another voter."""
 
     @property
     def lost_s(self) -> float:
-        """When multicast is lost, if nothing more comes."""
+        """The time at which multicast counts as lost if nothing more arrives."""
         return self._heard_s + LOST_S
 
     def arrives(self, now_s: float) -> bool:
-        """Whether multicast arrives now."""
+        """Whether multicast is arriving now."""
         return self._has_heard and now_s < self.lost_s
 
     def is_lost(self, now_s: float) -> bool:
-        """Whether multicast is the only way and does not arrive."""
+        """Whether ``mode`` allows only multicast, and none is arriving."""
         return not self._is_free and not self.unicast and now_s >= self.lost_s
 
     def heard(self, now_s: float, *, leader: bool) -> None:
-        """A voter was heard by multicast: the ``leader``, or one that knows of none. Or else one
-        that hears a leader, which says nothing of whether that arrives here."""
+        """Record a multicast from a voter. ``leader`` is true if that voter leads or knows of no
+        leader. A voter that follows a leader is no evidence that the leader's multicasts arrive
+        here."""
         if not leader:
             self._other_s = now_s
             return
@@ -66,8 +71,8 @@ class ModeSelector:
         self._has_heard = True
 
     def look(self, now_s: float, *, joined: bool, fed: bool) -> None:
-        """Choose. ``joined`` says whether the multicast group is, ``fed`` whether the stream comes
-        by unicast now."""
+        """Update the choice. ``joined`` is whether the multicast group is joined, ``fed`` whether
+        the stream is arriving by unicast."""
         if not self._is_free:
             return
         lost = not joined or now_s >= self.lost_s

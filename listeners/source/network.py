@@ -1,6 +1,7 @@
-"""What a listener needs of a network: the stream, the archives, and others to help.
+"""The interfaces between a listener and its network: the stream, the archives, and serving other
+listeners.
 
-``receiver`` has the real one; a recording can be played to a listener by another.
+``receiver`` has the real implementation. Another one can play a recording to a listener.
 """
 
 from __future__ import annotations
@@ -22,38 +23,39 @@ from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.net.sockets import AddressError
 
 Heard: TypeAlias = tuple[int, StreamMessage]
-"""(voter id of the sender, 0 for a listener's repair request or report; the message)"""
+"""The sender's voter id (0 for a listener's repair request or report), and the message."""
 
 
 class SourceError(OSError):
-    """The multicast group cannot be joined; the message says what to check."""
+    """The multicast group cannot be joined. The message explains what to check."""
 
     def __str__(self) -> str:
         return self.strerror or super().__str__()
 
 
 class NotYetSourceError(SourceError, AddressError):
-    """It cannot be joined now, but may be later: its interface is missing."""
+    """The group cannot be joined now, but may be later: its interface is missing."""
 
 
 class Stream(Protocol):
-    """What is multicast, heard and said; used from one task: ``await wait(...)``, then ``take()``
-    until it has no more. What it yields is decoded, sane and, of fixed slots and heartbeats, a
-    voter's word; requests and reports are anybody's."""
+    """Receives and sends stream messages. Use it from one task: ``await wait(...)``, then
+    ``take()`` until that returns None. Messages are decoded and validated. Fixed slots and
+    heartbeats are authenticated as a voter's; repair requests and reports may come from any
+    node."""
 
     @property
     def instance(self) -> int:
-        """By which others know this listener, until it ends; above VOTER_ID_MAX."""
+        """The id by which other nodes know this listener while it runs; above VOTER_ID_MAX."""
         ...
 
     @property
     def helps(self) -> str:
-        """The ``address:port`` where it serves catch-up to others; "" if it does not."""
+        """The ``address:port`` at which this listener serves catch-up; "" if it does not."""
         ...
 
     async def wait(self, until_s: float | None) -> None:
-        """Wait until there is something to take, :meth:`wake` was called, or the loop's clock
-        shows ``until_s``. Gives way to the loop once at least."""
+        """Wait until there is something to take, :meth:`wake` is called, or the loop's clock
+        reaches ``until_s``. Yields to the loop at least once."""
         ...
 
     def take(self) -> Heard | None:
@@ -65,34 +67,36 @@ class Stream(Protocol):
         ...
 
     def done(self, slot: int) -> None:
-        """Everything up to ``slot`` was delivered; a hint, to forget what is no longer needed."""
+        """Hint that everything up to ``slot`` was delivered, so data about it can be discarded."""
         ...
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """All up to ``slot``, where the chain is ``chain``, is held already; a hint, to notice
-        what contradicts it."""
+        """Hint that the listener already has everything up to ``slot``, where the chain is
+        ``chain``, so contradictions can be detected."""
         ...
 
     def delivered(self, run: FixedRun) -> None:
-        """``run`` was delivered; a hint, to help others with it."""
+        """Hint that ``run`` was delivered, so it can be served to other listeners."""
         ...
 
     def request(self, wanted: RepairRequest) -> None:
-        """Ask the group for a repair. Best effort; never raises."""
+        """Send a repair request to the group. Best effort; never raises."""
         ...
 
     def report(self, report: ListenerReport) -> None:
-        """Tell the group. Best effort; never raises. One's own reports are not taken."""
+        """Send a report to the group. Best effort; never raises. :meth:`take` does not return the
+        listener's own reports."""
         ...
 
     def close(self) -> None:
-        """Neither hear nor say anything from now on. Again: does nothing."""
+        """Stop receiving and sending. Idempotent."""
         ...
 
 
 class Archives(Protocol):
-    """Whoever serves catch-up, asked one thing at a time. Errors are :class:`CatchupError`; an
-    answer that contradicts what is proven raises ``ContradictionError``."""
+    """A client of the nodes that serve catch-up, with one request at a time. Failures raise
+    :class:`CatchupError`; an answer that contradicts what is proven raises
+    ``ContradictionError``."""
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:
         """Ask ``helper`` (the archive of a voter, or above VOTER_ID_MAX a listener) for fixed
@@ -100,45 +104,45 @@ class Archives(Protocol):
         ...
 
     async def snapshot(self, offer: SnapshotOffer, voters: Sequence[int]) -> bytes:
-        """The offered snapshot, whole, from whichever of ``voters`` has it."""
+        """Download the whole offered snapshot from any of ``voters`` that has it."""
         ...
 
     async def aclose(self) -> None:
-        """End the conversation."""
+        """Close the connection."""
         ...
 
 
 class Network(Protocol):
-    """Where a listener's bytes come from. Each method is called once, on the listener's loop, in
-    this order; ``counters`` are the listener's, to count in, ``revoked`` says which certificates
-    are no longer good."""
+    """The source of a listener's data. Each method is called once, on the listener's loop, in the
+    order given here. ``counters`` are the listener's counters; ``revoked`` returns the serials of
+    revoked certificates."""
 
     def stream(self, counters: Counter[str]) -> Stream:
-        """Raises :class:`SourceError`."""
+        """Open the stream. Raises :class:`SourceError`."""
         ...
 
     def archives(self, counters: Counter[str], revoked: Revoked) -> Archives:
-        """The other half."""
+        """Create the catch-up client."""
         ...
 
     async def help(self, revoked: Revoked) -> None:
-        """Serve other listeners until cancelled, or not at all."""
+        """Serve other listeners until cancelled. An implementation may serve none."""
         ...
 
 
 @runtime_checkable
 class Explained(Protocol):
-    """A stream that can say how it comes."""
+    """A stream that can describe how it is received."""
 
     @property
     def way(self) -> str:
-        """How the stream reaches this listener now, and why so; for people."""
+        """How the stream reaches this listener now, and why, as text for users."""
         ...
 
 
 @runtime_checkable
 class Newest(Protocol):
-    """Archives that can be asked for the newest state instead of all that led to it."""
+    """Archives that can provide the newest state instead of the entries that led to it."""
 
     async def newest(self, voter: int, first: int) -> CatchupAnswer:
         """Ask ``voter`` for its newest snapshot beyond slot ``first``; for entries from ``first``
@@ -148,28 +152,29 @@ class Newest(Protocol):
 
 @runtime_checkable
 class Signed(Protocol):
-    """A network whose bytes are only as good as who signed them: it is told who votes."""
+    """A network that verifies voters' signatures, and so needs to know the voters."""
 
     def use(self, voters: Voters) -> None:
-        """``voters`` are heard, asked and believed from the next slot on. Called after the other
-        methods, on the listener's loop, each time the log says so."""
+        """Receive from, ask and trust ``voters`` from the next slot on. Called on the listener's
+        loop, after the methods of :class:`Network`, whenever the log changes the voters."""
         ...
 
 
 @runtime_checkable
 class Asked(Protocol):
-    """A network whose voters can be asked beside catch-up, each on a connection of its own."""
+    """A network that offers separate connections to voters, besides the one for catch-up."""
 
     def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
-        """A new one, which connects when asked something."""
+        """Create such a connection. It connects on its first request."""
         ...
 
 
 @runtime_checkable
 class Remembering(Protocol):
-    """A network whose archives can also be asked for the past, beside the other conversation."""
+    """A network that offers a second catch-up client, for history."""
 
     def past(self, counters: Counter[str], revoked: Revoked) -> Archives:
-        """Archives that are asked for history: they answer everybody else first, however far back
-        it is, and offer the oldest snapshot, not the newest. Called after the other methods."""
+        """Create the client for history. Archives give its requests the lowest priority, serve
+        entries however old they are, and offer the oldest snapshot instead of the newest. Called
+        after the methods of :class:`Network`."""
         ...

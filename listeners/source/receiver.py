@@ -1,16 +1,12 @@
-"""Where a listener's bytes come from: the multicast group, or whom it follows.
+"""A listener's stream receiver: it decodes datagrams and passes on what voters' signatures prove.
 
-It drains datagrams, decodes them totally (what is not for us is counted by reason and dropped),
-sends repair requests, reports, and the repairs that others ask of this listener.  Which way the
-stream comes is decided in ``mode``, and whom to follow in ``unicast``.  Catch-up is in ``catchup``
-and ``relay``, what to believe in ``trust``; order and state are in ``trex_core.stream.learner`` and
-``listener``.
+Datagrams come from the group (``multicast``) or from an upstream node (``unicast``); ``mode``
+chooses between them. Any input is handled: an invalid datagram is counted by reason and dropped.
+The receiver also sends this listener's repair requests and reports. Catch-up is in ``catchup``,
+serving other listeners in ``relay``, verification in ``trust``; ordering and state are in
+``trex_core.stream.learner`` and ``listener``.
 
-A listener needs no more of it than ``network`` says: :class:`Sockets` is the real one.
-
-:class:`Source` uses ``add_reader`` of the running asyncio loop and a drain loop.  Measured with
-600-byte datagrams, CPU per datagram, asyncio / uvloop: one at a time at 5,000/s 37 / 30 µs, with
-``anyio.wait_readable`` 67 / 53 µs; under backlog 1.5 µs, either way.
+:class:`Sockets` is the real implementation of the interfaces in ``network``.
 """
 
 from __future__ import annotations
@@ -90,29 +86,29 @@ from trex_paxos.runtime.net.sockets import (
 )
 
 RECEIVE_BUFFER_BYTES: Final = 8 << 20
-"""Socket receive buffer asked for; the kernel may grant less (``net.core.rmem_max``)."""
+"""The requested socket receive buffer; the kernel may grant less (``net.core.rmem_max``)."""
 TURN_DATAGRAMS_MAX: Final = 128
-"""Most datagrams taken from one socket per turn of the loop, so that the loop stays fair."""
+"""Maximum datagrams read from one socket per turn of the loop, so that other tasks get to run."""
 INBOX_DATAGRAMS_MAX: Final = 512
-"""Most datagrams held undecoded; above it they wait in the kernel's buffer."""
+"""Maximum number of undecoded datagrams held; further ones wait in the kernel's buffer."""
 CARRIED_MAX: Final = 4 * INBOX_DATAGRAMS_MAX
-"""The same of those that come by unicast, or are carried on to others: above it they are lost here,
-and caught up, but others get them."""
+"""The same limit while datagrams come by unicast or are forwarded to followers. Further ones are
+still forwarded, but dropped here and fetched by catch-up."""
 OTHERS_MAX: Final = 4
-"""Most listeners that one is sent to for whom there is no room here."""
+"""Maximum number of other relays suggested to a refused follower."""
 LED_MS: Final = 1_000
-"""A voter that heard its leader so many milliseconds ago still has one."""
+"""A voter that has heard from its leader within this many milliseconds still has a leader."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
-"""Most listeners' reports taken in one second; what a flood brings beyond is dropped unread."""
+"""Maximum listeners' reports accepted per second; further ones are dropped without decoding."""
 ADDRESSES_MAX: Final = 1024
-"""Most listeners whose address is remembered; the one heard last is forgotten last."""
+"""Maximum number of listeners' addresses kept; the least recently reported is dropped first."""
 REPAIR_AGAIN_S: Final = 0.005
-"""What a repair could not say at once for its cap is tried again after so long."""
+"""Seconds after which repairs that hit the rate limit are continued."""
 TIPS_TRIED_MAX: Final = 8
-"""Of the tips in one batch of datagrams so many are looked at, newest first, as long as something
-there is unproven."""
+"""Maximum tips verified per batch of datagrams, newest first, while some of its runs are
+unproven."""
 REFRESH_S: Final = 1.0
-"""Whether credentials were renewed is looked at so often, in seconds."""
+"""Seconds between two checks for renewed credentials."""
 LOG: Final = logging.getLogger("trex.listener")
 DROP_VARIABLE: Final = "TREX_TEST_DROP_PERCENT"
 SEED_VARIABLE: Final = "TREX_TEST_DROP_SEED"
@@ -123,15 +119,15 @@ _STREAM, _REPAIR, _CARRIED = range(3)
 """How a datagram came: to the stream's port, to that of repairs, or by unicast."""
 
 Keep: TypeAlias = Callable[[bytes], bool]
-"""Test seam: called with each stream datagram as received; False drops it, as the network may."""
+"""A test hook, called with each received stream datagram. False drops it, to simulate loss."""
 
 
 def drop_from_environment(name: str) -> Keep | None:
-    """The test seam for processes: ``TREX_TEST_DROP_PERCENT=5`` drops that share of the received
-    stream datagrams, drawn from ``TREX_TEST_DROP_SEED`` (default 0) and the listener's name.
+    """The test hook for processes: ``TREX_TEST_DROP_PERCENT=5`` drops that share of the received
+    stream datagrams, seeded by ``TREX_TEST_DROP_SEED`` (default 0) and the listener's name.
 
-    For tests only; nothing is dropped without it. Raises :class:`ConfigError` when it is no number
-    from 0 to 100.
+    For tests only; without the variable nothing is dropped. Raises :class:`ConfigError` if it is
+    not a number from 0 to 100.
     """
     text = os.environ.get(DROP_VARIABLE, "")
     if not text:
@@ -152,8 +148,9 @@ def drop_share(share: float, seed: str) -> Keep:
 
 
 class Sockets:
-    """The real network of ``cluster`` for listener ``name``; unfinished downloads lie in
-    ``directory`` (None: where temporary files do). With ``helps`` it serves other listeners."""
+    """The real network of ``cluster`` for the listener ``name``. Unfinished downloads are kept in
+    ``directory`` (None: the system's temporary folder). With ``helps``, it serves other
+    listeners."""
 
     def __init__(
         self,
@@ -174,7 +171,7 @@ class Sockets:
         self._source: Source | None = None
 
     def stream(self, counters: Counter[str]) -> Source:
-        """Joins the group. Raises :class:`SourceError`."""
+        """Open the stream and join the group. Raises :class:`SourceError`."""
         self._source = Source(
             self._cluster,
             self._credentials,
@@ -188,7 +185,7 @@ class Sockets:
     def archives(
         self, counters: Counter[str], revoked: Revoked, *, past: bool = False
     ) -> CatchupClient:
-        """Connects when asked something."""
+        """Create a catch-up client. It connects on its first request."""
         assert self._source is not None, "stream() comes first"
         return CatchupClient(
             self._cluster,
@@ -203,11 +200,11 @@ class Sockets:
         )
 
     def past(self, counters: Counter[str], revoked: Revoked) -> CatchupClient:
-        """As :class:`trex_paxos.listeners.source.network.Remembering`."""
+        """See :class:`trex_paxos.listeners.source.network.Remembering`."""
         return self.archives(counters, revoked, past=True)
 
     def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
-        """As :class:`trex_paxos.listeners.source.network.Asked`."""
+        """See :class:`trex_paxos.listeners.source.network.Asked`."""
         assert self._source is not None, "stream() comes first"
         trust = self._source.trust
         return CatchupConnection(
@@ -215,12 +212,12 @@ class Sockets:
         )
 
     def use(self, voters: Voters) -> None:
-        """As :class:`Signed`."""
+        """See :class:`trex_paxos.listeners.source.network.Signed`."""
         assert self._source is not None, "stream() comes first"
         self._source.trust.use(voters)
 
     async def help(self, revoked: Revoked) -> None:
-        """Serve others, if this listener helps, and follow others, until cancelled."""
+        """Run the unicast subscription and, if enabled, the relay, until cancelled."""
         assert self._source is not None, "stream() comes first"
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._source.follow(revoked))
@@ -262,7 +259,7 @@ def _cannot_join(cluster: ClusterConfig, error: OSError) -> SourceError:
 
 
 def _sane(message: StreamMessage) -> bool:
-    """Whether the numbers and values of a decoded message can be worked with at all."""
+    """Whether the numbers and values of a decoded message are valid."""
     match message:
         case StreamRun():
             return (
@@ -281,7 +278,8 @@ def _sane(message: StreamMessage) -> bool:
 
 
 class _Newest(NamedTuple):
-    """The newest second of a voter's life of which it told in heartbeats; their signatures."""
+    """The latest boot and second of uptime in a voter's heartbeats, and the signatures of that
+    second's heartbeats."""
 
     boot: int
     second: int
@@ -292,12 +290,12 @@ _NEVER: Final = _Newest(-1, -1, set())
 
 
 class Source:
-    """The listener's two multicast sockets, whom it follows without them, and its wake-up.
+    """A listener's stream: it turns datagrams from multicast or unicast into verified messages.
 
-    Use it from one task of an asyncio loop: ``await wait(...)``, then ``take()``; :meth:`follow`
-    runs beside it.  ``counters`` counts ``datagrams`` (received on the stream's port), ``carried``
-    (by unicast), ``dropped_<reason>``, ``repairs_sent``, ``reports_sent``, and of helping others
-    ``repair.*``, ``follower.*`` and ``relay_*``.
+    Use it from one task of an asyncio loop: ``await wait(...)``, then ``take()``. Run
+    :meth:`follow` in another task. ``counters`` counts ``datagrams`` (received on the stream's
+    port), ``carried`` (received by unicast), ``dropped_<reason>``, ``repairs_sent``,
+    ``reports_sent``, and for serving other listeners ``repair.*``, ``follower.*`` and ``relay_*``.
     """
 
     def __init__(
@@ -311,11 +309,11 @@ class Source:
         helps: bool = False,
     ) -> None:
         """Raises :class:`SourceError` if the group cannot be joined and ``[stream] mode`` is
-        "multicast"; else it is tried again and again."""
+        "multicast". In mode "auto", joining is retried periodically."""
         self.counters = counters
         self.trust = Trust(cluster, credentials, counters)
         self.addresses: dict[int, tuple[str, int]] = {}
-        """Where listeners serve catch-up, by instance: what reports say."""
+        """The catch-up addresses that listeners have reported, by instance."""
         self.relay: Relay | None = None
         self._cluster_id = cluster.cluster_id_bytes
         self._stream_address = (cluster.stream.group, cluster.stream.port)
@@ -323,8 +321,8 @@ class Source:
         self._keep = keep
         self._reassembler = Reassembler()
         self._inbox: deque[tuple[int, bytes]] = deque()
-        """How it came (_STREAM, ...), and the datagram."""
-        # The random incarnation marks what we say ourselves, which the group sends back to us.
+        """Undecoded datagrams, each with its origin."""
+        # The random incarnation identifies our own datagrams, which the group loops back to us.
         self.instance = VOTER_ID_MAX + 1 + secrets.randbelow((1 << 63) - VOTER_ID_MAX - 1)
         self._identity = Identity(self._cluster_id, incarnation=self.instance)
         ring = credentials.keys.stream
@@ -353,7 +351,7 @@ class Source:
             followers_max=FOLLOWERS_MAX,
             path=lambda: self._following.path,
             up=self._send_up,
-            others=self._others,
+            others=self._other_relays,
             changed=self._resume,
         )
         self._following = UnicastSubscriber(
@@ -416,8 +414,8 @@ class Source:
         return (self._stream, _STREAM), (self._repair, _REPAIR)
 
     def _own_address(self) -> str:
-        """Where others reach this listener: the address of the stream's interface, or where there
-        is none, of the one that leads to the voters."""
+        """The address at which others reach this listener: that of the stream's interface or, if
+        there is none, of the route to the voters."""
         if self._group and self._following.joined:
             return self._interface
         try:
@@ -427,12 +425,12 @@ class Source:
 
     @property
     def helps(self) -> str:
-        """The ``address:port`` where it serves catch-up to others; "" if it does not."""
+        """The ``address:port`` at which this listener serves catch-up; "" if it does not."""
         return self.relay.address if self.relay is not None else ""
 
     @property
     def way(self) -> str:
-        """How the stream reaches this listener now, and why so; for people."""
+        """How the stream reaches this listener now, and why, as text for users."""
         return self._following.way
 
     # -- receiving --
@@ -440,8 +438,8 @@ class Source:
     def _resume(self) -> None:
         if not self._reading and not self._closed:
             self._reading = True
-            for sock, door in self._group:
-                self._loop.add_reader(sock.fileno(), self._drain, sock, door)
+            for sock, origin in self._group:
+                self._loop.add_reader(sock.fileno(), self._drain, sock, origin)
 
     def _pause(self) -> None:
         """Stop reading: datagrams wait in the kernel's buffer, and are lost when it is full."""
@@ -451,7 +449,7 @@ class Source:
                 self._loop.remove_reader(sock.fileno())
 
     def close(self) -> None:
-        """Leave the group and whom it follows, and close the sockets. Again: does nothing."""
+        """Leave the group and the upstream node, and close the sockets. Idempotent."""
         self._closed = True
         if self._watch is not None:
             self._watch.cancel()
@@ -497,8 +495,8 @@ class Source:
                 log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": why})
         self._trouble = why
 
-    def _drain(self, readable: socket.socket, door: int) -> None:
-        silence = self._repair_silence if door == _REPAIR else self._stream_silence
+    def _drain(self, readable: socket.socket, origin: int) -> None:
+        silence = self._repair_silence if origin == _REPAIR else self._stream_silence
         followed = self._fanout.followers > 0  # they get it, however far this listener is behind
         most = TURN_DATAGRAMS_MAX
         if not followed:
@@ -506,11 +504,11 @@ class Source:
         came = []
         taken = 0
         try:
-            for _ in range(silence.room(self._loop.time(), most)):
+            for _ in range(silence.limit(self._loop.time(), most)):
                 # One byte more than allowed, so that an oversized datagram fails its length check.
                 data = readable.recv(DATAGRAM_BYTES_MAX + 1)
                 taken += 1
-                if door == _STREAM:
+                if origin == _STREAM:
                     self.counters["datagrams"] += 1
                     if not self._is_kept(data):
                         continue
@@ -520,14 +518,14 @@ class Source:
         except OSError:
             self.counters["receive_errors"] += 1
         silence.taken(taken)
-        if followed and door == _STREAM and self._following.feed is None:
+        if followed and origin == _STREAM and self._following.feed is None:
             self._fanout.carry(self._sealed(came), own=False)
-        self._hold(door, came)
+        self._hold(origin, came)
         if len(self._inbox) >= INBOX_DATAGRAMS_MAX and not followed:
             self._pause()
 
     def _take_carried(self, datagrams: Sequence[bytes]) -> bool:
-        """These came by unicast. Whether all that came before was taken."""
+        """Queue datagrams that came by unicast. Returns whether all earlier ones had been taken."""
         taken = not self._inbox
         self.counters["carried"] += len(datagrams)
         if self._fanout.followers:
@@ -536,25 +534,26 @@ class Source:
         return taken
 
     def _is_kept(self, data: bytes) -> bool:
-        """What the test seam says."""
+        """Apply the test hook."""
         if self._keep is None or self._keep(data):
             return True
         self.counters["dropped_by_test"] += 1
         return False
 
-    def _hold(self, door: int, datagrams: Sequence[bytes]) -> None:
-        """Keep them until they are taken. What is too much is lost, and caught up later."""
+    def _hold(self, origin: int, datagrams: Sequence[bytes]) -> None:
+        """Queue datagrams until they are taken. Any excess is dropped, and fetched later by
+        catch-up."""
         inbox = self._inbox
         for data in datagrams:
             if len(inbox) >= CARRIED_MAX:
                 self.counters["dropped_inbox_full"] += 1
                 continue
-            inbox.append((door, data))
+            inbox.append((origin, data))
         if inbox:
             self.wake()
 
     def _sealed(self, datagrams: Sequence[bytes]) -> list[bytes]:
-        """Those that holders of the stream key sealed: others are not passed on."""
+        """The datagrams that are sealed with the stream key; no others are forwarded."""
         good = []
         for data in datagrams:
             with suppress(FrameError):
@@ -563,7 +562,7 @@ class Source:
         return good
 
     def _report_too_many(self, body: bytes) -> bool:
-        """Whether this is one report more than is taken in a second."""
+        """Whether ``body`` is a report that exceeds the rate limit."""
         if message_tag(body[:4]) != LISTENER_REPORT_TAG:
             return False
         second = int(self._loop.time())
@@ -573,7 +572,7 @@ class Source:
         return self._reports_left < 0
 
     def _refresh(self) -> None:
-        """Take up keys that were rotated and a certificate that was renewed."""
+        """Load rotated keys and a renewed certificate."""
         self._refresh_s = self._loop.time() + REFRESH_S
         try:
             if not self._credentials.refresh():
@@ -590,7 +589,7 @@ class Source:
         LOG.info("listener.credentials.read")
 
     async def follow(self, revoked: Revoked) -> None:
-        """Follow somebody while multicast does not arrive, until cancelled."""
+        """Receive the stream by unicast whenever multicast does not arrive, until cancelled."""
         if self._cluster.stream.mode != "multicast":
             await self._following.run(revoked)
 
@@ -599,8 +598,8 @@ class Source:
         self._waker.wake()
 
     async def wait(self, until_s: float | None) -> None:
-        """Wait until something was received, :meth:`wake` was called, or the loop's clock shows
-        ``until_s``. When something is left to take it gives way for one turn of the loop only."""
+        """Wait until something is received, :meth:`wake` is called, or the loop's clock reaches
+        ``until_s``. If something is left to take, only yield for one turn of the loop."""
         if self._loop.time() >= self._refresh_s:
             self._refresh()
         if not self._reading and len(self._inbox) < INBOX_DATAGRAMS_MAX // 2:
@@ -608,35 +607,36 @@ class Source:
         await self._waker.wait(until_s, is_ready=bool(self._inbox or self._believed))
 
     def take(self) -> Heard | None:
-        """The next message, decoded and checked; None when there is none now. What is said of fixed
-        slots is proven by a voter's signature. Raises ``ContradictionError``."""
+        """The next decoded and checked message; None if there is none now. Fixed slots are proven
+        by a voter's signature. Raises ``ContradictionError``."""
         if not self._believed and self._inbox:
             self._take_inbox()
         return self._believed.popleft() if self._believed else None
 
     def done(self, slot: int) -> None:
-        """Everything up to ``slot`` was delivered."""
+        """Record that everything up to ``slot`` was delivered."""
         self.trust.proof.done(slot)
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """All up to ``slot`` is held already."""
+        """Record that the listener already has everything up to ``slot``."""
         self.trust.proof.begin(slot, chain)
 
     def delivered(self, run: FixedRun) -> None:
-        """``run`` was delivered."""
+        """Record that ``run`` was delivered."""
         self.trust.delivered(run)
 
     def _take_inbox(self) -> None:
-        """Open and decode all that came, and let what is proven by it be taken."""
+        """Open and decode all queued datagrams, and make what they prove available to
+        :meth:`take`."""
         inbox, believed = self._inbox, self._believed
         runs: list[tuple[int, StreamRun]] = []
         proven: list[tuple[int, StreamRun]] = []
         tips: list[Heard] = []
         anchors: list[tuple[int, bytes]] = []
         while inbox:
-            door, data = inbox.popleft()
+            origin, data = inbox.popleft()
             try:
-                heard = self._decode(data, door)
+                heard = self._decode(data, origin)
             except FrameError as error:
                 self._count(f"dropped_{error.reason}")
                 continue
@@ -651,7 +651,7 @@ class Source:
             else:
                 believed.append(heard)
         proof = self.trust.proof
-        drawn: bool | None = None  # of a run alone, which is drawn once as any other
+        drawn: bool | None = None  # a single run gets one draw, like any other
         if len(runs) == 1 and not anchors:
             drawn = self.trust.may_verify()
             alone = proof.alone(*runs[0]) if drawn else None
@@ -660,9 +660,9 @@ class Source:
                 return
         if runs or anchors:
             proven += proof.proven(runs, anchors)
-        # The newest tip proves all runs before it, up to the first that was lost; the newest
-        # before that proves what is before, and so on. Where there is more than is looked at, it
-        # is drawn: a forger would claim the highest.
+        # The newest tip proves the runs before it, back to the first lost one. The newest tip
+        # before that loss proves earlier runs, and so on. If there are too many tips to try, pick
+        # at random: a forger would claim the highest slots.
         if len(runs) > TIPS_TRIED_MAX:
             random.shuffle(runs)
         else:
@@ -676,16 +676,16 @@ class Source:
             if proof.tip(tip_of(run)):
                 tip = (run.tip_slot, run.tip_chain)
                 proven += proof.proven([], [tip])
-        proven.sort(key=lambda each: each[1].first)  # a hole is to be seen as it is, not larger
+        proven.sort(key=lambda each: each[1].first)  # in order, so that no gap looks larger
         believed.extend(proven)
         believed.extend(tips)
 
     def _count(self, name: str) -> None:
         self.counters[name] += 1
 
-    def _decode(self, data: bytes, door: int) -> Heard | None:
+    def _decode(self, data: bytes, origin: int) -> Heard | None:
         whole = self._opener.open(data)
-        is_repair = door == _REPAIR
+        is_repair = origin == _REPAIR
         if whole.sender == 0 and whole.incarnation == self.instance:
             return None
         if is_repair and self._report_too_many(whole.body):
@@ -699,15 +699,15 @@ class Source:
             raise FrameError("body")
         again = isinstance(message, StreamRun) and message.repair
         if not is_repair and whole.sender == 0 and not again:
-            raise FrameError("sender")  # a listener tells again, and that is all
+            raise FrameError("sender")  # listeners may only retransmit
         if whole.sender and whole.sender not in self.trust.voters.ids:
-            # Who was elected meanwhile is worth what others prove of it, as a listener is.
+            # A voter not known here yet is treated like a listener: its runs need proof by others.
             if not isinstance(message, StreamRun):
                 raise FrameError("sender")
             return 0, replace(message, repair=True)
         match message:
             case StreamTip():
-                if not self._is_news(whole.sender, message, body, door):
+                if not self._is_new_heartbeat(whole.sender, message, body, origin):
                     return None
             case ListenerReport():
                 message = incoming(message)
@@ -719,7 +719,7 @@ class Source:
         return whole.sender, message
 
     def _note_address(self, report: ListenerReport) -> None:
-        """Where that listener helps, if it does."""
+        """Record the catch-up address in ``report``, or forget the listener's old one."""
         self.addresses.pop(report.instance, None)
         address = helper_address(report.helps)
         if address is not None and not report.leaving:
@@ -727,35 +727,35 @@ class Source:
             if len(self.addresses) > ADDRESSES_MAX:
                 del self.addresses[next(iter(self.addresses))]
 
-    def _is_news(self, sender: int, message: StreamTip, body: bytes, door: int) -> bool:
-        """Whether to take a heartbeat, which may come by multicast and by unicast too. It tells
-        whether multicast brings what the leader says."""
+    def _is_new_heartbeat(self, sender: int, message: StreamTip, body: bytes, origin: int) -> bool:
+        """Whether a heartbeat is new; it may arrive by both multicast and unicast. Also records
+        that the way by which it came works."""
         digest = message.digest
         newest = self._newest.get(sender, _NEVER)
         again = digest.boot == newest.boot and message.words in newest.words
         twice = again and self._following.feed is not None
         if not twice:
-            self._check_words(sender, message, body)
-        if door == _STREAM:
+            self._verify_heartbeat(sender, message, body)
+        if origin == _STREAM:
             led = 0 <= digest.quorum_age_ms < LED_MS
             self._following.heard(leader=message.leading or not led)
         elif not twice:
             self._following.fed()
         return not twice
 
-    def _check_words(self, sender: int, message: StreamTip, body: bytes) -> None:
-        """A heartbeat says much of its voter, all of it signed. None is taken twice, or after one
-        of a later second: recorded ones must neither hide that the stream fell silent, nor cost a
-        look at their signatures each time. One of an earlier boot is told on, for it may be that a
-        disk was rolled back, but no more of them than of forgeries."""
+    def _verify_heartbeat(self, sender: int, message: StreamTip, body: bytes) -> None:
+        """Verify the signature over a whole heartbeat, and reject replays: a duplicate, or one from
+        an earlier second. Replays must neither hide a silent stream nor cost a signature check
+        each. A heartbeat from an earlier boot is passed on, because a disk may have been rolled
+        back, but counts against the limit for forgeries."""
         boot, second = message.digest.boot, message.digest.uptime_s
         newest = self._newest.get(sender, _NEVER)
         if boot == newest.boot and (second < newest.second or message.words in newest.words):
             raise FrameError("replay")
         if not self.trust.may_verify():
             raise FrameError("signature_flood")
-        said = body[:-WORDS_BYTES]
-        if message.signer != sender or not self.trust.words(sender, said, message.words):
+        signed = body[:-WORDS_BYTES]
+        if message.signer != sender or not self.trust.words(sender, signed, message.words):
             raise FrameError("signature")
         if not self.trust.proof.tip(tip_of(message)):
             raise FrameError("signature")
@@ -769,16 +769,16 @@ class Source:
     # -- sending --
 
     def request(self, wanted: RepairRequest) -> None:
-        """Multicast a repair request. Best effort: what the network refuses is counted. By unicast
-        nothing is lost but what somebody was too slow for: that comes by catch-up."""
+        """Multicast a repair request. Best effort: send errors are counted. Does nothing in unicast
+        mode, where only a slow node loses datagrams; catch-up fetches those."""
         if self._following.feed is None:
-            self._say(wanted, "repairs_sent")
+            self._send(wanted, "repairs_sent")
 
     def report(self, report: ListenerReport) -> None:
-        """Report to voters and others. Best effort: what the network refuses is counted."""
-        self._say(outgoing(report), "reports_sent")
+        """Send a report to voters and other listeners. Best effort: send errors are counted."""
+        self._send(outgoing(report), "reports_sent")
 
-    def _say(self, message: RepairRequest | ListenerReport, counter: str) -> None:
+    def _send(self, message: RepairRequest | ListenerReport, counter: str) -> None:
         (data,) = self._sealer.datagrams(encode_body(message))
         feed = self._following.feed
         if feed is not None:
@@ -797,7 +797,7 @@ class Source:
             self.counters["send_errors"] += 1
 
     def _send_up(self, datagrams: Sequence[bytes], _own: bool) -> None:
-        """What followers say to voters goes on, and is heard here too."""
+        """Forward followers' datagrams to the voters, and receive them here too."""
         datagrams = self._sealed(datagrams)
         feed = self._following.feed
         if feed is not None:
@@ -809,8 +809,8 @@ class Source:
 
     # -- helping others --
 
-    def _others(self) -> tuple[str, ...]:
-        """Some listeners that may have room for a follower."""
+    def _other_relays(self) -> tuple[str, ...]:
+        """Addresses of some listeners that may accept a follower."""
         known = list(self.addresses.values())
         drawn = random.sample(known, min(OTHERS_MAX, len(known)))
         return tuple(with_port(*place) for place in drawn)
@@ -819,7 +819,7 @@ class Source:
         """Somebody asks this listener to repair."""
         if self.relay is None:
             return
-        self.trust.shelf.request(wanted.first, wanted.last)
+        self.trust.cache.request(wanted.first, wanted.last)
         if self._pump is None:
             self._pump = self._loop.call_soon(self._repair_now)
 
@@ -828,7 +828,7 @@ class Source:
         self._pump = None
         if self._closed:
             return
-        shelf = self.trust.shelf
+        shelf = self.trust.cache
         shelf.repair(self._loop.time(), self._tell)
         if shelf.waiting:
             self._pump = self._loop.call_later(REPAIR_AGAIN_S, self._repair_now)

@@ -1,15 +1,15 @@
-"""What a listener does for other listeners: catch-up from memory, and the stream by unicast.
+"""A listener's services for other listeners: catch-up from memory, repairs, and the stream by
+unicast.
 
-Entries that the listener keeps are served over TCP (TLS, to holders of the cluster's certificates),
-each answer ending at a tip that a voter signed, so that nobody needs to trust this listener.
-Older entries and snapshots come from voters: "ask another".  Every request is answered.
+Cached entries are served over TLS to holders of the cluster's certificates. Each answer ends at a
+tip signed by a voter, so clients need not trust this listener. For older entries and snapshots the
+answer is "ask another": voters have them. Every request is answered.
 
-Who follows is sent the stream as this listener hears it (``runtime.net.fanout``).
+Followers get the stream as this listener receives it (``runtime.net.fanout``).
 
-Requests of others cost this listener little: at most CONNECTIONS_MAX connections, one request of
-each at a time, HANDSHAKES_PER_S handshakes a second, and all answers together leave at most
-BYTES_PER_S.  Beside them at most FOLLOWERS_MAX follow.  Repairs by multicast have the shelf's own
-cap.
+Limits keep the cost low: CONNECTIONS_MAX connections with one request each at a time,
+HANDSHAKES_PER_S handshakes a second, BYTES_PER_S for all answers together, and FOLLOWERS_MAX
+followers in addition. Multicast repairs have the repair cache's own rate limit.
 """
 
 from __future__ import annotations
@@ -45,35 +45,36 @@ from trex_paxos.runtime.net.fanout import Fanout
 from trex_paxos.runtime.net.sockets import ANY_INTERFACE, server_socket, source_towards
 
 CONNECTIONS_MAX: Final = 8
-"""Most others served at a time; further ones are sent elsewhere. A connection without a valid
-certificate, or with a role that is not helped, does not count: HANDSHAKE_S and DENIED_S times
-HANDSHAKES_PER_S bound how many of them there are."""
+"""Maximum number of clients served at a time; further ones are referred elsewhere. Connections
+without a valid certificate or a permitted role do not count. Their number is bounded by HANDSHAKE_S
+and DENIED_S times HANDSHAKES_PER_S."""
 FOLLOWERS_MAX: Final = 8
-"""Most others that the stream is carried to."""
+"""Maximum number of followers."""
 CONNECTIONS_WAITING_MAX: Final = 64
-"""Most connections that wait for being accepted."""
+"""The listen backlog."""
 HANDSHAKES_PER_S: Final = 50
-"""Most TLS handshakes begun in a second: each costs some 1.5 ms, and anybody can ask for one."""
+"""Maximum TLS handshakes started per second. Each costs about 1.5 ms, and needs no authentication
+to start."""
 GOODBYE_S: Final = 0.5
 IDLE_S: Final = 10.0
-"""Seconds within which the next request must have come."""
+"""Seconds within which the next request must arrive."""
 DENIED_S: Final = 1.0
-"""The same for a role that is not helped; its request gets that answer."""
+"""The same for a client that is not permitted; its request is answered with a refusal."""
 WRITE_S: Final = 10.0
-"""Seconds within which an answer must have been taken."""
+"""Seconds within which the client must read an answer."""
 BYTES_PER_S: Final = 16 << 20
-"""Most bytes a second of all answers together."""
+"""Maximum bytes per second of all answers together."""
 ANSWER_S: Final = 0.002
-"""Least time between two answers: finding one costs some of it."""
+"""Minimum seconds between two answers, because building one takes CPU time."""
 HELPED_ROLES: Final = ("listener", "voter", "admin")
 LOG: Final = logging.getLogger("trex.listener")
 
 Revoked = Callable[[], frozenset[str]]
-"""The serials of revoked certificates."""
+"""A callback that returns the serials of revoked certificates."""
 
 
 def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
-    """What the listener answers. Raises :class:`FrameError` if ``message`` is no request."""
+    """The listener's answer to ``message``. Raises :class:`FrameError` if that is not a request."""
     match message:
         case SnapshotRequest():
             return AskOther(0, "listeners serve no snapshots: ask a voter")
@@ -81,19 +82,19 @@ def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
             pass
         case _:
             raise FrameError("body")
-    shelf, tip = trust.shelf, trust.proof.newest
-    if tip is None or not shelf.chain:
+    cache, tip = trust.cache, trust.proof.newest
+    if tip is None or not cache.chain:
         return AskOther(0, "this listener has no data yet")
     first = max(1, first)
     if first > tip.slot:
         return CatchupEntries(first, tip.chain, (), tip, tip)
-    if first > shelf.last:
-        return AskOther(0, f"this listener has only reached slot {shelf.last}")
-    if first < shelf.first:
-        return AskOther(0, f"this listener keeps slots from {shelf.first} on only")
+    if first > cache.last:
+        return AskOther(0, f"this listener has only reached slot {cache.last}")
+    if first < cache.first:
+        return AskOther(0, f"this listener keeps slots from {cache.first} on only")
     bytes_max = min(max(1, message.bytes_max), RUN_BYTES_MAX)
-    end = trust.proof.tip_within(first, shelf.last_within(first, RUN_SLOTS_MAX, bytes_max))
-    piece = shelf.run(first, end.slot) if end is not None else None
+    end = trust.proof.tip_within(first, cache.last_within(first, RUN_SLOTS_MAX, bytes_max))
+    piece = cache.run(first, end.slot) if end is not None else None
     if end is None or piece is None:
         return AskOther(0, f"this listener has no signed tip for slot {first}")
     return CatchupEntries(first, piece.chain_before, piece.values, end, tip)
@@ -127,8 +128,8 @@ class _Port(Acceptor):
 
 
 class Relay:
-    """Serves what ``trust`` keeps, and what ``fanout`` carries, on a port of its own at
-    ``interface``, the address of the stream's."""
+    """A listener's catch-up server. It serves the slots cached in ``trust`` and the stream of
+    ``fanout``, on an ephemeral port at ``interface``, the address of the stream's interface."""
 
     def __init__(
         self,
@@ -139,7 +140,7 @@ class Relay:
         interface: str,
         fanout: Fanout,
     ) -> None:
-        """Bind. Raises ``OSError`` when that is not possible."""
+        """Bind the port. Raises ``OSError``."""
         self._cluster_id = cluster.cluster_id_bytes
         self._identity = Identity(self._cluster_id)
         self._credentials = credentials
@@ -153,10 +154,10 @@ class Relay:
         self._socket = server_socket(interface, 0, CONNECTIONS_WAITING_MAX)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
         self.address: Final = with_port(*self._socket.getsockname()[:2])
-        """Where others find it, by this listener's reports."""
+        """The address that this listener announces in its reports."""
 
     def close(self) -> None:
-        """Accept no more connections. Again: does nothing."""
+        """Close the port. Idempotent."""
         self._socket.close()
 
     async def serve(self, revoked: Revoked) -> None:

@@ -1,14 +1,15 @@
-"""What a listener believes: signatures of voters, whoever passes them on.
+"""A listener's verification of its input: only voters' signatures count.
 
-Everything that reaches the listener's state is checked here, whichever way it came: the stream and
-its repairs (``trex_core.stream.proof`` finds what signed tips prove of them), catch-up, snapshots.
-So the sender does not matter: a voter, another listener, or somebody who stole the stream key.
+Everything that reaches the listener's state is checked here: the stream and its repairs
+(``trex_core.stream.proof`` finds which runs the signed tips prove), catch-up answers and snapshots.
+So it does not matter whether the sender is a voter, another listener, or an attacker with the
+stream key.
 
-What a copy of the cluster signs does not count: it has the same keys, but other addresses
-(``trex_core.wire.address_marks``).  When a voter is heard under an unknown address mark, it is
-asked for its own over TLS.
+Signatures from a copy of the cluster are rejected. A copy has the same keys but other addresses
+(``trex_core.wire.address_marks``). When a message has an unknown address mark, the listener asks
+that voter for its mark over TLS.
 
-The newest slots are kept on a ``shelf``, to pass them on to other listeners.
+The newest slots are kept in a repair cache, to serve other listeners.
 """
 
 from __future__ import annotations
@@ -40,47 +41,49 @@ from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.credentials import Credentials
 
 FAILURES_PER_S: Final = 200
-"""Most signatures of datagrams found wrong in a second, and at once."""
+"""Maximum number of failed signature checks of datagrams, per second and in a burst."""
 FORGED_FREE: Final = 100
-"""So many forgeries of late cost nothing genuine. When more came, each is looked at with the chance
-of FORGED_FREE in as many as came: what is genuine has the same chance as each forgery, whenever it
-comes. Were the chance what is left of FAILURES_PER_S, a burst just before a heartbeat would leave
-none for that."""
+"""Up to this many recent forgeries, every datagram is checked. With N recent forgeries beyond that,
+each datagram is checked with probability FORGED_FREE / N. A genuine one thus has the same chance as
+a forgery, whenever it arrives. If the chance depended on the remaining FAILURES_PER_S budget, a
+burst just before a heartbeat would leave none for the heartbeat."""
 LATE_S: Final = 0.55
-"""After this time one in e counts of what came. So of a flood FORGED_FREE / LATE_S are looked at in
-a second: a little less than FAILURES_PER_S, which is hardly ever used up then."""
+"""The time constant, in seconds, of the exponential decay of the count of recent forgeries. In a
+flood, FORGED_FREE / LATE_S datagrams are checked per second. That is a little below FAILURES_PER_S,
+so that budget is rarely used up."""
 ASK_AGAIN_S: Final = 8.0
-"""A voter that is heard under an unknown mark is asked for its own again after so long, in
-seconds; the time doubles with each question, up to ASK_AGAIN_S_MAX."""
+"""Seconds before a voter is asked for its address mark again. The time doubles with each request,
+up to ASK_AGAIN_S_MAX."""
 ASK_AGAIN_S_MAX: Final = 64.0
 SHELF_SLOTS_MAX: Final = 8192
-"""Most slots kept to help other listeners with."""
+"""Maximum number of slots cached for other listeners."""
 SHELF_BYTES_MAX: Final = 8 << 20
-"""The same in bytes of values."""
+"""Maximum bytes of values cached for other listeners."""
 
 
 class Trust:
-    """The belief of one listener in the voters whose public keys it knows, from keys.toml and from
-    the log. ``counters`` counts what was not believed as ``dropped_<reason>``."""
+    """Verifies a listener's input against the voters' public keys from keys.toml and the log.
+    ``counters`` counts rejected input as ``dropped_<reason>``."""
 
     def __init__(
         self, cluster: ClusterConfig, credentials: Credentials, counters: Counter[str]
     ) -> None:
         self.voters = Voters(cluster)
-        """Whose word counts, and where they are asked."""
+        """The trusted voters and their addresses."""
         self._credentials = credentials
         self._verifier = Verifier(credentials.keys.public, cluster.cluster_id_bytes)
         self._counters = counters
-        self.marks: Final = Marks(address_mark(cluster), self._strange)
+        self.marks: Final = Marks(address_mark(cluster), self._on_unknown_mark)
         self.ask: Callable[[int, int], None] | None = None
-        """Asks a voter for its address mark, since it was heard under the one given."""
+        """A callback that asks a voter for its address mark, given the voter and the unknown
+        mark."""
         self._ask_again = dict.fromkeys(cluster.voter_ids, (0.0, ASK_AGAIN_S))
         """Voter -> when it may be asked for its mark again, and how long to wait after that."""
         self._failures_left = float(FAILURES_PER_S)
-        self._forged = 0.0  # of late, and passed over
+        self._forged = 0.0  # recent forgeries and unchecked datagrams
         self._forged_s = 0.0
         self.proof: Final = Proof(self._verify, self._count)
-        self.shelf: Final = RepairCache(
+        self.cache: Final = RepairCache(
             self._count,
             cluster.stream.repair_bytes_per_s_max,
             slots_max=SHELF_SLOTS_MAX,
@@ -91,19 +94,19 @@ class Trust:
         self._counters[name] += 1
 
     def use(self, voters: Voters) -> None:
-        """Believe ``voters`` from now on, and nobody else."""
+        """Trust ``voters`` from now on, and no others."""
         new = set(voters.ids).difference(self._ask_again)
         self.voters = voters
         self._verifier.use(voters.keys(self._credentials.keys.public))
         self._ask_again |= dict.fromkeys(new, (0.0, ASK_AGAIN_S))
-        for voter in new:  # its cluster file is another than ours: learn its mark before it leads
-            self._strange(voter, 0)
+        for voter in new:  # it has a different cluster file: learn its mark before it leads
+            self._on_unknown_mark(voter, 0)
 
     # --- copies of the cluster ----------------------------------------------------------------
 
-    def _strange(self, voter: int, mark: int) -> None:
-        """``voter`` was heard under ``mark``, which is not known, or is new: ask it, now and
-        then."""
+    def _on_unknown_mark(self, voter: int, mark: int) -> None:
+        """Ask ``voter`` for its mark, unless it was asked recently. ``mark`` is the unknown mark
+        that was seen, or 0 for a new voter."""
         due_s, wait_s = self._ask_again.get(voter, (math.inf, 0.0))
         now_s = time.monotonic()
         if self.ask is not None and now_s >= due_s:
@@ -111,8 +114,8 @@ class Trust:
             self.ask(voter, mark)
 
     def given(self, voter: int, tip: SignedTip) -> None:
-        """``voter`` sent ``tip`` over TLS, from its address in the log or in the cluster file. So
-        the address mark in it is one of this cluster."""
+        """Accept the address mark in ``tip``, which ``voter`` sent over TLS from its address in the
+        log or in the cluster file. That proves that the mark belongs to this cluster."""
         mark = mark_in(tip.ballot)
         if (
             mark != self.marks.given_by(voter)
@@ -121,10 +124,11 @@ class Trust:
         ):
             self.marks.given(voter, mark)
 
-    # --- datagrams, of which forgeries may come in any number ---------------------------------
+    # --- datagrams, which may be forged in any number -----------------------------------------
 
     def may_verify(self) -> bool:
-        """Whether a datagram's signature may be looked at: forgeries cost only so much a second."""
+        """Whether a datagram's signature may be checked now. This limits the CPU time spent on
+        forgeries."""
         if not self._forged:
             return True
         now_s = time.monotonic()
@@ -133,7 +137,7 @@ class Trust:
         self._failures_left = min(self._failures_left + earned, float(FAILURES_PER_S))
         self._forged *= math.exp(-passed_s / LATE_S)
         if self._forged < 1 and self._failures_left >= FAILURES_PER_S:
-            self._forged = 0.0  # until the next one no clock is asked
+            self._forged = 0.0  # no clock reads until the next forgery
         draw = random.random()  # noqa: S311 - gives each a chance, and hides nothing
         if self._failures_left >= 1 and draw * self._forged < FORGED_FREE:
             return True
@@ -141,7 +145,7 @@ class Trust:
         return False
 
     def spend(self) -> None:
-        """A signature was checked and is wrong."""
+        """Record a failed signature check."""
         if not self._forged:
             self._forged_s = time.monotonic()
         self._forged += 1
@@ -151,7 +155,7 @@ class Trust:
         self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes
     ) -> bool:
         if not self._verifier.knows(voter):
-            return False  # it may vote by now: what it signed waits, and costs nothing
+            return False  # it may be a new voter: its runs wait, and are not counted as forged
         mark = mark_in(ballot)
         if not self.marks.counts(voter, mark):
             return False
@@ -162,24 +166,24 @@ class Trust:
             self.spend()
         return good
 
-    def words(self, voter: int, said: bytes, signature: bytes) -> bool:
-        """Whether ``voter`` signed this message about itself."""
-        good = len(signature) == SIGNATURE_BYTES and self._verifier.words(voter, said, signature)
+    def words(self, voter: int, signed: bytes, signature: bytes) -> bool:
+        """Whether ``voter`` signed this heartbeat."""
+        good = len(signature) == SIGNATURE_BYTES and self._verifier.words(voter, signed, signature)
         if not good:
             self.spend()
         return good
 
-    # --- answers over TCP, which come when asked for ------------------------------------------
+    # --- answers over TCP, which come only on request -----------------------------------------
 
     def readable(self, answer: CatchupEntries) -> CatchupEntries:
-        """``answer`` without a tip that a voter signed whom this listener does not know yet. So
-        another one may lead it on to the change that names that voter."""
+        """Return ``answer`` without its tip if the tip's signer is not known here yet. Entries
+        signed by a known voter can then lead the listener to the change that adds that signer."""
         if self._verifier.knows(answer.tip.voter):
             return answer
         return replace(answer, tip=answer.end)
 
     def entries(self, answer: CatchupEntries) -> bool:
-        """Whether voters signed what the answer says. Raises ``ContradictionError``."""
+        """Whether voters' signatures prove the answer. Raises ``ContradictionError``."""
         end, tip = answer.end, answer.tip
         chain = answer.chain_before
         if len(chain) != CHAIN_BYTES or tip.slot < end.slot:
@@ -189,7 +193,7 @@ class Trust:
                 return False
             chain = chain_run(chain, answer.first, answer.values)[-1]
         elif end.slot >= answer.first:
-            return False  # it knows better
+            return False  # its own tip shows that it has these slots
         if chain != end.chain or not (self.proof.tip(end) and self.proof.tip(tip)):
             return False
         self.proof.compare(
@@ -208,8 +212,8 @@ class Trust:
     # --- what was delivered -------------------------------------------------------------------
 
     def delivered(self, run: FixedRun) -> None:
-        """``run`` was delivered. Requires that it follows what was."""
+        """Record that ``run`` was delivered. It must follow the previously delivered run."""
         self.proof.delivered(run)
-        if self.shelf.last != run.first - 1:
-            self.shelf.reset(run.first - 1, run.chain_before)
-        self.shelf.add(run)
+        if self.cache.last != run.first - 1:
+            self.cache.reset(run.first - 1, run.chain_before)
+        self.cache.add(run)

@@ -1,8 +1,8 @@
-"""Whom a listener follows while the stream comes by unicast (``mode`` says when that is).
+"""Choosing and holding a listener's upstream connection in unicast mode (see ``mode``).
 
-It asks the archives of voters, each listener another one first, then the listeners that they name:
-whoever has no room for it. Nobody follows who gets the stream through this listener itself. While
-nobody can be followed, the listener lives by catch-up, and tries again after a growing pause.
+The listener tries the voters' archives, starting with one that differs between listeners. Then it
+tries the listeners that full nodes suggest. It never follows a node that gets the stream through
+this listener. While it has no upstream node, it relies on catch-up and retries with growing pauses.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.fanout import AskedOtherError, FollowerFeed, open_feed
 
 ASKED_MAX: Final = 16
-"""Most voters and listeners that are asked before a pause."""
+"""Maximum number of voters and listeners tried before a pause."""
 SLOW_S: Final = 0.5
-"""Who has not answered after so many seconds may be dead: the next one is asked, too."""
+"""Seconds without an answer after which the next node is tried in parallel."""
 PATH_MAX: Final = 8
-"""Most voters and listeners that the stream passes on its way here."""
+"""Maximum number of voters and listeners on the stream's path to this listener."""
 UNFED_S: Final = 5.0
-"""Who brings no heartbeat of any voter for so many seconds is not followed any longer: it may send
-something else, to keep others from hearing them."""
+"""Seconds without a voter's heartbeat after which the upstream node is dropped. It may be sending
+other data to keep its followers from receiving the voters."""
 PAUSE_S: Final = 0.5
-"""First pause after nobody could be followed, in seconds; it doubles up to PAUSE_S_MAX. Each is
-drawn from half to one and a half times that."""
+"""Seconds of the first pause after no upstream node was found; it doubles up to PAUSE_S_MAX. Each
+pause is multiplied by a random factor from 0.5 to 1.5."""
 PAUSE_S_MAX: Final = 30.0
 LOG: Final = logging.getLogger("trex.listener")
 
 
 class _Upstream(NamedTuple):
-    """Where to ask: the archive of ``voter``, or (0) a listener."""
+    """A node to follow: the archive of ``voter``, or a listener if ``voter`` is 0."""
 
     voter: int
     host: str
@@ -60,22 +60,22 @@ class _Upstream(NamedTuple):
         )
 
 
-def _named(answer: ConnectionError) -> set[_Upstream]:
-    """The listeners that are to be asked instead."""
+def _suggested(answer: ConnectionError) -> set[_Upstream]:
+    """The listeners that a refusal suggests instead."""
     found = answer.addresses if isinstance(answer, AskedOtherError) else ()
     return {_Upstream(0, *place) for place in map(helper_address, found) if place is not None}
 
 
 def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
-    """Somebody else was quicker."""
+    """Close a feed that lost the race to another."""
     if not asked.cancelled() and isinstance(answer := asked.result(), FollowerFeed):
         answer.leave()
 
 
 class UnicastSubscriber:
-    """The way of the stream to listener ``name``, known to others as ``instance``. ``take`` is
-    given the datagrams that come by unicast, and says whether all that came before was looked at.
-    ``moved`` is called when ``path`` has changed."""
+    """The unicast subscription of the listener ``name``, whose id is ``instance``. ``take``
+    receives the datagrams, and returns whether all earlier ones had been processed. ``moved`` is
+    called when ``path`` has changed."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class UnicastSubscriber:
         moved: Callable[[], None],
     ) -> None:
         self.feed: FollowerFeed | None = None
-        """Where the stream comes from now, if it is unicast."""
+        """The upstream connection; None if there is none."""
         self.joined = True
         """Whether the multicast group is joined."""
         self._credentials = credentials
@@ -98,23 +98,23 @@ class UnicastSubscriber:
         self._take = take
         self._moved = moved
         self._loop = asyncio.get_running_loop()
-        self._choice = ModeSelector(cluster.stream.mode, self._loop.time())
+        self._mode = ModeSelector(cluster.stream.mode, self._loop.time())
         self._waker = Waker()
         self._place = _Upstream(0, "", 0)
-        """Who is followed, or was last."""
+        """The current or latest upstream node."""
         self._fed_s = 0.0
         """When the last heartbeat came by unicast."""
         self._trouble = ""
-        """Why nobody can be followed."""
-        self._said = self.way
+        """Why there is no upstream node."""
+        self._logged_way = self.way
 
     @property
     def way(self) -> str:
-        """How the stream comes, and why so; for people."""
-        if not self._choice.unicast:
-            lost = self._choice.is_lost(self._loop.time())
+        """How the stream is received, and why, as text for users."""
+        if not self._mode.unicast:
+            lost = self._mode.is_lost(self._loop.time())
             return "catch-up only: no multicast arrives" if lost else "multicast"
-        why = [self._choice.why]
+        why = [self._mode.why]
         if self.feed is not None:
             way = f"unicast through {self._place}"
             if others := len(self.feed.path) - 1:
@@ -122,91 +122,91 @@ class UnicastSubscriber:
         else:
             way = "catch-up only"
             why.append(self._trouble or "looking for somebody to follow")
-        words = "; ".join(filter(None, why))
-        return f"{way}: {words}" if words else way
+        reasons = "; ".join(filter(None, why))
+        return f"{way}: {reasons}" if reasons else way
 
     @property
     def path(self) -> tuple[int, ...] | None:
-        """Who stands between the voters and those that follow this listener, itself first. None: it
-        gets no stream now."""
+        """The nodes between this listener's followers and the voters, starting with this listener.
+        None if it is not receiving the stream."""
         own = self._follow.instance
         if self.feed is not None:
             return (own, *self.feed.path)
-        return (own,) if self._choice.arrives(self._loop.time()) else None
+        return (own,) if self._mode.arrives(self._loop.time()) else None
 
     def heard(self, *, leader: bool) -> None:
-        """A voter was heard by multicast, as :meth:`ModeSelector.heard` has it."""
-        self._choice.heard(self._loop.time(), leader=leader)
-        if self._choice.unicast and self.feed is None and not self._is_unicast():
+        """Record a multicast from a voter; see :meth:`ModeSelector.heard`."""
+        self._mode.heard(self._loop.time(), leader=leader)
+        if self._mode.unicast and self.feed is None and not self._is_unicast():
             self._waker.wake()
 
     def fed(self) -> None:
-        """A voter was heard by unicast."""
+        """Record a voter's heartbeat that came by unicast."""
         self._fed_s = self._loop.time()
 
     def leave(self) -> None:
-        """Follow nobody any more. What was sent up before still arrives."""
+        """Close the upstream connection. Data sent before still arrives."""
         feed, self.feed = self.feed, None
         if feed is not None:
             feed.leave()
 
     async def run(self, revoked: Revoked) -> None:
-        """Follow somebody whenever the stream is to come by unicast, until cancelled. Who was
-        followed last still is then, until :meth:`leave`."""
+        """Hold an upstream connection whenever unicast is chosen, until cancelled. After
+        cancellation the connection stays open until :meth:`leave`."""
         pause_s = PAUSE_S
         while True:
             if not self._is_unicast():
-                await self._waker.wait(self._choice.lost_s)
-            elif (feed := await self._found(revoked)) and await self._hear(feed):
+                await self._waker.wait(self._mode.lost_s)
+            elif (feed := await self._find_upstream(revoked)) and await self._receive(feed):
                 pause_s = PAUSE_S
-            elif self._choice.unicast:
-                self._say()
+            elif self._mode.unicast:
+                self._announce_way()
                 pause = pause_s * random.uniform(0.5, 1.5)  # noqa: S311 - spreads questions
                 await self._waker.wait(self._loop.time() + pause)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
     def _is_unicast(self) -> bool:
-        """Choose the way again."""
-        before = self._choice.unicast
-        self._choice.look(self._loop.time(), joined=self.joined, fed=self.feed is not None)
-        if before and not self._choice.unicast:
-            self._say()
-        return self._choice.unicast
+        """Update the choice of mode, and return whether it is unicast."""
+        before = self._mode.unicast
+        self._mode.look(self._loop.time(), joined=self.joined, fed=self.feed is not None)
+        if before and not self._mode.unicast:
+            self._announce_way()
+        return self._mode.unicast
 
-    def _say(self) -> None:
-        """Tell followers and the log when the way has changed."""
+    def _announce_way(self) -> None:
+        """Send the current path to followers, and log a change of ``way``."""
         self._moved()
-        if self.way != self._said:
-            self._said = self.way
-            log_event(LOG, logging.INFO, "listener.stream.changed", {"way": self._said})
+        if self.way != self._logged_way:
+            self._logged_way = self.way
+            log_event(LOG, logging.INFO, "listener.stream.changed", {"way": self._logged_way})
 
-    async def _hear(self, feed: FollowerFeed) -> bool:
-        """Take what ``feed`` brings, as long as it is to come that way. Whether it brought what
-        voters say."""
+    async def _receive(self, feed: FollowerFeed) -> bool:
+        """Receive from ``feed`` for as long as unicast is chosen. Returns whether it delivered a
+        voter's heartbeat."""
         self.feed = feed
         self._trouble = ""
-        self._say()
+        self._announce_way()
         self._fed_s = since_s = self._loop.time()
         try:
-            while self._is_unicast() and not self._is_no_way(feed):
+            while self._is_unicast() and not self._has_bad_path(feed):
                 path = feed.path
                 datagrams = await feed.receive()
                 if self._take(datagrams) and self._loop.time() - self._fed_s > UNFED_S:
                     raise ConnectionError("it brings no heartbeats of voters")
                 if feed.path != path:
-                    self._say()
+                    self._announce_way()
         except ConnectionError as error:
             self._trouble = f"{self._place}: {error}"
         self.feed = None
         await feed.aclose()
         return self._fed_s > since_s
 
-    def _is_no_way(self, feed: FollowerFeed) -> bool:
+    def _has_bad_path(self, feed: FollowerFeed) -> bool:
         return self._follow.instance in feed.path or len(feed.path) > PATH_MAX
 
-    async def _found(self, revoked: Revoked) -> FollowerFeed | None:
-        """Somebody who carries the stream here; None if all that were asked do not. Who is slow to
-        answer is not waited for: the next is asked meanwhile."""
+    async def _find_upstream(self, revoked: Revoked) -> FollowerFeed | None:
+        """Find an upstream node; None if all that were tried refuse or fail. While one is slow to
+        answer, the next is tried in parallel."""
         places = deque(self._archives())
         known = set(places)
         left = ASKED_MAX
@@ -228,7 +228,7 @@ class UnicastSubscriber:
                         self._place = place
                         return answer
                     troubles.append(f"{place}: {answer}")
-                    places.extend(others := _named(answer) - known)
+                    places.extend(others := _suggested(answer) - known)
                     known |= others
         finally:
             for task in asked:
@@ -238,7 +238,7 @@ class UnicastSubscriber:
         return None
 
     async def _ask(self, place: _Upstream, revoked: Revoked) -> FollowerFeed | ConnectionError:
-        """Follow whoever is there; or why not."""
+        """Try to follow ``place``. Returns the feed or the error."""
         check = partial(why_not_ask, place.voter or VOTER_ID_MAX + 1, revoked)
         context, own = self._credentials.client, self._identity
         try:
@@ -247,8 +247,8 @@ class UnicastSubscriber:
             return error
 
     def _archives(self) -> list[_Upstream]:
-        """Those of the voters, in an order that differs from listener to listener. Who was followed
-        last comes last: it has just failed."""
+        """The voters' archives, in an order that differs between listeners. The latest upstream
+        node comes last, because it has just failed."""
         voters = self._voters()
         at = self._follow.instance % max(1, len(voters.ids))
         ids = voters.ids[at:] + voters.ids[:at]

@@ -1,9 +1,9 @@
-"""Who votes, as far as a listener has read the log: where to ask them, and what they sign with.
+"""The voters as a listener knows them from the log so far: their addresses and signing keys.
 
-The files of the listener name voters too, and may be older or newer than what it reads.  Once the
-log has named a voter, only the log says whether it votes and with which key.  One that the log has
-not named yet counts as the files have it: who begins with the files of today reads first of times
-when others voted.
+The listener's files also list voters, and may be older or newer than its position in the log. Once
+the log has named a voter, only the log decides whether it votes and with which key. For any other
+voter the files apply, because a listener that starts with current files first reads slots from
+times with other voters.
 """
 
 from __future__ import annotations
@@ -20,46 +20,48 @@ from trex_paxos.core.wire.messages import Eras, Genesis, Seat
 
 
 class Voters(msgspec.Struct, frozen=True, dict=True):
-    """``seats`` are those of the era in force and of the coming one, the newest last; ``named`` are
-    the ids of all that the log has named so far."""
+    """A set of voters. ``seats`` are those of the current and the coming era, newest last.
+    ``named`` has the ids of all voters that the log has named so far."""
 
     cluster: ClusterConfig
     seats: tuple[Seat, ...] = ()
     named: frozenset[int] = frozenset()
 
     def after(self, eras: Eras, genesis: Genesis) -> Voters:
-        """The voters once the log was read as far as ``eras`` tell, from ``genesis`` on."""
+        """The voters after the log was read from ``genesis`` up to ``eras``."""
         seats = eras.now.seats + (eras.coming.seats if eras.coming is not None else ())
         named = self.named.union(genesis.voters, (seat.id for seat in seats))
         return Voters(self.cluster, seats, named)
 
     @functools.cached_property
     def ids(self) -> tuple[int, ...]:
-        """Whom to hear and to ask, ascending."""
-        ours = (voter for voter in self.cluster.voter_ids if voter not in self.named)
-        return tuple(sorted({*ours, *(seat.id for seat in self.seats)}))
+        """The ids of the voters to receive from and to ask, in ascending order."""
+        from_files = (voter for voter in self.cluster.voter_ids if voter not in self.named)
+        return tuple(sorted({*from_files, *(seat.id for seat in self.seats)}))
 
     def archives(self, voter: int) -> tuple[tuple[str, int], ...]:
-        """The hosts and ports where the archive of ``voter`` may be, the likeliest first. The
-        cluster file comes last: it helps when voters moved while none could write that down."""
-        told = [
+        """The possible hosts and ports of ``voter``'s archive, most likely first. The cluster
+        file's comes last; it helps if voters moved while they could not record that in the log."""
+        from_log = [
             (seat.host, seat.archive_port)
             for seat in reversed(self.seats)
             if seat.id == voter and not why_no_host(seat.host) and 0 < seat.archive_port < 1 << 16
         ]
-        ours = [(each.host, each.archive_port) for each in self.cluster.voters if each.id == voter]
-        return tuple(dict.fromkeys(told + ours))
+        from_files = [
+            (each.host, each.archive_port) for each in self.cluster.voters if each.id == voter
+        ]
+        return tuple(dict.fromkeys(from_log + from_files))
 
     def keys(self, public: Mapping[int, bytes]) -> set[tuple[int, bytes]]:
-        """(voter, key) with which each may sign; ``public`` are those of keys.toml. There are two
-        of a voter whose disk is being replaced."""
-        told = {(seat.id, seat.key or public.get(seat.id, b"")) for seat in self.seats}
-        ours = {(voter, key) for voter, key in public.items() if voter not in self.named}
-        return {(voter, key) for voter, key in told | ours if len(key) == KEY_BYTES}
+        """The valid pairs of voter and signing key; ``public`` has the keys from keys.toml. A voter
+        whose disk is being replaced has two keys."""
+        from_log = {(seat.id, seat.key or public.get(seat.id, b"")) for seat in self.seats}
+        from_files = {(voter, key) for voter, key in public.items() if voter not in self.named}
+        return {(voter, key) for voter, key in from_log | from_files if len(key) == KEY_BYTES}
 
 
 def in_files(cluster: ClusterConfig, public: Mapping[int, bytes]) -> tuple[Seat, ...]:
-    """The voters as the files name them."""
+    """The voters' seats according to the cluster file and keys.toml."""
     return tuple(
         Seat(
             each.id,

@@ -55,7 +55,7 @@ def names(monkeypatch):
 def until_usable(*there: str) -> None:
     """The kernel takes a moment until it uses IPv6 on a new interface, and does not say when."""
     deadline_s = time.monotonic() + 60
-    while not all(map(sockets._has_way, there)):
+    while not all(map(sockets._has_route, there)):
         assert time.monotonic() < deadline_s
         time.sleep(0.005)
 

@@ -1,1 +1,2 @@
-"""The stream of fixed slots, without sockets: order, proof, repair, and who listens."""
+"""The stream of fixed slots, without sockets: ordering, proof, repair, and the roster of
+listeners."""

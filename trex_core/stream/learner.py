@@ -1,15 +1,16 @@
-"""The learner: puts a lossy stream of fixed slots in order, and decides whom to ask for what.
+"""The learner: it orders a lossy stream of fixed slots, and decides where to request missing ones.
 
-It is pure: time is ``now_ms`` in events, chance is a hash of (seed, name, ...).  What it delivers
-is Ordered, Unique and Reliable (no gap), and each run continues the hash chain of the one before.
+It is pure: time is ``now_ms`` in events, and randomness is a hash of (seed, name, ...). Delivery is
+Ordered, Unique and Reliable (no gap), and each run continues the hash chain of the previous one.
 
-Repair, after RFC 5401: a gap waits a truncated exponential back-off for an assumed large group;
-who hears another ask for it stays silent; a request names one *helper*: a voter, never the leader
-while there is another, and the next time a listener that is up to date. After REPAIR_ROUNDS_MAX
-rounds without an answer, when far behind, or when the stream is silent, it catches up over TCP, one
-voter after the other, for as long as it takes.  Once all of them failed, listeners are asked in
-between, one answer each: a voter is trusted to be quick, a listener only not to lie (what it says
-is signed by voters).
+Repair follows RFC 5401. After a gap, the learner waits for a truncated exponential back-off sized
+for a large group. It suppresses its request if another listener sends the same one. A request names
+one *helper*: first a voter (the leader only if there is no other), then an up-to-date listener.
+
+After REPAIR_ROUNDS_MAX unanswered rounds, when far behind, or when the stream is silent, the
+learner catches up over TCP. It tries one voter after the other for as long as it takes. Once all
+have failed, it also asks listeners in between, for one answer each. A listener cannot lie, because
+voters sign the data, but only a voter is trusted to be fast.
 """
 
 from __future__ import annotations
@@ -34,21 +35,22 @@ from trex_paxos.core.wire.messages import (
 REPAIR_ROUNDS_MAX: Final = 2
 """Rounds of multicast repair for one gap before TCP; a suppressed round counts."""
 REPAIR_SLOTS_MAX: Final = 256
-"""Most slots one repair request names."""
+"""Maximum number of slots in one repair request."""
 CATCHUP_BACKOFF_DOUBLINGS_MAX: Final = 5
 HELPERS_MAX: Final = 8
-"""Most listeners remembered as helpers: those heard last."""
+"""Maximum number of listeners remembered as helpers; the most recently reported are kept."""
 HELPER_MS: Final = 10_000
-"""A listener is asked for help so long after it was heard, in milliseconds."""
+"""Milliseconds after its report during which a listener may be asked for help."""
 
 _replace = msgspec.structs.replace
 
 
 class LearnerConfig(msgspec.Struct, frozen=True):
-    """``name`` and ``seed`` feed the pure hash of the back-off. ``backoff_ms_max`` is T and
-    ``group_size`` the assumed group of RFC 5401 (too large is safe, too small is not).
-    ``repair_wait_ms`` is how long an answer is awaited; ``silence_ms`` after how long a silent
-    stream is replaced by TCP; ``retry_ms`` the first pause after a failed catch-up (it doubles)."""
+    """A learner's settings. ``name`` and ``seed`` feed the hash for the back-off.
+    ``backoff_ms_max`` is T and ``group_size`` the assumed group size of RFC 5401 (too large is
+    safe, too small is not). ``repair_wait_ms`` is the wait for a repair, ``silence_ms`` the silence
+    after which TCP replaces the stream, and ``retry_ms`` the first pause after a failed catch-up
+    (it doubles)."""
 
     name: str
     voters: tuple[int, ...]
@@ -64,7 +66,7 @@ class LearnerConfig(msgspec.Struct, frozen=True):
 
 
 class EarlyRun(msgspec.Struct, frozen=True, gc=False):
-    """A run that came too early: slots from ``first``, the chain before it."""
+    """A run that arrived out of order: slots from ``first``, and the chain before them."""
 
     first: int
     chain_before: bytes
@@ -72,13 +74,13 @@ class EarlyRun(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def last(self) -> int:
-        """The last slot of the piece."""
+        """The last slot of the run."""
         return self.first + len(self.values) - 1
 
 
 class Gap(msgspec.Struct, frozen=True, gc=False):
-    """Slots up to ``last`` are missing. At ``due_ms`` the next step is taken; ``rounds`` were asked
-    or suppressed so far."""
+    """A gap: slots up to ``last`` are missing. The next step is due at ``due_ms``. ``rounds``
+    counts the repair requests sent or suppressed so far."""
 
     last: int
     due_ms: int
@@ -86,7 +88,8 @@ class Gap(msgspec.Struct, frozen=True, gc=False):
 
 
 class CatchingUp(msgspec.Struct, frozen=True, gc=False):
-    """A TCP conversation: ``helper`` was asked (0: nobody yet, at ``due_ms`` somebody is)."""
+    """A catch-up in progress. ``helper`` is the node that was asked, or 0 if the next one is to be
+    asked at ``due_ms``."""
 
     helper: int
     due_ms: int
@@ -94,8 +97,8 @@ class CatchingUp(msgspec.Struct, frozen=True, gc=False):
 
 
 class Heard(msgspec.Struct, frozen=True, gc=False):
-    """When voter ``voter`` was heard last on the stream, and as what; ``boot`` is the highest boot
-    number it told."""
+    """The time and content of the latest stream message from ``voter``. ``boot`` is the highest
+    boot number that it has reported."""
 
     voter: int
     at_ms: int
@@ -105,15 +108,15 @@ class Heard(msgspec.Struct, frozen=True, gc=False):
 
 
 class Helper(msgspec.Struct, frozen=True, gc=False):
-    """When the listener ``instance`` last said that it is up to date and helps."""
+    """A listener that last reported at ``at_ms`` that it is up to date and serves others."""
 
     instance: int
     at_ms: int
 
 
 class LearnerState(msgspec.Struct, frozen=True):
-    """Delivered up to ``slot``, where the chain is ``chain``; ``tip`` is the highest slot known to
-    be fixed."""
+    """A learner's state. It has delivered up to ``slot``, where the chain is ``chain``. ``tip`` is
+    the highest slot known to be fixed."""
 
     slot: int
     chain: bytes
@@ -123,17 +126,17 @@ class LearnerState(msgspec.Struct, frozen=True):
     catching: CatchingUp | None = None
     heard: tuple[Heard, ...] = ()
     heard_ms: int = -1
-    """When anything was heard last (of the stream, or by a catch-up answer); -1: never asked."""
+    """The time of the latest stream message or catch-up answer; -1 before the first event."""
     helpers: tuple[Helper, ...] = ()
-    """Listeners that help, the one heard last at the end."""
+    """Listeners that serve others, the most recently reported last."""
     buffer_slots: int = 0
     buffer_bytes: int = 0
-    """Of all values in ``buffer``: with thousands of pieces, adding up takes longer than the next
-    datagram does to come."""
+    """Total size of the values in ``buffer``. It is stored because summing thousands of runs takes
+    longer than the time between two datagrams."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
-    """A stream message of voter ``sender``; 0: a repair by a listener."""
+    """A stream message from voter ``sender``, or a listener's repair if ``sender`` is 0."""
 
     sender: int
     message: StreamRun | StreamTip
@@ -148,8 +151,8 @@ class RepairHeard(msgspec.Struct, frozen=True, gc=False):
 
 
 class HelperHeard(msgspec.Struct, frozen=True, gc=False):
-    """The listener ``instance`` says that it helps and is up to date, or (``able`` is False) that
-    it does not or is not."""
+    """The listener ``instance`` has reported. ``able`` is whether it serves others and is up to
+    date."""
 
     instance: int
     able: bool
@@ -157,7 +160,7 @@ class HelperHeard(msgspec.Struct, frozen=True, gc=False):
 
 
 class CatchupIn(msgspec.Struct, frozen=True, gc=False):
-    """``helper`` answered: the archive of a voter, or a listener."""
+    """A catch-up answer from ``helper``, which is a voter's archive or a listener."""
 
     helper: int
     message: CatchupEntries | AskOther
@@ -165,7 +168,7 @@ class CatchupIn(msgspec.Struct, frozen=True, gc=False):
 
 
 class HelperFailed(msgspec.Struct, frozen=True, gc=False):
-    """The conversation with ``helper`` failed or timed out."""
+    """The catch-up request to ``helper`` failed or timed out."""
 
     helper: int
     now_ms: int
@@ -180,7 +183,7 @@ class Installed(msgspec.Struct, frozen=True, gc=False):
 
 
 class TimeIs(msgspec.Struct, frozen=True, gc=False):
-    """It is ``now_ms``; a wake-up asked for, or the start."""
+    """A clock event: the start, or a requested wake-up."""
 
     now_ms: int
 
@@ -191,16 +194,17 @@ LearnerEvent: TypeAlias = (
 
 
 class CatchupFrom(msgspec.Struct, frozen=True, gc=False):
-    """Ask ``helper`` (the archive of a voter, or above VOTER_ID_MAX a listener) for entries from
-    ``first``; report CatchupIn, HelperFailed or Installed, always. At most one is outstanding."""
+    """An effect: ask ``helper`` (a voter's archive, or above VOTER_ID_MAX a listener) for entries
+    from ``first``. The caller must always respond with CatchupIn, HelperFailed or Installed. At
+    most one request is outstanding."""
 
     helper: int
     first: int
 
 
 class LearnEffects(msgspec.Struct, frozen=True, gc=False):
-    """``deliver`` in this order; multicast ``requests``; start ``catchup``; send Clock at
-    ``wake_ms`` (None: not needed); add one to each of ``counters``."""
+    """What the caller must do: ``deliver`` these runs in order, multicast ``requests``, start
+    ``catchup``, send TimeIs at ``wake_ms`` (unless None), and increment each of ``counters``."""
 
     deliver: tuple[FixedRun, ...] = ()
     requests: tuple[RepairRequest, ...] = ()
@@ -217,7 +221,7 @@ def first_state(cluster_id: bytes, slot: int = 0, chain: bytes | None = None) ->
 def learn(
     config: LearnerConfig, state: LearnerState, event: LearnerEvent
 ) -> tuple[LearnerState, LearnEffects]:
-    """Take one event; return the next state and what the shell must do. Pure and total."""
+    """Process one event; return the next state and the effects. Pure and total."""
     turn = _LearnerTurn(config, state, event.now_ms)
     match event:
         case StreamIn(sender=sender, message=message):
@@ -259,7 +263,7 @@ def _hash(config: LearnerConfig, *what: object) -> int:
 
 
 class _LearnerTurn:
-    """One event under way. Dies with it."""
+    """The working state while one event is processed."""
 
     __slots__ = ("catchup", "config", "counters", "deliver", "now", "requests", "source", "state")
 
@@ -280,7 +284,7 @@ class _LearnerTurn:
 
     def on_stream(self, sender: int, message: StreamRun | StreamTip) -> None:
         if sender == 0 and isinstance(message, StreamRun) and message.repair:
-            # Of a listener: worth what it proves, and no word of who lives and who leads.
+            # A listener's repair is no evidence of which voters are alive or leading.
             self.source = "repair"
             self.set(tip=max(self.state.tip, message.tip_slot))
             self.take(message.first, message.chain_before, message.values)
@@ -292,10 +296,10 @@ class _LearnerTurn:
         boot = known.boot if known is not None else 0
         if isinstance(message, StreamTip):
             if message.digest.boot < boot:
-                self.counters.append("earlier_boot")  # recorded: it must not hide a silence
+                self.counters.append("earlier_boot")  # a replay must not hide a silence
                 return
             leading, boot = message.leading, message.digest.boot
-        elif message.repair:  # says nothing of who leads
+        elif message.repair:  # a repair does not show which voter leads
             leading = known is not None and known.leading
         else:
             leading = True
@@ -321,10 +325,11 @@ class _LearnerTurn:
             self.counters.append("chain_mismatch")
 
     def take(self, first: int, chain_before: bytes, values: tuple[bytes, ...]) -> bool:
-        """Deliver what continues the chain, keep what is early. False on a chain mismatch."""
+        """Deliver a run that continues the chain, or buffer an early one. False on a chain
+        mismatch."""
         if not values:
             return True
-        if first < 1:  # slots start at 1: no voter says this
+        if first < 1:  # slots start at 1, so no voter sent this
             self.counters.append("malformed")
             return False
         last = first + len(values) - 1
@@ -340,7 +345,7 @@ class _LearnerTurn:
         return True
 
     def take_kept(self) -> None:
-        """Deliver what came early and continues the chain now."""
+        """Deliver the buffered runs that now continue the chain."""
         held, taken = self.state.buffer, 0
         while taken < len(held) and (piece := held[taken]).first <= self.state.slot + 1:
             taken += 1
@@ -386,7 +391,7 @@ class _LearnerTurn:
         if gap is None or request.listener == self.config.name:
             return
         if gap.rounds >= REPAIR_ROUNDS_MAX:
-            return  # TCP is next: who asks again and again must not put that off for ever
+            return  # TCP is next: repeated requests of others must not postpone it for ever
         if (
             request.first <= self.state.slot + 1
             and min(gap.last, self.asked_last()) <= request.last
@@ -417,14 +422,14 @@ class _LearnerTurn:
         elif self.state.slot >= self.state.tip:
             self.set(catching=None)
         elif self.state.slot == before:
-            self.on_catchup_failed(helper)  # it knows no more than we do
+            self.on_catchup_failed(helper)  # it has no newer slots
         elif helper <= VOTER_ID_MAX:
             self.ask(helper, 0)
         else:
             self.voters_turn()
 
     def voters_turn(self) -> None:
-        """After one answer of a listener, for it may be slow on purpose."""
+        """Go back to a voter after one answer from a listener, which may be slow on purpose."""
         attempt = self.state.catching.attempt if self.state.catching else 0
         self.set(catching=CatchingUp(0, self.now, attempt + 1))
 
@@ -452,13 +457,13 @@ class _LearnerTurn:
     # --- what is missing --------------------------------------------------------------------
 
     def after(self) -> None:
-        """Close, open or move on the gap and the catch-up."""
+        """After each event: close, open or advance the gap and the catch-up."""
         state = self.state
         if state.heard_ms < 0:
             self.set(heard_ms=self.now)
         gap = state.gap
         if gap is not None and state.slot >= gap.last:
-            if gap.rounds or self.source != "stream":  # else it was only a datagram under way
+            if gap.rounds or self.source != "stream":  # else a datagram was merely in flight
                 if not gap.rounds:
                     self.counters.append("gap_opened")
                 self.counters.append(f"gap_closed_by_{self.source}")
@@ -508,19 +513,19 @@ class _LearnerTurn:
         self.set(gap=_replace(gap, due_ms=self.now + wait, rounds=gap.rounds + 1))
 
     def count_round(self, gap: Gap) -> None:
-        """A gap counts as one once its back-off is over or somebody asks for it."""
+        """Count a gap as opened at its first round, whether the request is sent or suppressed."""
         if not gap.rounds:
             self.counters.append("gap_opened")
 
     def asked_last(self) -> int:
-        """The last slot worth asking for: the end of the hole, within one request's limit."""
+        """The last slot to request: the end of the gap, within the limit of one request."""
         state = self.state
         hole = state.buffer[0].first - 1 if state.buffer else state.tip
         return min(hole, state.slot + REPAIR_SLOTS_MAX)
 
     def responder(self, round_: int) -> int:
-        """A voter heard lately that has the slots and does not lead; the next round a listener, or
-        another voter."""
+        """Choose the node to ask for a repair: a recently active voter that has the slots and does
+        not lead. In the next round, a listener or another voter."""
         state, config = self.state, self.config
         helper = self.helper(round_) if round_ % 2 else 0
         if helper:
@@ -535,14 +540,15 @@ class _LearnerTurn:
         return choices[(_hash(config, state.slot) + round_) % len(choices)]
 
     def helper(self, turn: int) -> int:
-        """A listener that was heard to help lately; 0: none."""
+        """A listener that has recently offered help; 0 if there is none."""
         fresh = [h.instance for h in self.state.helpers if self.now - h.at_ms < HELPER_MS]
         if not fresh:
             return 0
         return fresh[(_hash(self.config, self.state.slot) + turn) % len(fresh)]
 
     def next_helper(self, attempt: int) -> int:
-        """Each voter in turn; once each was tried, a listener before each of them."""
+        """Choose the node to ask for catch-up: each voter in turn and, once all were tried, a
+        listener before each voter."""
         voters = self.config.voters
         more = attempt - len(voters)
         if more >= 0 and (helper := self.helper(more // 2)):
@@ -556,7 +562,7 @@ class _LearnerTurn:
         self.catchup.append(CatchupFrom(helper, self.state.slot + 1))
 
     def wake_ms(self) -> int:
-        """When to look again: the nearest of the gap, the catch-up and the silence."""
+        """The next wake-up: the earliest deadline of the gap, the catch-up and the silence."""
         state = self.state
         if state.catching is not None:
             if state.catching.helper == 0:

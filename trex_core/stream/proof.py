@@ -1,13 +1,13 @@
-"""Which slots of the stream to believe: those that a signed tip proves.
+"""Proof of stream slots: a slot is accepted only if a signed tip proves it.
 
-Whoever holds the stream key can multicast anything, but not sign as a voter: a tip is a slot and
-the chain there, signed.  Each run of slots carries the chain before its first slot, so a tip that
-was verified proves the run that ends there, the chain before it proves the run before, and so on:
-backwards, datagram by datagram, in whichever order they come and however they were cut (DESIGN §5).
-A forgery proves nothing and harms nothing else.  What is not proven yet waits, within bounds; its
-slots are requested again like lost ones.
+Any holder of the stream key can multicast anything, but cannot sign as a voter. A tip is a signed
+pair of a slot and the chain there. Each run of slots carries the chain before its first slot. So a
+verified tip proves the run that ends there, that run proves the one before it, and so on backwards,
+regardless of arrival order and of how slots were split into datagrams (DESIGN §5). A forgery proves
+nothing and harms nothing else. Unproven runs wait in a bounded buffer, and their slots are
+requested again like lost ones.
 
-No I/O and no clock.  Signatures are verified elsewhere (``wire.crypto``).
+No I/O and no clock. ``wire.crypto`` verifies the signatures.
 """
 
 from __future__ import annotations
@@ -22,22 +22,23 @@ from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.messages import Ballot, SignedTip, StreamRun, StreamTip
 
 PENDING_SLOTS_MAX: Final = 8192
-"""Most slots that wait for a proof; the oldest runs go first."""
+"""Maximum number of slots that wait for a proof; the oldest runs are dropped first."""
 PENDING_BYTES_MAX: Final = 8 << 20
-"""The same in bytes of values."""
+"""Maximum bytes of values that wait for a proof."""
 ANCHORS_MAX: Final = 8192
-"""Most proven chains that are remembered; the oldest go first."""
+"""Maximum number of proven chain values kept; the oldest are dropped first."""
 TIPS_MAX: Final = 8192
-"""Most verified tips that are remembered, to be compared with later ones and shown to others."""
+"""Maximum number of verified tips kept, to compare with later ones and to serve to others."""
 
 Verify = Callable[[int, Ballot, int, bytes, bytes], bool]
-"""Did (voter) sign (ballot, slot, chain) with (signature)?"""
+"""A callback that checks a tip's signature, given voter, ballot, slot, chain and signature."""
 
 
 class ContradictionError(Exception):
-    """What voters signed cannot all be, or not beside what is held: ``slot`` would have both
-    ``chains``, the one held first. ``tips`` are the evidence: they are at that slot, or the chain
-    to them leads through it. What is applied may be wrong; nothing more can be believed."""
+    """Voters' signatures contradict each other or the listener's data: ``slot`` would have both
+    ``chains``, of which the first is the one held here. ``tips`` are the evidence: they are at that
+    slot, or their chain passes through it. The applied state may be wrong, and no further input can
+    be trusted."""
 
     def __init__(self, slot: int, chains: tuple[bytes, bytes], tips: tuple[SignedTip, ...]) -> None:
         signed = ", ".join(f"voter {tip.voter} for slot {tip.slot}" for tip in tips)
@@ -54,7 +55,7 @@ class ContradictionError(Exception):
 
 
 def tip_of(message: StreamRun | StreamTip) -> SignedTip:
-    """The tip that ``message`` tells, under the address mark if it is signed under one."""
+    """The tip in ``message``, with the address mark if it was signed under one."""
     if isinstance(message, StreamTip) and message.digest.mark:
         return SignedTip(
             message.tip_slot,
@@ -80,27 +81,27 @@ class _Unproven:
 
 
 class Proof:
-    """The state of one follower's belief. ``verify`` checks a signature, which is dear; ``count``
-    counts what happens by name."""
+    """Tracks what is proven for one follower. ``verify`` checks a signature, which is expensive;
+    ``count`` increments a named counter."""
 
     def __init__(self, verify: Verify, count: Callable[[str], None]) -> None:
         self._verify = verify
         self._count = count
         self._anchors: dict[int, bytes] = {}
-        """Slot -> the chain there, proven."""
+        """Slot -> the proven chain there."""
         self._tips: dict[int, SignedTip] = {}
         self.newest: SignedTip | None = None
         """The highest tip that was verified."""
         self._waiting: dict[tuple[int, bytes, bytes], _Unproven] = {}
         self._covering: dict[int, dict[tuple[int, bytes, bytes], None]] = {}
-        """Slot -> the runs that wait and have it."""
+        """Slot -> the waiting runs that contain it."""
         self._slots = self._bytes = 0
         self._done = 0
 
     def done(self, slot: int) -> None:
-        """Everything up to ``slot`` was delivered: nothing of it needs a proof any more."""
+        """Record that everything up to ``slot`` was delivered and needs no proof any more."""
         news, self._done = range(self._done + 1, slot + 1), slot
-        # Called often, and what waits may all be forged: never look through all of that.
+        # This is called often, and all waiting runs may be forged: never scan all of them.
         covering = self._covering
         slots = news if len(news) < len(covering) else [each for each in covering if each in news]
         for last in slots:
@@ -108,12 +109,13 @@ class Proof:
                 self._drop(key)
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """All up to ``slot``, where the chain is ``chain``, is held already: from a store or a
-        snapshot. What voters sign must agree with it."""
+        """Record that the follower already has everything up to ``slot``, from a store or a
+        snapshot. Voters' signatures must agree with ``chain``, the chain there."""
         self._anchor(slot, chain)
 
     def delivered(self, run: FixedRun) -> None:
-        """``run`` was delivered: proven, so its chains are what every later tip must agree with."""
+        """Record that ``run`` was delivered. It is proven, so every later tip must agree with its
+        chains."""
         for slot, chain in enumerate(run.chains, run.first):
             self._anchor(slot, chain)
 
@@ -137,8 +139,8 @@ class Proof:
         return True
 
     def compare(self, slot: int, chain: bytes, tip: SignedTip) -> None:
-        """Verified ``tip`` says, of itself or through the chain to it, that ``slot`` has ``chain``.
-        Raises :class:`ContradictionError` if something else is proven there."""
+        """Check the claim that ``slot`` has ``chain``, which the verified ``tip`` makes directly or
+        through its chain. Raises :class:`ContradictionError` if another chain is proven there."""
         held = self._anchors.get(slot)
         if held is None or held == chain:
             return
@@ -156,13 +158,14 @@ class Proof:
         return self._tips[slot] if slot is not None else None
 
     def waits(self, run: StreamRun) -> bool:
-        """Whether the last slot of ``run`` waits for a proof: then the tip told with it is worth a
-        look, though what waits be a part of it only, or the same told under another tip."""
+        """Whether the last slot of ``run`` waits for a proof. If so, the run's tip is worth
+        verifying, even if only a part of the run waits, or the same run with another tip."""
         return run.first + len(run.values) - 1 in self._covering
 
     def alone(self, sender: int, run: StreamRun) -> list[tuple[int, StreamRun]] | None:
-        """As :meth:`proven` for one run that ends at its own tip, not verified yet, while nothing
-        else waits: all that a follower hears who misses nothing. None: it is no such run."""
+        """The fast path of :meth:`proven`, for a follower that misses nothing: one run that ends at
+        its own, still unverified tip, while no other run waits. Returns None if that is not the
+        case."""
         last = run.first + len(run.values) - 1
         if self._waiting or run.tip_slot != last or last <= self._done:
             return None
@@ -180,8 +183,9 @@ class Proof:
     def proven(
         self, heard: list[tuple[int, StreamRun]], tips: list[tuple[int, bytes]]
     ) -> list[tuple[int, StreamRun]]:
-        """What can be believed now, by slot: of ``heard`` and of what waited, given that ``tips``
-        (slot, chain) were verified. The tip told in each is proven too."""
+        """Return the runs that are proven now, in slot order, out of ``heard`` and the waiting
+        ones. ``tips`` (slot, chain) must be verified. The tip in each returned run is proven
+        too."""
         out: list[tuple[int, StreamRun]] = []
         for sender, run in heard:
             self._wait(sender, run)
@@ -195,14 +199,14 @@ class Proof:
             if chain is None:
                 continue
             for key in list(self._covering.get(slot, ())):
-                waiting = self._waiting[key]  # the rest of another takes no more than it left
+                waiting = self._waiting[key]  # re-adding a remainder never evicts this run
                 run = waiting.run
                 place = slot - run.first
                 self._drop(key)
                 if waiting.chains[place] != chain:
                     self._count("dropped_forged")
                     continue
-                out.append((waiting.sender, self._told(waiting, place + 1)))
+                out.append((waiting.sender, self._proven_part(waiting, place + 1)))
                 if place + 1 < len(run.values):
                     rest = replace(
                         run, first=slot + 1, chain_before=chain, values=run.values[place + 1 :]
@@ -213,10 +217,10 @@ class Proof:
         out.sort(key=lambda each: each[1].first)
         return out
 
-    def _told(self, waiting: _Unproven, count: int) -> StreamRun:
-        """The first ``count`` slots of a run that waited. If its tip is not one that was verified,
-        the last of these slots is told as the tip: that much is proven, and a newer tip would have
-        what follows in the same batch taken for lost."""
+    def _proven_part(self, waiting: _Unproven, count: int) -> StreamRun:
+        """The first ``count`` slots of a waiting run. If its tip is not verified, the last of these
+        slots becomes the tip. That much is proven, and a newer tip would make later runs of the
+        same batch look lost."""
         run = waiting.run
         known = self._tips.get(run.tip_slot)
         if count == len(run.values) and known is not None and known.chain == run.tip_chain:
@@ -231,7 +235,7 @@ class Proof:
         )
 
     def _anchor(self, slot: int, chain: bytes) -> bool:
-        """Remember that the chain at ``slot`` is ``chain``; whether that is news."""
+        """Record that the chain at ``slot`` is ``chain``. Returns whether that is new."""
         held = self._anchors.get(slot)
         if held is not None:
             if held != chain:  # both are proven

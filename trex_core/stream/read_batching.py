@@ -1,11 +1,11 @@
-"""Whether a socket that became readable is likely to hold one datagram: this module alone decides.
+"""Read batching: how many datagrams to read from a socket that has become readable.
 
-After a silence the first datagram is mostly the only one, and to ask for a second in vain costs a
-core that slept half of what opening the first one does.  If there is another, a level-triggered
-poll says so at once.  But a gap between two reads is no silence by itself: a loop that is busy for
-longer reads as rarely, and would fall behind if it took but one datagram each time.
+After a silence there is usually only one datagram. On a core that has slept, a failed second read
+costs half as much as decrypting the first datagram. If there is another, a level-triggered poll
+reports it at once. But a long time between two reads does not prove a silence: a busy loop reads
+just as rarely, and would fall behind if it read only one datagram each time.
 
-No I/O and no clock: the caller reads the socket, and says what time it is.
+No I/O and no clock: the caller reads the socket and passes the time.
 """
 
 from __future__ import annotations
@@ -13,36 +13,36 @@ from __future__ import annotations
 from typing import Final
 
 ALONE_S: Final = 0.001
-"""Reads that follow each other faster are of one burst."""
+"""Reads less than this many seconds apart belong to one burst."""
 ALONE_MAX: Final = 4
-"""So often in a row one datagram is read alone; then it is asked whether there is another, and as
-long as there are, nothing is read alone."""
+"""Maximum number of single reads in a row. The next read checks for more datagrams, and single
+reads stay off for as long as it finds more."""
 
 
 class ReadBatching:
-    """What is known of one socket, on which reads less than ``alone_s`` apart are of one burst."""
+    """The read history of one socket. Reads less than ``alone_s`` apart belong to one burst."""
 
-    __slots__ = ("_alone_left", "_alone_s", "_read_s", "_room")
+    __slots__ = ("_alone_left", "_alone_s", "_limit", "_read_s")
 
     def __init__(self, alone_s: float = ALONE_S) -> None:
         self._alone_s = alone_s
         self._read_s = 0.0
         self._alone_left = ALONE_MAX
-        self._room = 0
+        self._limit = 0
 
-    def room(self, now_s: float, most: int) -> int:
-        """The socket is readable: how many datagrams to read now, ``most`` or one. It is to be read
-        until it is empty or so many were taken, and :meth:`taken` to be told."""
+    def limit(self, now_s: float, most: int) -> int:
+        """How many datagrams to read from the readable socket now: ``most`` or one. Read until the
+        socket is empty or this limit is reached, then call :meth:`taken`."""
         silent = now_s - self._read_s >= self._alone_s
         self._read_s = now_s
         if silent and self._alone_left:
             self._alone_left -= 1
-            self._room = 0
+            self._limit = 0
             return 1
-        self._room = most
+        self._limit = most
         return most
 
     def taken(self, datagrams: int) -> None:
-        """So many were read. One that was read alone says nothing of others."""
-        if self._room:
-            self._alone_left = ALONE_MAX if datagrams <= 1 and datagrams < self._room else 0
+        """Record how many datagrams were read. A single read shows nothing about further ones."""
+        if self._limit:
+            self._alone_left = ALONE_MAX if datagrams <= 1 and datagrams < self._limit else 0

@@ -1,11 +1,12 @@
-"""The newest fixed slots, kept in memory to answer repair requests at a limited rate.
+"""The repair cache: the newest fixed slots, kept in memory to answer repair requests at a limited
+rate.
 
-Voters have a shelf, and listeners that help others.  Its slots are in order and without a hole.
-Bytes and slots are limited; the oldest are dropped first.  A repair request costs a note of its
-range.  The repairs leave under a cap of bytes per second (a token bucket).  Everybody hears a
-repair, so a slot is not sent again within REPAIR_LINGER_S.  At most REPAIR_RANGES_MAX ranges wait.
+Voters and relaying listeners each have one. Its slots are consecutive. Bytes and slots are limited,
+and the oldest are dropped first. A repair request only queues its range; at most REPAIR_RANGES_MAX
+ranges are queued. A token bucket limits the bytes per second of repairs. All listeners receive a
+repair, so a slot is not resent within REPAIR_LINGER_S.
 
-No sockets and no clock: every call is given the time.
+No sockets and no clock: callers pass the time.
 """
 
 from __future__ import annotations
@@ -22,25 +23,25 @@ from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX
 from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
 
 REPAIR_LINGER_S: Final = 0.010
-"""A slot is not told again within this time."""
+"""Seconds within which a slot is not resent."""
 REPAIR_RANGES_MAX: Final = 64
-"""Most ranges that wait to be repaired; further requests are dropped and counted."""
+"""Maximum number of queued ranges; further requests are dropped and counted."""
 REPAIR_SLOTS_MAX: Final = 1024
-"""Most slots of one request that are looked at; the asker will ask again for the rest."""
+"""Maximum number of slots repaired per request; the listener requests the rest again."""
 REPAIR_DATAGRAMS_PER_TURN: Final = 8
-"""Most repairs told in one turn of the loop."""
+"""Maximum number of repair datagrams sent per turn of the loop."""
 _DROPPED_MAX: Final = 256
-"""After so many dropped slots the lists are shortened."""
+"""Number of dropped slots after which the lists are compacted."""
 RUN_OVERHEAD_BYTES: Final = 232
-"""More than an encoded StreamRun needs beside its values."""
+"""An upper bound on the size of an encoded StreamRun without its values."""
 VALUE_OVERHEAD_BYTES: Final = 5
 RUN_VALUES_BYTES_MAX: Final = DATAGRAM_BODY_BYTES_MAX - RUN_OVERHEAD_BYTES
-"""Most bytes of values, each with its length, in one datagram."""
+"""Maximum bytes of values in one datagram, including their length prefixes."""
 
 
 class Piece(msgspec.Struct, frozen=True, gc=False):
-    """Slots from ``first`` and the chain before it. No ``values``: that slot's value is too large
-    for a datagram."""
+    """Consecutive slots from ``first``, and the chain before them. ``values`` is empty if the value
+    of ``first`` is too large for a datagram."""
 
     first: int
     chain_before: bytes
@@ -48,17 +49,17 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def after(self) -> int:
-        """The first slot that is not in it, nor too large to be."""
+        """The slot after this piece, or after the slot that is too large."""
         return self.first + max(1, len(self.values))
 
 
-Tell: TypeAlias = Callable[[Piece], int]
-"""Says a piece again; returns how many bytes left for that."""
+Resend: TypeAlias = Callable[[Piece], int]
+"""A callback that resends a piece and returns the number of bytes sent."""
 
 
 class RepairCache:
-    """At most ``slots_max`` slots and ``bytes_max`` bytes of values. ``repair_bytes_per_s`` caps
-    repairs, ``count`` counts by name what happens to requests."""
+    """A cache of at most ``slots_max`` slots and ``bytes_max`` bytes of values.
+    ``repair_bytes_per_s`` limits repairs; ``count`` counts the outcomes of requests by name."""
 
     def __init__(
         self,
@@ -97,7 +98,7 @@ class RepairCache:
         self.first, self.last, self.chain = last + 1, last, chain
 
     def add(self, run: FixedRun) -> None:
-        """Take a newly fixed run. Requires that it follows ``last``."""
+        """Append a newly fixed run. It must follow ``last``."""
         values = self._values
         values += run.values
         self._chains += (run.chain_before, *run.chains[:-1])
@@ -140,8 +141,9 @@ class RepairCache:
         return Piece(first, self._chains[start], tuple(self._values[start:end]))
 
     def last_within(self, first: int, slots_max: int, bytes_max: int) -> int:
-        """The last slot such that from ``first`` to it are at most ``slots_max`` slots and beyond
-        the first at most ``bytes_max`` bytes. Requires that ``first`` is held."""
+        """The last slot of the longest run from ``first`` with at most ``slots_max`` slots and
+        ``bytes_max`` bytes; the first slot is included whatever its size. ``first`` must be
+        held."""
         size = len(self._values[first - self._base])
         slot = first
         while slot < self.last and slot - first + 1 < slots_max:
@@ -155,11 +157,11 @@ class RepairCache:
 
     @property
     def waiting(self) -> bool:
-        """Is there a repair that :meth:`repair` has not told yet?"""
+        """Whether there are requests that :meth:`repair` has not served yet."""
         return bool(self._ranges)
 
     def request(self, first: int, last: int) -> None:
-        """Note a request for slots ``first`` to ``last``; :meth:`repair` serves it."""
+        """Queue a request for slots ``first`` to ``last``; :meth:`repair` serves it."""
         first = max(first, self.first)
         last = min(last, first + REPAIR_SLOTS_MAX - 1, self.last)
         if first > last:
@@ -172,8 +174,8 @@ class RepairCache:
             self._count("repair.taken")
             self._ranges.append((first, last))
 
-    def repair(self, now_s: float, tell: Tell) -> None:
-        """Have ``tell`` say again what was asked for, as far as the cap allows."""
+    def repair(self, now_s: float, send: Resend) -> None:
+        """Resend the requested slots through ``send``, as far as the rate limit allows."""
         if not self._ranges:
             return
         self._tokens = min(
@@ -194,7 +196,7 @@ class RepairCache:
             for slot in range(first, piece.after):
                 self._repaired_s[slot - self._base] = now_s
             self._ranges[0] = (piece.after, last)
-            size = tell(piece)
+            size = send(piece)
             if size:
                 self._tokens -= size
                 self._count("repair.sent")

@@ -1,14 +1,14 @@
-"""Who listens, as reports tell it, and when the next report is due: this module alone says both.
+"""The roster of listeners, built from their reports, and the schedule of these reports.
 
-Listeners multicast a :class:`ListenerReport` now and then, to everybody.  As in RTCP (RFC 3550
-§6.2-6.3) the time between two of one listener grows with the number of listeners it has heard, so
-that all of them together send about REPORTS_PER_S_MAX a second, however many they are; and a
-listener whose report is due looks again at how many it knows *then* and waits on if that became
-more ("timer reconsideration"), so that hundreds that start at once do not flood.  Beyond RTCP:
-where some are new, more are to be expected, so a newcomer counts for several while it is new.
+Listeners periodically multicast a :class:`ListenerReport` to all nodes. As in RTCP (RFC 3550
+§6.2-6.3), a listener's interval grows with the number of listeners it knows, so that together they
+send about REPORTS_PER_S_MAX reports a second, however many they are. When its report is due, a
+listener counts again and waits longer if the number has grown ("timer reconsideration"). So
+hundreds that start at once cause no flood. Beyond RTCP, a newcomer counts as several listeners
+while it is new, because more are likely to follow.
 
-Pure: the time (any clock in milliseconds that does not go back) and the draws are given.  Bounded
-whatever is heard; what a report costs does not depend on how many are known.
+Pure: callers pass the time (any monotonic clock, in milliseconds) and the random numbers. Memory is
+bounded for any input, and the cost of a report does not depend on the number of listeners.
 """
 
 from __future__ import annotations
@@ -25,39 +25,42 @@ from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerDigest, Listener
 REPORT_MS_MIN: Final = 2_000
 """Mean time between two reports of a listener when they are few, in milliseconds."""
 REPORTS_PER_S_MAX: Final = 50
-"""Reports a second of all listeners together: the mean stays below it (it is about 0.8 of it),
-in any one second there may be half as many more, or twice as many when thousands start at once."""
+"""Reports per second of all listeners together. The mean is about 0.8 of it. A single second may
+have 1.5 times as many, or twice as many when thousands start at once."""
 LISTENERS_MAX: Final = 4096
-"""Most listeners remembered. One more takes the place of the one unheard for longest if that is
-silent, and is ignored otherwise: who floods the group with names cannot drive out who is known."""
+"""Maximum number of listeners in the roster. A further one replaces the one with the oldest report
+if that one is silent, and is ignored otherwise. So a flood of names cannot evict known
+listeners."""
 SILENT_INTERVALS: Final = 3
-"""A listener unheard for so many of its mean intervals is silent: two reports in a row were lost,
-or it died."""
+"""A listener counts as silent after this many mean intervals without a report: two reports in a row
+were lost, or it died."""
 FORGET_INTERVALS: Final = 10
-"""Unheard for so many of its mean intervals, and FORGET_MS_MIN, it is forgotten."""
+"""A listener is forgotten after this many mean intervals without a report, but not before
+FORGET_MS_MIN."""
 FORGET_MS_MIN: Final = 60_000
 BEHIND_MS: Final = 3_000
-"""A listener that says it was not at its tip for so long counts as behind, in milliseconds."""
+"""A listener counts as behind if it reports that it has not been at its tip for this many
+milliseconds."""
 NAME_BYTES_MAX: Final = 128
 """Longest name of a listener, in bytes."""
 VERSION_BYTES_MAX: Final = 64
-"""Longest version a report may tell, in bytes."""
+"""Longest version in a report, in bytes."""
 HELPS_CHARS_MAX: Final = 47
 """Longest ``address:port`` of a report."""
 DIGEST_BYTES: Final = 24
-"""More than an encoded ListenerDigest needs beside its rows."""
+"""An upper bound on the size of an encoded ListenerDigest without its rows."""
 
 _NEW_MS: Final = 2_000
-"""For so long after its first report a listener is new."""
+"""Milliseconds after its first report during which a listener counts as new."""
 _NEW_COUNTS: Final = 5
-"""One that is new counts as so many in :meth:`Roster.expected`."""
+"""A new listener counts as this many in :meth:`Roster.expected`."""
 _SURVEY_MS: Final = 1_000
-"""The whole roster is looked through at most this often."""
+"""Minimum milliseconds between two scans of the whole roster."""
 _NUMBER_MAX: Final = (1 << 63) - 1
 _ROW_BYTES: Final = 10
-"""More than an encoded ListenerSeen needs beside its report."""
+"""An upper bound on the size of an encoded ListenerSeen without its report."""
 _ROWS_TRIED: Final = 32
-"""Most rows looked at for one digest."""
+"""Maximum number of rows examined for one digest."""
 
 
 def mean_interval_ms(known: int) -> int:
@@ -72,7 +75,7 @@ def report_interval_ms(known: int, draw: float) -> int:
 
 
 def sane(report: ListenerReport) -> bool:
-    """Could a listener have sent this? Whoever hears reports drops all others."""
+    """Whether ``report`` is valid. Receivers must drop all other reports."""
     return (
         0 < len(report.name.encode(errors="replace")) <= NAME_BYTES_MAX
         and len(report.version.encode(errors="replace")) <= VERSION_BYTES_MAX
@@ -84,13 +87,14 @@ def sane(report: ListenerReport) -> bool:
 
 
 def helper_address(text: str) -> tuple[str, int] | None:
-    """(address, port) where a listener says that it helps; None if it is none."""
+    """Parse the catch-up address in a report into address and port; None if it is invalid."""
     place = split_port(text) if len(text) <= HELPS_CHARS_MAX else None
     return place if place is not None and is_address(place[0]) else None
 
 
 def outgoing(report: ListenerReport) -> ListenerReport:
-    """``report`` as it is sent: older versions drop one that has an IPv6 address as ``helps``."""
+    """Convert ``report`` for sending. Older versions drop a report with an IPv6 address in
+    ``helps``."""
     if not report.helps.startswith("["):
         return report
     return replace(report, helps="", helps_ipv6=report.helps)
@@ -124,31 +128,33 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
 
 
 class Reporter:
-    """When one listener reports. Ask :meth:`due` at ``next_ms``, or whenever convenient."""
+    """The report schedule of one listener. Call :meth:`due` at ``next_ms``, or at any other
+    time."""
 
     def __init__(self, now_ms: int) -> None:
         self._last_ms = now_ms
         self._promised_ms: int | None = None
         self.next_ms = now_ms + report_interval_ms(1, 0.0)
-        """Nothing is due before."""
+        """No report is due before this time."""
 
     def soon(self, now_ms: int, known: int, draw: float) -> None:
-        """Somebody waits to hear that this listener has applied a slot. All that are ``known``
-        report within the time that REPORTS_PER_S_MAX leaves them; ``draw`` is uniform in 0..1."""
+        """Schedule an early report, because a client waits until this listener has applied a slot.
+        The ``known`` listeners spread these reports to stay within REPORTS_PER_S_MAX. ``draw`` is
+        uniform in 0..1."""
         if self._promised_ms is None:
             self._promised_ms = now_ms + int(draw * known * 1000 / REPORTS_PER_S_MAX)
             self.next_ms = min(self.next_ms, self._promised_ms)
 
     def due(self, now_ms: int, known: int, draw: float) -> bool:
-        """Whether to report now; true counts as reported. ``known`` is how many listeners are to
-        be expected (:meth:`Roster.expected`), this one included; ``draw`` is fresh, uniform in
-        0..1. A last report, on leaving, needs no permission."""
+        """Whether to report now; if so, the report counts as sent. ``known`` is the expected number
+        of listeners (:meth:`Roster.expected`), including this one. ``draw`` is a new random number,
+        uniform in 0..1. The final report on leaving may be sent without this check."""
         if now_ms < self.next_ms:
             return False
         promised_ms = self._promised_ms
         if promised_ms is None or promised_ms > now_ms:
             due_ms = self._last_ms + report_interval_ms(known, draw)
-            if due_ms > now_ms:  # more are known than when it was set, or only the shortest is over
+            if due_ms > now_ms:  # the roster has grown, or only the shortest interval is over
                 self.next_ms = due_ms if promised_ms is None else min(due_ms, promised_ms)
                 return False
         self._last_ms = now_ms
@@ -158,9 +164,9 @@ class Reporter:
 
 
 class _KnownListener:
-    """A listener that is known. ``interval_ms`` is its mean interval as of its newest report: it is
-    not silent sooner because there are fewer since, nor (``mean_ms``, as of now) because there are
-    more and it waits its turn."""
+    """A roster entry. ``interval_ms`` is the mean interval at the time of its latest report,
+    ``mean_ms`` the current one. Silence is judged by the longer of the two, so a listener does not
+    turn silent early when the roster shrinks or grows."""
 
     __slots__ = (
         "behind",
@@ -197,21 +203,22 @@ class _KnownListener:
 
 
 class Roster:
-    """The listeners that are heard. Not a member of itself: who reports hears its own report too,
-    or counts itself."""
+    """The listeners whose reports were received. It does not include its owner automatically: a
+    listener must add its own report, or count itself."""
 
     def __init__(self) -> None:
         self._entries: dict[tuple[str, int], _KnownListener] = {}
-        """The one unheard for longest first."""
+        """Ordered by the time of the latest report, oldest first."""
         self._newcomers_ms: deque[int] = deque(maxlen=LISTENERS_MAX // _NEW_COUNTS)
-        """When those were heard that are new."""
+        """The times of the new listeners' first reports."""
         self._turns: deque[_KnownListener] = deque()
-        """Whose row is shown next; some may be gone."""
+        """The order in which entries appear in digests; some may be gone."""
         self._surveyed_ms: int | None = None
         self._counts = ListenerDigest()
 
     def heard(self, report: ListenerReport, now_ms: int) -> bool:
-        """Take a :func:`sane` report. False if it was ignored: there are too many listeners."""
+        """Record a :func:`sane` report. Returns False if it was ignored because the roster is
+        full."""
         report = incoming(report)
         key = (report.name, report.instance)
         entry = self._entries.pop(key, None)
@@ -220,7 +227,7 @@ class Roster:
                 entry.gone = True
             return True
         if entry is None:
-            if len(self._entries) >= LISTENERS_MAX and not self._make_room(now_ms):
+            if len(self._entries) >= LISTENERS_MAX and not self._evict_silent(now_ms):
                 return False
             entry = _KnownListener()
             self._newcomers_ms.append(now_ms)
@@ -231,7 +238,7 @@ class Roster:
         entry.take(report, now_ms, self._mean_ms(now_ms))
         return True
 
-    def _make_room(self, now_ms: int) -> bool:
+    def _evict_silent(self, now_ms: int) -> bool:
         key, oldest = next(iter(self._entries.items()))
         if not oldest.silent(now_ms, self._mean_ms(now_ms)):
             return False
@@ -245,8 +252,8 @@ class Roster:
         return len(self._entries)
 
     def expected(self, now_ms: int) -> int:
-        """How many listeners a report must reckon with: those known, and those that are still to
-        be heard where newcomers are heard now. At most LISTENERS_MAX."""
+        """The number of listeners to assume when scheduling a report: the known ones, plus those
+        expected to follow the current newcomers. At most LISTENERS_MAX."""
         self._survey(now_ms)
         return self._expected(now_ms)
 
@@ -261,23 +268,24 @@ class Roster:
         return mean_interval_ms(self._expected(now_ms))
 
     def heard_all_ms(self, now_ms: int) -> int:
-        """Who has listened for so many milliseconds has surely heard every listener that lives."""
+        """The milliseconds of listening after which every live listener has surely been heard
+        from."""
         self._survey(now_ms)
         return SILENT_INTERVALS * self._mean_ms(now_ms)
 
     def entries(self, now_ms: int) -> tuple[ListenerSeen, ...]:
-        """All of them, the one unheard for longest first."""
+        """All listeners, the one with the oldest report first."""
         self._survey(now_ms)
         return tuple(entry.seen(now_ms) for entry in self._entries.values())
 
     def applied(self) -> dict[str, int]:
-        """The slot up to which each listener was when it was heard last, by name. Of two with one
-        name it is the one that was heard later."""
+        """The applied slot in each listener's latest report, by name. If two share a name, the
+        later report wins."""
         return {name: entry.report.applied for (name, _), entry in self._entries.items()}
 
     def digest(self, now_ms: int, bytes_max: int) -> ListenerDigest:
-        """The counts, at most a second old, and as many of the next rows as fit ``bytes_max``
-        encoded bytes in all: successive digests show every listener."""
+        """A digest with the counts (at most a second old) and as many of the next rows as fit into
+        ``bytes_max`` encoded bytes in total. Successive digests cover every listener."""
         self._survey(now_ms)
         counts = self._counts
         left = bytes_max - DIGEST_BYTES
@@ -290,7 +298,7 @@ class Roster:
                     left -= entry.row_bytes
                     rows.append(entry.seen(now_ms))
                 elif rows:
-                    break  # it is the first of the next digest, which may have more room
+                    break  # it comes first in the next digest, which may have more space
                 turns.append(entry)
             turns.popleft()
         return ListenerDigest(
@@ -298,7 +306,7 @@ class Roster:
         )
 
     def _survey(self, now_ms: int) -> None:
-        """Forget who is to be forgotten and count the others, if that was not done lately."""
+        """Forget expired listeners and count the others, unless that was done recently."""
         if self._surveyed_ms is not None and now_ms - self._surveyed_ms < _SURVEY_MS:
             return
         self._surveyed_ms = now_ms

@@ -1,19 +1,20 @@
-"""The archive process of a voter: it answers catch-up, so that no follower slows the voting loop.
+"""The archive process of a voter. It serves catch-up, so that followers never slow the voting loop.
 
-It only *reads* the voter's journal and snapshot files, and serves over TCP (channel CATCHUP) the
-slots that they say are fixed: at each request it looks for what the voter has written since. Every
-request is answered: with entries, with a snapshot offer, with a chunk of a snapshot, or with "ask
-another". Who asks to follow is carried the stream from then on (``stream_relay``).
+It only *reads* the voter's journal and snapshot files, and serves the slots that are fixed in them
+over TCP (channel CATCHUP). On each request it checks what the voter has written since the last one.
+Every request gets an answer: entries, a snapshot offer, a snapshot chunk, or "ask another". A node
+that sends Follow receives the stream from then on (``stream_relay``).
 
-How a slot is found is in ``storage.reader``. Its cursor is kept with the connection, so that the
-next chunk goes on where the last one ended.
+``storage.reader`` finds slots in the journal. Each connection keeps its cursor, so that the next
+chunk continues where the last one ended.
 
-Limits: CONNECTIONS_MAX connections beside followers, one request and one answer of each in memory,
-CURSORS_MAX cursors, IDLE_S until the next request, WRITE_S for receiving an answer. A connection
-that sends garbage is closed and counted. ``rate_limit`` says how fast listeners are answered.
+Limits: CONNECTIONS_MAX connections besides followers, one request and one answer in memory for
+each, CURSORS_MAX cursors, IDLE_S until the next request, WRITE_S to receive an answer. A connection
+that sends invalid data is closed and counted. ``rate_limit`` limits the rate of answers to
+listeners.
 
-Run as ``python -m trex_paxos.voters.archive --config cluster.toml --id N``. It prints ``ready`` and
-ends when its standard input ends, so it ends with the voter that started it.
+Run as ``python -m trex_paxos.voters.archive --config cluster.toml --id N``. It prints ``ready``,
+and exits when its standard input closes, so it exits with the voter that started it.
 """
 
 from __future__ import annotations
@@ -49,14 +50,14 @@ from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.server import ArchiveServer
 from trex_paxos.voters.config import StartError, VoterPaths, decode_setup, voter_paths
 from trex_paxos.voters.logs import LOG, log
-from trex_paxos.voters.net.archive_channel import decode_told
+from trex_paxos.voters.net.archive_channel import decode_settings
 
 if TYPE_CHECKING:
     from trex_paxos.voters.archive.monitoring import Monitoring
 REFRESH_S: Final = 1.0
 """Seconds between two checks whether the credentials have changed."""
 NICE: Final = 5
-"""How much it steps back when processors are scarce: voters go first."""
+"""Added to the process's niceness, so that voters get the CPU first."""
 
 
 # --- the process ----------------------------------------------------------------------------
@@ -93,7 +94,7 @@ async def _run(
     def take(line: bytes) -> None:
         with suppress(RuntimeError, ConfigError):
             if not line.startswith(VITALS):
-                loop.call_soon_threadsafe(server.take, decode_told(line))
+                loop.call_soon_threadsafe(server.take, decode_settings(line))
             elif monitoring is not None:
                 monitoring.take(line)
 
@@ -113,7 +114,7 @@ async def _run(
         await server.listen(entry.bind_host, entry.archive_port)
         say_ready()
         async with asyncio.TaskGroup() as group:
-            beside = (_take_up(credentials, voter_id), server.carrier.run())
+            beside = (_take_up(credentials, voter_id), server.relay.run())
             tasks = [group.create_task(each) for each in beside]
             os.nice(NICE)
             await over.wait()

@@ -35,30 +35,30 @@ from trex_paxos.voters.storage.reader import BASE_SLOTS, Cursor, DamagedError, F
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 OFFER_S: Final = 3.0
-"""Seconds that a follower waits while a whole snapshot is read for the first time. Then it is sent
-to another archive. Followers wait longer than this for an answer."""
+"""Seconds that a request waits while a snapshot is read for the first time. After that the follower
+is referred to another archive. Followers' own deadline is longer."""
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 18
 """Bytes of one SnapshotChunk."""
 FAR_BEHIND_SLOTS: Final = 64 * SNAPSHOT_SLOTS
-"""A follower that lacks more slots than this is offered a snapshot though the log reaches back:
-replaying would take it minutes."""
+"""A follower that lacks more slots than this is offered a snapshot even if the log has them:
+replaying them would take minutes."""
 PAST_REST: Final = 2.0
-"""After an answer for somebody's history no other such answer begins for so many times as long as
-it took: together they take a third of this process at most."""
+"""The pause after an answer to a history request, as a multiple of the time that answer took.
+History requests thus use at most a third of this process."""
 PAST_WAITING_MAX: Final = 8
-"""Most followers that wait for a part of their history; others are sent to another archive."""
+"""Maximum number of waiting history requests; further ones are referred to another archive."""
 SLICE_ENTRIES: Final = 64
 """Journal entries read before other connections get a turn."""
 LOG_S: Final = 1.0
-"""Dropped connections are logged at most once in this many seconds, with their counts; so is each
-disk error, because followers may repeat a request at once."""
+"""Minimum seconds between two log entries about dropped connections, or about the same disk error.
+Followers may retry a failed request at once."""
 
 assert BASE_SLOTS <= SNAPSHOT_SLOTS < FAR_BEHIND_SLOTS, "bases are finer than snapshots"
 
 
 class Archive:
-    """Answers requests from the files of one voter. What it says of fixed slots and snapshots, it
-    signs as that voter."""
+    """Answers catch-up requests from the files of one voter. It signs fixed slots and snapshot
+    offers with that voter's key."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Archive:
 
     @property
     def identity(self) -> Identity:
-        """Whose journal it is, at its newest boot."""
+        """The identity of the journal's voter, at its latest boot."""
         if self.files.heads:
             return self.files.heads[-1].identity
         return Identity(self.files.cluster_id)
@@ -93,7 +93,7 @@ class Archive:
         return (await self._at_the_end()).tip
 
     async def _at_the_end(self) -> Cursor:
-        """A cursor that has read all that the voter has written by now."""
+        """A cursor that has read everything the voter has written so far."""
         async with self._tip_lock:
             self.files.refresh()
             for _ in range(2):
@@ -124,7 +124,8 @@ class Archive:
     async def answer(
         self, message: CatchupMessage, cursor: Cursor | None
     ) -> tuple[CatchupMessage, Cursor | None]:
-        """The answer to a request; ``cursor`` is that of the connection, and the one to keep."""
+        """Answer a request. Takes the connection's ``cursor``, and also returns the cursor to
+        keep."""
         for _ in range(2):
             try:
                 match message:
@@ -151,7 +152,7 @@ class Archive:
     async def _past(
         self, request: CatchupRequest, cursor: Cursor | None
     ) -> tuple[CatchupMessage, Cursor | None]:
-        """An answer for the history of a follower: one at a time, with rests."""
+        """Answer a history request: one at a time, with pauses in between."""
         if self._past_waiting >= PAST_WAITING_MAX:
             return AskOther(0, "many others fill their history from this archive now"), cursor
         self._past_waiting += 1
@@ -212,7 +213,7 @@ class Archive:
             if reading is None or (reading.done() and reading.exception() is not None):
                 reading = self._offers[slot] = asyncio.create_task(self._examined(slot))
             async with asyncio.timeout(OFFER_S):
-                # Read once, whoever asks meanwhile and however soon they give up.
+                # The snapshot is read once, even if more requests come or all of them time out.
                 offer = await asyncio.shield(reading)
             if offer is not None:
                 return offer
@@ -235,7 +236,7 @@ class Archive:
 
 
 def _examine(path: Path, slot: int) -> SnapshotOffer | None:
-    """Read a whole snapshot; its offer, or None when it is damaged or gone."""
+    """Read and verify a snapshot. Returns its offer, or None if it is damaged or deleted."""
     try:
         data = path.read_bytes()
         snapshot = decode_snapshot(data)
@@ -253,7 +254,7 @@ def _to_the_end() -> bool:
 
 
 async def _read_until(cursor: Cursor, done: Callable[[], bool]) -> None:
-    """Advance until ``done`` or there is nothing more, a slice at a time."""
+    """Advance until ``done`` or the end of the journal, yielding to the loop between slices."""
     while True:
         for _ in range(SLICE_ENTRIES):
             if done() or not cursor.advance():
@@ -262,7 +263,7 @@ async def _read_until(cursor: Cursor, done: Callable[[], bool]) -> None:
 
 
 async def _take(cursor: Cursor, first: int, bytes_max: int) -> Chunk | None:
-    """The chunk that begins with slot ``first``; None when the cursor cannot give it."""
+    """The chunk that starts at slot ``first``; None if the cursor cannot provide it."""
 
     def enough() -> bool:
         cursor.skip_below(first)
@@ -272,7 +273,7 @@ async def _take(cursor: Cursor, first: int, bytes_max: int) -> Chunk | None:
         await _read_until(cursor, enough)
     except (DamagedError, FileNotFoundError):
         if cursor.next_slot != first or not cursor.ready_slots:
-            raise  # else what was read before it is good
+            raise  # otherwise the slots read before the error are valid
     if cursor.next_slot != first:
         return None
     taken = cursor.take(bytes_max)

@@ -1,8 +1,8 @@
-"""Chunks of the log that an archive has read lately.
+"""A cache of the log chunks that an archive has read recently.
 
-Listeners that start together begin with the same snapshot, and then ask for the same chunks. If the
-journal were read for each of them, all would wait beyond their deadline, and ask again. Fixed slots
-never change, so one reading serves them all.
+Listeners that start together load the same snapshot, and then request the same chunks. If the
+journal were read for each of them, all would miss their deadline and retry. Fixed slots never
+change, so one read serves them all.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import Final, TypeAlias
 
 KEPT_S: Final = 30.0
-"""How long a chunk is kept, in seconds."""
+"""Seconds that a chunk stays in the cache."""
 KEPT_BYTES_MAX: Final = 16 << 20
-"""Most bytes of values in all kept chunks."""
+"""Maximum bytes of values in the cache."""
 KEPT_SLOTS_MIN: Final = 32
-"""A shorter chunk is not kept: it is cheap to read, and the next reading may give more."""
+"""A shorter chunk is not cached: it is cheap to read, and the next read may return more."""
 
 Chunk: TypeAlias = tuple[bytes, tuple[bytes, ...], bytes]
 """The chain before its first slot, the values, and the chain at its last slot."""
 
 
 class Chunks:
-    """Reads each chunk once for all who ask for it within KEPT_S."""
+    """The cache. It reads a chunk once for all requests within KEPT_S."""
 
     def __init__(self) -> None:
         self._kept: dict[Hashable, Chunk] = {}
@@ -31,7 +31,8 @@ class Chunks:
         self._reading: dict[Hashable, asyncio.Event] = {}
 
     async def get(self, key: Hashable, read: Callable[[], Awaitable[Chunk | None]]) -> Chunk | None:
-        """The chunk that ``key`` names: a kept one, or what ``read`` returns or raises."""
+        """Return the cached chunk for ``key``, or else call ``read``, whose exceptions
+        propagate."""
         while key in self._reading:
             await self._reading[key].wait()
         if key in self._kept:

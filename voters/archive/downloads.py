@@ -1,7 +1,8 @@
 """Snapshot files that followers are downloading from an archive.
 
-The voter deletes old snapshots without asking. When many followers download at once, that may come
-before any of them is done, and again with each newer snapshot. An open file can still be read.
+The voter deletes old snapshots regardless of downloads. With many downloads at once, that may
+happen before any has finished, and again for each newer snapshot. So the archive keeps the files
+open: an open file stays readable.
 """
 
 from __future__ import annotations
@@ -12,23 +13,23 @@ from pathlib import Path
 from typing import Final
 
 OPEN_MAX: Final = 2
-"""Most files that are kept open: a deleted one still takes its space on the disk."""
+"""Maximum number of files kept open. A deleted file uses disk space until it is closed."""
 OPEN_S: Final = 10.0
-"""A file is closed when nobody has read it for so many seconds."""
+"""Seconds without a read after which a file is closed."""
 
 
 class Downloads:
-    """Reads parts of files, and keeps those open that are being read."""
+    """Reads parts of files, and keeps recently read files open."""
 
     def __init__(self) -> None:
         self._open: dict[Path, tuple[int, asyncio.TimerHandle]] = {}
 
     def read(self, path: Path, offset: int, size_bytes: int) -> bytes:
-        """A part of the file. Raises ``OSError``; ``FileNotFoundError`` if it is gone."""
+        """Read a part of a file. Raises ``OSError``; ``FileNotFoundError`` if it was deleted."""
         try:
             fd = os.open(path, os.O_RDONLY)
         except FileNotFoundError:
-            if not offset or path not in self._open:  # nobody is to begin with a deleted one
+            if not offset or path not in self._open:  # no new download of a deleted file
                 raise
             fd = os.dup(self._open[path][0])
         self._close(path)

@@ -1,4 +1,5 @@
-"""Metrics and health of a voter, served by its archive: so a scrape never holds up a vote."""
+"""A voter's metrics and health endpoints. Its archive serves them, so a scrape never delays a
+vote."""
 
 from __future__ import annotations
 
@@ -20,8 +21,8 @@ from trex_paxos.voters.storage.snapshots import snapshot_name
 
 
 class Monitoring:
-    """Serves at ``site`` what the voter reports. ``credentials`` is the folder of its own;
-    ``revoked`` are the serials of certificates that are no longer good."""
+    """Serves the voter's reported vitals at ``site``. ``credentials`` is the voter's credentials
+    folder; ``revoked`` returns the serials of revoked certificates."""
 
     def __init__(
         self,
@@ -39,8 +40,8 @@ class Monitoring:
         self._monitor = Monitor()
 
     def take(self, line: bytes) -> None:
-        """The voter reports. Any thread may call this."""
-        with suppress(ValueError):  # of a voter that began to run before this version came
+        """Store a line of vitals from the voter. Any thread may call this."""
+        with suppress(ValueError):  # from a still running voter of an older version
             vitals = decode_vitals(line)
             assert isinstance(vitals, VoterVitals)
             with suppress(OSError):
@@ -55,7 +56,7 @@ class Monitoring:
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
-        """Answer until the block ends. Raises :class:`ConfigError`."""
+        """Serve until the block ends. Raises :class:`ConfigError`."""
         site, cluster = self._site, self._cluster
         async with AsyncExitStack() as stack:
             if site.health >= 0:

@@ -1,4 +1,4 @@
-"""The TCP server of an archive: who may connect, and how many at once."""
+"""The TCP server of an archive: access control and connection limits."""
 
 from __future__ import annotations
 
@@ -32,60 +32,62 @@ from trex_paxos.voters.net.frame_server import TlsAcceptor, port_in_time
 from trex_paxos.voters.storage.reader import Cursor
 
 CONNECTIONS_MAX: Final = 128
-"""Most connections for catch-up at a time. One more takes the place of one that asks nothing, or of
-one of the certificate with the most connections; or else it is sent to another archive."""
+"""Maximum number of catch-up connections. A further one evicts a connection that sends no requests,
+or one of the certificate with the most connections. Failing that, it is referred to another
+archive."""
 CURSORS_MAX: Final = 16
-"""Most connections whose place in the journal is kept open; the others seek theirs again."""
+"""Maximum number of connections that keep their journal cursor; the others must seek again."""
 STRANGER_S: Final = 10.0
-"""Seconds within which a new connection must have sent its first request."""
+"""Seconds within which a new connection must send its first request."""
 IDLE_S: Final = 60.0
-"""Seconds within which the next request must have come."""
+"""Seconds within which the next request must arrive."""
 REST_S: Final = 0.5
-"""A connection that has asked nothing for so many seconds makes room for one more."""
+"""Idle seconds after which a connection may be evicted for a new one."""
 WRITE_S: Final = 30.0
-"""Seconds within which a follower must have taken an answer."""
+"""Seconds within which a follower must read an answer."""
 CLOSE_S: Final = 1.0
-"""Seconds that connections are given to end when the archive does."""
+"""Seconds that connections get to finish when the archive stops."""
 FOLLOWERS: Final = ("voter", "listener", "admin")
-"""Whose certificates may ask for what was fixed."""
+"""The roles that may use catch-up."""
 
 
 # --- the server -----------------------------------------------------------------------------
 
 
 class ArchiveServer:
-    """The TCP side: connections, their limits, and what is counted. ``pair`` is the archive's end
-    of its pair with the voter (-1: there is none)."""
+    """Accepts catch-up connections, enforces their limits, and counts failures. ``pair`` is the
+    file descriptor of the archive's end of the channel to the voter, or -1."""
 
     def __init__(
         self, archive: Archive, cluster_id: bytes, credentials: Credentials, pair: int = -1
     ) -> None:
         self.archive = archive
         self.counters: Counter[str] = Counter()
-        self.carrier: Final = StreamRelay(
+        self.relay: Final = StreamRelay(
             voter_of(credentials.grant), cluster_id, credentials, pair, self.count
         )
         self._credentials = credentials
         self._cluster_id = cluster_id
         self._open: dict[asyncio.StreamWriter, bool] = {}
-        """Connections, oldest first, and whether each has asked something."""
+        """Catch-up connections, oldest first, and whether each has sent a request."""
         self._cursors: dict[asyncio.StreamWriter, Cursor] = {}
-        """Of the connections that asked last."""
+        """Cursors of the connections with the most recent requests."""
         self._resting: dict[asyncio.StreamWriter, float] = {}
-        """Connections that have their answer, the longest first, and since when."""
+        """Idle connections and the time of their last answer, longest idle first."""
         self._tasks: set[asyncio.Task[None] | None] = set()
         self._holders: dict[asyncio.StreamWriter, Holder] = {}
         self._revoked: frozenset[str] = frozenset()
-        self._greeter: TlsAcceptor | None = None
+        self._acceptor: TlsAcceptor | None = None
         self._bandwidth = Bandwidth()
         self._closing = asyncio.Event()
         self._logged_at = 0.0
 
     async def listen(self, host: str, port: int) -> None:
-        """Begin to accept. Raises :class:`StartError` when the port stays taken: the archive of a
-        voter that was killed, which had only begun, may bind it once more before it ends."""
+        """Start accepting. Waits briefly for a port in use, because the just started archive of a
+        killed voter may still bind it before it exits. Raises :class:`StartError` if it stays in
+        use."""
         sock = await port_in_time(host, port, "archive_port")
-        self._greeter = TlsAcceptor(
+        self._acceptor = TlsAcceptor(
             "tcp", sock, self._credentials.server, self._protocol, self.count
         )
 
@@ -95,8 +97,8 @@ class ArchiveServer:
 
     async def aclose(self) -> None:
         """Close all connections and stop listening."""
-        if self._greeter is not None:
-            await self._greeter.aclose()
+        if self._acceptor is not None:
+            await self._acceptor.aclose()
         for writer in list(self._holders):  # followers too
             writer.transport.abort()
         self._closing.set()
@@ -106,22 +108,24 @@ class ArchiveServer:
         self.archive.downloads.close()
 
     async def revoked(self) -> frozenset[str]:
-        """The serials of certificates that are no longer good, as the voter last told."""
+        """The serials of revoked certificates, as last sent by the voter."""
         return self._revoked
 
-    def take(self, told: ArchiveSettings) -> None:
-        """The voter tells who is revoked, whose connections are closed, and where others are."""
-        serials = frozenset(told.revoked)
+    def take(self, settings: ArchiveSettings) -> None:
+        """Apply the voter's settings: close connections of revoked certificates, and update the
+        addresses of other archives."""
+        serials = frozenset(settings.revoked)
         self._revoked = serials
-        self.carrier.use(told.archives)
-        self.carrier.revoke(serials)
+        self.relay.use(settings.archives)
+        self.relay.revoke(serials)
         for writer, holder in list(self._holders.items()):
             if holder.serial in serials:
                 self.count("revoked")
                 writer.transport.abort()
 
     def count(self, name: str) -> None:
-        """Count a drop, and log the counts now and then."""
+        """Count a dropped connection or datagram, and log the counters at most once in LOG_S
+        seconds."""
         self.counters[name] += 1
         now = asyncio.get_running_loop().time()
         if now - self._logged_at >= LOG_S:
@@ -146,7 +150,7 @@ class ArchiveServer:
             if not self._admit(writer, holder.serial):
                 self.count("too_many")
                 why = "too many followers use this archive"
-                await self._send(writer, AskOther(0, why, self.carrier.relays()))
+                await self._send(writer, AskOther(0, why, self.relay.relays()))
                 return
             await self._converse(reader, writer, role)
         except ConfigError:
@@ -175,7 +179,7 @@ class ArchiveServer:
 
     def _admit(self, writer: asyncio.StreamWriter, serial: str) -> bool:
         if len(self._open) >= CONNECTIONS_MAX:
-            victim, reason = self._least_missed(serial)
+            victim, reason = self._choose_victim(serial)
             if victim is None:
                 return False
             self.count(reason)
@@ -185,11 +189,12 @@ class ArchiveServer:
         self._open[writer] = False
         return True
 
-    def _least_missed(self, serial: str) -> tuple[asyncio.StreamWriter | None, str]:
-        """Which connection is closed for a new one of certificate ``serial``, and why: the oldest
-        without a request, the one that has rested for longest, or the oldest of the certificate
-        that has the most, if that is more than ``serial`` will have. Listeners share a certificate;
-        so a voter that is behind can connect, however many listeners there are."""
+    def _choose_victim(self, serial: str) -> tuple[asyncio.StreamWriter | None, str]:
+        """Choose the connection to evict for a new one of certificate ``serial``, and the counter
+        name. In this order: the oldest without a request, the one idle for longest, the oldest of
+        the certificate with the most connections if that is more than ``serial`` will have.
+        Listeners share a certificate, so a voter that is behind can connect however many listeners
+        there are."""
         for held, asked in self._open.items():
             if not asked:
                 return held, "stranger"
@@ -218,7 +223,7 @@ class ArchiveServer:
                 self._open[writer] = True
             if isinstance(message, Follow) and (role == "voter" or not message.own):
                 self._open.pop(writer, None)  # followers have places of their own
-                await self.carrier.fanout.serve(reader, writer, message)
+                await self.relay.fanout.serve(reader, writer, message)
                 return
             deadline_s = IDLE_S
             if pace and isinstance(message, CatchupRequest):

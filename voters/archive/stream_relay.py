@@ -1,12 +1,13 @@
-"""The archive as a fan-out: it carries what voters say to followers, and what these say to voters.
+"""The stream relay of an archive: it forwards voters' datagrams to followers, and followers'
+datagrams to voters.
 
-Its own voter hands over what it says (``net.archive_channel``). While somebody follows, this
-archive follows those of all other voters: so a follower hears every voter through one archive, and
-loses nothing when another voter or its archive dies. What followers send goes to this voter and to
-the other archives, each of which hands it to its own.
+The archive's own voter passes it its datagrams (``net.archive_channel``). While it has followers,
+the archive also follows the archives of all other voters. So a follower receives every voter
+through one archive, and loses nothing when another voter or its archive dies. Followers' datagrams
+go to this voter and to the other archives, each of which passes them to its own voter.
 
-Nothing is opened on the way but the reports of listeners: they say who relays, for followers that
-find no room here.
+Only listeners' reports are used on the way. They show which listeners relay, so that a follower
+refused here can be referred to them.
 """
 
 from __future__ import annotations
@@ -30,24 +31,25 @@ from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, waiting
 
 FOLLOWERS_MAX: Final = 64
-"""Most followers of one archive, other archives aside. Each costs this machine some 20 µs of
-processor time for every datagram; listeners that relay carry to the others."""
+"""Maximum number of followers, not counting other archives. Each costs about 20 µs of CPU time per
+datagram. Relaying listeners serve the rest."""
 NAMED_MAX: Final = 4
-"""Most listeners named to one for whom there is no room."""
+"""Maximum number of relaying listeners suggested to a refused follower."""
 UP_PER_S_MAX: Final = 200
-"""Most datagrams of all followers together that the voter gets in a second; each wakes its loop."""
+"""Maximum datagrams per second from all followers to the voter; each one wakes its loop."""
 BURST_MAX: Final = 256
-"""Most datagrams of the voter that are carried at once."""
+"""Maximum number of the voter's datagrams forwarded at once."""
 LINGER_S: Final = 10.0
-"""The other archives are followed for so many seconds after the last follower left."""
+"""Seconds for which other archives are still followed after the last follower has left."""
 AGAIN_S_MIN: Final = 0.1
 AGAIN_S_MAX: Final = 2.0
-"""Pauses between two tries to follow another archive, in seconds."""
+"""Minimum and maximum seconds between two attempts to follow another archive."""
 
 
 class StreamRelay:
-    """Of ``voter``, whose end of the pair is the file descriptor ``inherited`` (-1: there is none,
-    and nobody can follow). ``count`` counts what is lost or refused."""
+    """The stream relay in the archive of ``voter``. ``inherited`` is the file descriptor of the
+    channel to the voter; with -1, all followers are refused. ``count`` counts losses and
+    refusals."""
 
     def __init__(
         self,
@@ -73,11 +75,11 @@ class StreamRelay:
             changed=self._changed,
         )
         self._renewal: asyncio.TimerHandle | None = None
-        """Set while anybody follows."""
+        """The timer for the next renewal; set while there are followers or following archives."""
         self._followed = asyncio.Event()
-        """Set while a follower that is no archive is there."""
+        """Set while there is a follower that is not an archive."""
         self._left_s = -LINGER_S
-        """When the last of them left."""
+        """When the last such follower left."""
         self._archives: Mapping[int, Places] = {}
         self._moved = asyncio.Event()
         self._feeds: dict[int, tuple[FollowerFeed, Holder]] = {}
@@ -88,23 +90,23 @@ class StreamRelay:
         self._opener: StreamOpener | None = None
 
     def use(self, archives: Mapping[int, Places]) -> None:
-        """Where the archives of the other voters are."""
+        """Set the addresses of the other voters' archives."""
         self._archives = archives
         self._moved.set()
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """Do not follow who holds one of these certificates."""
+        """Set the revoked certificates, and stop following archives that hold one."""
         self._revoked = serials
         for feed, holder in self._feeds.values():
             if holder.serial in serials:
                 feed.leave()
 
     async def run(self) -> None:
-        """Carry until cancelled."""
+        """Forward datagrams until cancelled."""
         if self._pair is None:
             return
         self._pair.setblocking(False)
-        self._loop.add_reader(self._pair, self._carry_own)
+        self._loop.add_reader(self._pair, self._forward_own)
         running: dict[tuple[int, Places], asyncio.Task[None]] = {}
         try:
             async with asyncio.TaskGroup() as group:
@@ -122,14 +124,14 @@ class StreamRelay:
 
     # --- down -------------------------------------------------------------------------------
 
-    def _carry_own(self) -> None:
-        """Carry what the voter says."""
+    def _forward_own(self) -> None:
+        """Forward the datagrams of this archive's voter."""
         assert self._pair is not None
         self.fanout.carry(list(waiting(self._pair, BURST_MAX)), own=True)
 
     async def _follow(self, voter: int, places: Places) -> None:
-        """Carry what ``voter`` says, while somebody is there to hear it."""
-        pause_s, said = AGAIN_S_MIN, ""
+        """Forward the datagrams of ``voter`` while this archive has followers."""
+        pause_s, logged = AGAIN_S_MIN, ""
         while True:
             await self._followed.wait()
             try:
@@ -138,19 +140,19 @@ class StreamRelay:
                 try:
                     while self._followed.is_set() or self._loop.time() < self._left_s + LINGER_S:
                         self.fanout.carry(await feed.receive(), own=False)
-                        pause_s, said = AGAIN_S_MIN, ""
+                        pause_s, logged = AGAIN_S_MIN, ""
                 finally:
                     del self._feeds[voter]
                     feed.leave()
             except ConnectionError as error:
-                if said != str(error):
-                    said = str(error)
+                if logged != str(error):
+                    logged = str(error)
                     log(
                         logging.WARNING,
                         "archive.stream.interrupted",
                         voter=self._voter,
                         peer=voter,
-                        why=said,
+                        why=logged,
                     )
                 await asyncio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads tries
                 pause_s = min(AGAIN_S_MAX, 2 * pause_s)
@@ -180,7 +182,7 @@ class StreamRelay:
     # --- up ---------------------------------------------------------------------------------
 
     def _changed(self) -> None:
-        """A follower came or left."""
+        """Called when a follower has joined or left."""
         if self.fanout.followers:
             self._followed.set()
         elif self._followed.is_set():
@@ -190,15 +192,15 @@ class StreamRelay:
             self._renew()
 
     def _renew(self) -> None:
-        """Tell the voter, now and again, that somebody follows, as long as that is so."""
+        """Send RENEWAL to the voter now, and periodically for as long as there are followers."""
         self._renewal = None
         if self.fanout.followers or self.fanout.archives:
-            self._hand_up(RENEWAL)
+            self._send_to_voter(RENEWAL)
             self._renewal = self._loop.call_later(RENEWED_S, self._renew)
 
     def _take_up(self, datagrams: Sequence[bytes], archive: bool) -> None:
-        """Hand to the voter what a follower sends, and pass it on to other archives, unless it
-        comes from one of them."""
+        """Pass a follower's datagrams to the voter and, unless the follower is an ``archive``, to
+        the other archives."""
         taken = datagrams[: self._up.take(len(datagrams), self._loop.time())]
         if len(taken) < len(datagrams):
             self._count("up.too_many")
@@ -206,10 +208,10 @@ class StreamRelay:
             for feed, _ in self._feeds.values():
                 feed.send(taken)
         for datagram in taken:
-            self._hand_up(datagram)
-            self._note(datagram)
+            self._send_to_voter(datagram)
+            self._record_report(datagram)
 
-    def _hand_up(self, data: bytes) -> None:
+    def _send_to_voter(self, data: bytes) -> None:
         assert self._pair is not None
         try:
             self._pair.send(data)
@@ -218,8 +220,8 @@ class StreamRelay:
         except OSError:
             pass  # the voter has ended, and so will this process
 
-    def _note(self, datagram: bytes) -> None:
-        """Remember who reports."""
+    def _record_report(self, datagram: bytes) -> None:
+        """If the datagram is a listener's report, add it to the roster."""
         keys = self._credentials.keys.stream
         if keys is not None and keys is not self._keys:
             self._keys = keys
@@ -236,7 +238,7 @@ class StreamRelay:
         return int(self._loop.time() * 1000)
 
     def relays(self) -> tuple[str, ...]:
-        """Some listeners that can carry the stream to others."""
+        """Addresses of some listeners that can relay the stream."""
         age_ms_max = self._roster.heard_all_ms(self._now_ms)
         able = [
             each.report.helps

@@ -1,1 +1,1 @@
-"""The sockets of a voter: to peers, to clients, to archives."""
+"""A voter's sockets: to peers, clients and archives."""

@@ -1,9 +1,9 @@
-"""Who votes, as the shell of a voter sees it: which disks are heard, and where each is reached.
+"""The address book of a voter: which disks of other voters it accepts, and their addresses.
 
-Who votes stands in the log (``trex_core.eras``); until the first slot is fixed it is every voter of
-one's own cluster file.  An address is a hint only: the certificate at the other end says who is
-there.  So several may be known of one voter, and are tried in this order (E10): what it said of
-itself over TLS, what the log says, what it said to another voter, what one's own cluster file says.
+The log defines the voters (``trex_core.eras``). Until the first slot is fixed, the local cluster
+file does. An address is only a hint, because the certificate identifies the other end. So a voter
+may have several known addresses. They are tried in this order (E10): the one it announced over TLS,
+the one in the log, the one it announced to another voter, the one in the local cluster file.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from trex_paxos.core.wire.crypto import KEY_BYTES
 from trex_paxos.core.wire.messages import Era, Eras, Seat
 
 Place = tuple[str, int, int, int]
-"""Where a voter is reached: host, and the ports of peers, clients and catch-up."""
+"""A voter's address: host, peer port, client port and catch-up port."""
 
 
 def place_of(seat: Seat) -> Place:
-    """Where ``seat`` says that it is reached."""
+    """The address in ``seat``."""
     return seat.host, seat.peer_port, seat.client_port, seat.archive_port
 
 
 def seat_of(entry: VoterEntry, incarnation: int = 0, key: bytes = b"") -> Seat:
-    """The seat of a voter as the cluster file has it."""
+    """Build a seat from a voter's entry in the cluster file."""
     ports = (entry.peer_port, entry.client_port, entry.archive_port)
     return Seat(entry.id, incarnation, key, entry.host, *ports)
 
 
 def why_no_seat(seat: Seat) -> str:
-    """What is wrong with a seat that somebody named, to follow its name; "" if it can be used."""
+    """Why ``seat`` is invalid, as a phrase to follow the voter's name; "" if it is valid."""
     if why := why_no_host(seat.host):
         return f'has the address "{seat.host}", which {why}'
     if not all(0 < port <= PORT_MAX for port in place_of(seat)[1:]):
@@ -45,29 +45,33 @@ def why_no_seat(seat: Seat) -> str:
 
 
 class AddressBook:
-    """The voters of now and soon, and their addresses. ``me`` is how this voter sees itself."""
+    """The voters of the current and the coming era, and their addresses. ``me`` is this voter's own
+    seat."""
 
     def __init__(self, cluster: ClusterConfig, me: Seat, eras: Eras | None) -> None:
         self.me: Final = me
         self._file: Final = {entry.id: seat_of(entry) for entry in cluster.voters}
         self._eras: tuple[Era, ...] = ()
-        self._said: dict[tuple[int, int], tuple[Seat, Seat]] = {}
-        """Of each voter and incarnation: what it said of itself first, and what it said last."""
-        self._passed_on: dict[tuple[int, int], Seat] = {}
-        """The same, as another voter heard it last."""
+        self._announced: dict[tuple[int, int], tuple[Seat, Seat]] = {}
+        """By voter and incarnation: the first and the latest seat that it announced."""
+        self._forwarded: dict[tuple[int, int], Seat] = {}
+        """By voter and incarnation: the latest seat that another voter forwarded."""
         self.levels: Final[dict[int, int]] = {}
-        """The highest feature level that each voter knows, as it says itself; 0: it is older."""
+        """The highest feature level that each voter reports to support; 0 if its version has no
+        levels."""
         self.use(eras)
 
     def use(self, eras: Eras | None) -> None:
-        """What the log says has changed."""
+        """Update the book after the eras in the log have changed."""
         self._eras = () if eras is None else tuple(filter(None, (eras.now, eras.coming)))
         self._disks = frozenset[tuple[int, int]]().union(*(era.disks for era in self._eras))
-        self._said = {disk: said for disk, said in self._said.items() if self.has(*disk)}
-        self._passed_on = {disk: seat for disk, seat in self._passed_on.items() if self.has(*disk)}
+        self._announced = {
+            disk: announced for disk, announced in self._announced.items() if self.has(*disk)
+        }
+        self._forwarded = {disk: seat for disk, seat in self._forwarded.items() if self.has(*disk)}
 
     def has(self, voter: int, incarnation: int) -> bool:
-        """Whether this disk of another voter has a seat, now or soon."""
+        """Whether this disk of another voter has a seat in the current or the coming era."""
         if voter == self.me.id:
             return False
         if not self._eras:
@@ -76,67 +80,69 @@ class AddressBook:
 
     @property
     def mine(self) -> bool:
-        """Whether this voter has one itself; or may have, before the first slot is fixed."""
+        """Whether this voter has a seat. Always true before the first slot is fixed."""
         return not self._eras or (self.me.id, self.me.incarnation) in self._disks
 
     @property
     def peers(self) -> frozenset[int]:
-        """With whom this voter speaks: all others that have a seat, if it has one itself."""
+        """The voters to connect to: all others with a seat, or none if this voter has no seat."""
         if not self.mine:
             return frozenset()
         ids = {seat.id for era in self._eras for seat in era.seats} if self._eras else self._file
         return frozenset(ids) - {self.me.id}
 
     def hear(self, seat: Seat) -> bool:
-        """A voter says over TLS how it sees itself. Whether it is reached elsewhere than before."""
+        """Record the seat that a voter announced over TLS. Returns whether its address has
+        changed."""
         disk = (seat.id, seat.incarnation)
         if not self.has(*disk) or why_no_seat(seat):
             return False
-        first, last = self._said.get(disk, (seat, None))
-        self._said[disk] = (first, seat)
+        first, last = self._announced.get(disk, (seat, None))
+        self._announced[disk] = (first, seat)
         return last is None or place_of(last) != place_of(seat)
 
     @property
     def others(self) -> tuple[Seat, ...]:
-        """What other voters said of themselves last, to be passed on."""
-        return tuple([last for _, last in self._said.values()])
+        """The latest seats that other voters announced, for forwarding."""
+        return tuple([last for _, last in self._announced.values()])
 
     def pass_on(self, seats: Iterable[Seat]) -> None:
-        """Another voter passes on what these said of themselves."""
+        """Record seats that another voter forwarded."""
         for seat in seats:
             if self.has(seat.id, seat.incarnation) and not why_no_seat(seat):
-                self._passed_on[seat.id, seat.incarnation] = seat
+                self._forwarded[seat.id, seat.incarnation] = seat
 
     def where(self, voter: int) -> tuple[Seat, ...]:
-        """Where ``voter`` may be reached, the best first; empty if nobody said."""
+        """The known addresses of ``voter``, best first; may be empty."""
         held = [seat for era in self._eras for seat in era.seats if seat.id == voter]
         disks = [(seat.id, seat.incarnation) for seat in held]
-        disks = disks or [disk for disk in (*self._said, *self._passed_on) if disk[0] == voter]
-        said = [self._said[disk][1] for disk in disks if disk in self._said]
-        passed_on = [self._passed_on[disk] for disk in disks if disk in self._passed_on]
+        disks = disks or [disk for disk in (*self._announced, *self._forwarded) if disk[0] == voter]
+        announced = [self._announced[disk][1] for disk in disks if disk in self._announced]
+        forwarded = [self._forwarded[disk] for disk in disks if disk in self._forwarded]
         file = [self._file[voter]] if voter in self._file else []
         found: dict[Place, Seat] = {}
-        for seat in (*said, *held, *passed_on, *file):
+        for seat in (*announced, *held, *forwarded, *file):
             if seat.host:
                 found.setdefault(place_of(seat), seat)
         return tuple(found.values())
 
     def today(self, seat: Seat, public: dict[int, bytes]) -> Seat:
-        """``seat``, which is in the log, with its newest address and key. A new key counts only if
-        the authority gave it out: if it is among ``public``, the keys of one's own credentials."""
+        """Return ``seat``, which is from the log, with its newest address and key. A new key is
+        accepted only if the authority issued it: it must be in ``public``, the keys in the local
+        credentials."""
         if seat.id == self.me.id:
             return self.me
-        _, said = self._said.get((seat.id, seat.incarnation), (None, None))
+        _, announced = self._announced.get((seat.id, seat.incarnation), (None, None))
         key = seat.key or public.get(seat.id, b"")
-        if said is not None and said.key == public.get(seat.id):
-            key = said.key
-        at = said or next(iter(self.where(seat.id)), seat)
+        if announced is not None and announced.key == public.get(seat.id):
+            key = announced.key
+        at = announced or next(iter(self.where(seat.id)), seat)
         return replace(at, id=seat.id, incarnation=seat.incarnation, key=key)
 
     def moved(self, seat: Seat) -> bool:
-        """Whether the voter of ``seat`` says that it is reached elsewhere than the log says; or, if
-        the log does not say, than it said itself at first."""
+        """Whether the voter of ``seat`` announces an address that differs from the one in the log
+        or, if the log has none, from the first one it announced."""
         if seat.id == self.me.id:
             return bool(seat.host) and place_of(seat) != place_of(self.me)
-        first, last = self._said.get((seat.id, seat.incarnation), (seat, seat))
+        first, last = self._announced.get((seat.id, seat.incarnation), (seat, seat))
         return place_of(seat if seat.host else first) != place_of(last)

@@ -1,8 +1,9 @@
-"""Between a voter and its archive process: a pair of local sockets, and the lines it is told.
+"""The channel between a voter and its archive process: a local socket pair, and lines of settings.
 
-While somebody follows the archive, the voter hands it each datagram that it says on the stream: one
-send that never waits, however many follow. Back come datagrams that followers send to voters, and
-RENEWAL, which says that somebody still follows. So an archive that ends or hangs costs nothing.
+While the archive has followers, the voter passes it every stream datagram. That is one non-blocking
+send, however many followers there are. The archive sends back the followers' datagrams for voters,
+and RENEWAL, which means that it still has followers. So an archive that exits or hangs costs the
+voter nothing.
 """
 
 from __future__ import annotations
@@ -17,32 +18,34 @@ import msgspec
 from trex_paxos.core.cluster import ConfigError
 
 RENEWAL: Final = b"+"
-"""No datagram of the stream: somebody follows."""
+"""Sent by the archive while it has followers. Not a stream datagram."""
 RENEWED_S: Final = 1.0
-"""How often an archive with followers says so, in seconds."""
+"""Seconds between two renewals."""
 FOLLOWED_S: Final = 3.0
-"""For so many seconds after that a voter hands over what it says."""
+"""Seconds after a renewal during which the voter passes its datagrams to the archive."""
 DOWN_BYTES: Final = 4 << 20
-"""Most bytes on their way to the archive; the kernel may allow fewer."""
+"""Maximum bytes buffered towards the archive; the kernel may allow fewer."""
 UP_BYTES: Final = 64 << 10
-"""The same to the voter: a storm of requests overflows this buffer, not the voting loop."""
+"""Maximum bytes buffered towards the voter. A flood of requests overflows this buffer instead of
+overloading the voting loop."""
 _RECEIVE_BYTES: Final = 2048
-"""More than any of them has."""
+"""Larger than any datagram on this channel."""
 
 Places = tuple[tuple[str, int], ...]
-"""Hosts and ports where an archive may be, the likeliest first."""
+"""Possible hosts and ports of an archive, most likely first."""
 
 
 def waiting(sock: socket.socket, datagrams_max: int) -> Iterator[bytes]:
-    """What has come to ``sock``, at most so many datagrams of the stream. Raises ``OSError``."""
+    """Yield up to ``datagrams_max`` stream datagrams that are queued on ``sock``. Raises
+    ``OSError``."""
     with suppress(BlockingIOError):
         for _ in range(datagrams_max):
             yield sock.recv(_RECEIVE_BYTES)
 
 
 class ArchiveChannel:
-    """The voter's end, and the other one for its archive to inherit. A voter keeps both: archives
-    may come and go."""
+    """The socket pair: the voter's end, and the end that the archive inherits. The voter keeps both
+    open, so that the archive can be restarted."""
 
     def __init__(self) -> None:
         self.socket, self._other = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -57,11 +60,11 @@ class ArchiveChannel:
         return self._other.fileno()
 
     def renewed(self, now_s: float) -> None:
-        """The archive says that somebody follows."""
+        """Record that the archive has followers."""
         self._followed_until_s = now_s + FOLLOWED_S
 
     def followed(self, now_s: float) -> bool:
-        """Whether somebody does."""
+        """Whether the archive has reported followers recently."""
         return now_s < self._followed_until_s
 
     def close(self) -> None:
@@ -71,23 +74,22 @@ class ArchiveChannel:
 
 
 class ArchiveSettings(msgspec.Struct, frozen=True):
-    """What a voter tells its archive: the serials of revoked certificates, and where the archives
-    of the other voters are."""
+    """Settings that a voter sends to its archive: the serials of revoked certificates, and the
+    addresses of the other voters' archives."""
 
     revoked: tuple[str, ...] = ()
     archives: dict[int, Places] = {}
 
     def encode(self) -> bytes:
-        """As a line of JSON."""
+        """Encode as one line of JSON."""
         return msgspec.json.encode(self) + b"\n"
 
 
-def decode_told(line: bytes) -> ArchiveSettings:
-    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError`. A voter
-    that began to run
-    before this version was installed tells the serials alone."""
+def decode_settings(line: bytes) -> ArchiveSettings:
+    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError`. Also accepts a
+    bare list of serials, which a still running voter of an older version sends."""
     try:
-        told = msgspec.json.decode(line, type=ArchiveSettings | tuple[str, ...])
+        settings = msgspec.json.decode(line, type=ArchiveSettings | tuple[str, ...])
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"the voter tells its archive something else: {error}") from error
-    return told if isinstance(told, ArchiveSettings) else ArchiveSettings(told)
+    return settings if isinstance(settings, ArchiveSettings) else ArchiveSettings(settings)

@@ -1,9 +1,9 @@
-"""Catch-up of a voter that fell behind, from the archive of another.
+"""Catch-up for a voter that fell behind, from another voter's archive.
 
-One request at a time: ``paxos`` says which voter to ask and from which slot
-(:meth:`VoterCatchup.ask`); the answer comes back as an event (``Learn``, or ``CatchupFailed`` when
-there is no usable answer) or as a verified snapshot that is durable on disk.  An interrupted
-download goes on at the voter that is asked next, if that one offers the same bytes.
+One request is in flight at a time. ``paxos`` chooses the voter and the first slot
+(:meth:`VoterCatchup.ask`). The result is an event (``Learn``, or ``CatchupFailed`` if there is no
+usable answer) or a verified snapshot that is durable on disk. An interrupted download resumes at
+the next voter, if that one offers the same bytes.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.storage.snapshots import Download, Snapshots
 
 ANSWER_S_MAX: Final = 5.0
-"""An archive that does not answer for this many seconds has failed."""
+"""Seconds to wait for an archive's answer."""
 CONNECT_S_MAX: Final = 2.0
 WARN_AGAIN_S: Final = 30.0
 RECEIVE_BYTES: Final = 1 << 18
@@ -88,7 +88,8 @@ class _Archive:
 
 
 class VoterCatchup:
-    """Does what ``paxos`` asks for. ``learn`` and ``install`` take the results."""
+    """Runs the catch-up requests of ``paxos``, and passes the results to ``learn`` and
+    ``install``."""
 
     def __init__(
         self,
@@ -111,29 +112,30 @@ class VoterCatchup:
         self._download: Download | None = None
         self._warned: dict[int, tuple[str, float]] = {}
         self.revoked: frozenset[str] = frozenset()
-        """Serials of certificates that are no longer good."""
+        """Serials of revoked certificates."""
 
     def ask(self, voter: int, first: int) -> None:
-        """Ask ``voter`` for entries from ``first``, once the question under way is answered."""
+        """Request entries from slot ``first`` of ``voter``, after the current request has
+        finished."""
         self._wanted = (voter, first)
         self._asked.set()
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """Accept nothing more from holders of these certificates: the certificate is the only
-        reason to trust an archive."""
+        """Reject everything from holders of these certificates from now on. The certificate is the
+        only reason to trust an archive."""
         self.revoked = serials
         if self._archive is not None and self._archive.serial in serials:
             self._hang_up()
 
     async def run(self) -> None:
-        """Ask archives until cancelled."""
+        """Process requests until cancelled."""
         try:
             while True:
                 await self._asked.wait()
                 self._asked.clear()
                 wanted, self._wanted = self._wanted, None
                 if wanted is not None:
-                    await self._converse(*wanted)
+                    await self._request(*wanted)
         finally:
             self._hang_up()
             if self._download is not None:
@@ -144,7 +146,7 @@ class VoterCatchup:
             self._archive.close()
             self._archive = None
 
-    async def _converse(self, voter: int, first: int) -> None:
+    async def _request(self, voter: int, first: int) -> None:
         try:
             archive = await self._connect(voter)
             answer = await archive.ask(CatchupRequest(f"voter {self._identity.sender}", first))
@@ -172,10 +174,10 @@ class VoterCatchup:
             self._learn(CatchupFailed(voter))
 
     def _warn(self, voter: int, first: int, why: str) -> None:
-        """The same problem is logged once in WARN_AGAIN_S seconds."""
+        """Log a failure; the same one at most once in WARN_AGAIN_S seconds."""
         now_s = asyncio.get_running_loop().time()
-        told_why, told_s = self._warned.get(voter, ("", 0.0))
-        if why != told_why or now_s - told_s >= WARN_AGAIN_S:
+        logged_why, logged_s = self._warned.get(voter, ("", 0.0))
+        if why != logged_why or now_s - logged_s >= WARN_AGAIN_S:
             self._warned[voter] = (why, now_s)
             log(logging.WARNING, "voter.catchup.failed", peer=voter, first=first, why=why)
 
@@ -212,7 +214,7 @@ class VoterCatchup:
         return _Archive(voter, holder.serial, reader, writer, self._identity)
 
     async def _fetch(self, archive: _Archive, offer: SnapshotOffer) -> Snapshot:
-        """Download the snapshot offered, going on where an earlier download of it stopped."""
+        """Download the offered snapshot, resuming an earlier download of it."""
         download = self._download
         if download is None or download.offer != offer:
             if download is not None:

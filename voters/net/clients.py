@@ -1,10 +1,10 @@
 """Clients' TCP connections, and the requests that wait for the voter's next turn.
 
 Requests are decoded into two inboxes: commands to be proposed, and all others. While an inbox is
-full, no more is read from the connections that fill it; nothing is refused. Certificates take turns
-in each inbox, so a client with many requests delays only itself. Each request is checked against
-the client's certificate (``access``). The replies of one turn leave in at most two writes for each
-connection.
+full, reading pauses on the connections that fill it; no request is refused for that. Each inbox
+serves certificates round-robin, so a client with many requests delays only itself. Each request is
+checked against the client's certificate (``access``). The replies of one turn are sent in at most
+two writes per connection.
 """
 
 from __future__ import annotations
@@ -36,30 +36,30 @@ from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServ
 from trex_paxos.voters.net.write_batching import WriteBatcher
 
 CONNECTIONS_MAX: Final = 2048
-"""Most client connections of one voter."""
+"""Maximum number of client connections per voter."""
 REQUEST_BODY_BYTES_MAX: Final = 2 * VALUE_BYTES_MAX
-"""A larger request closes its connection; one above COMMAND_BYTES_MAX is refused in words."""
+"""A larger request closes its connection. A smaller one above COMMAND_BYTES_MAX gets a refusal."""
 INBOX_REQUESTS_MAX: Final = 8192
-"""With more requests of one certificate waiting in an inbox, no more is read from the connections
-that bring them."""
+"""Number of one certificate's requests in an inbox at which reading pauses on the connections that
+send more."""
 INBOX_BYTES_MAX: Final = 16 << 20
-"""The same in bytes of what those of all certificates carry."""
+"""Payload bytes in an inbox, of all certificates together, at which reading pauses."""
 INBOX_REQUESTS_BUSY: Final = 8 * INBOX_REQUESTS_MAX
-"""Above this many waiting requests of one certificate further ones are refused as busy. (Reading
-stops far below; what arrives in between was already in the buffers of many connections.)"""
+"""Number of one certificate's queued requests above which new ones are refused as busy. Reading
+pauses far earlier; the rest were already in the buffers of many connections."""
 INBOX_REQUESTS_ALL: Final = 4 * INBOX_REQUESTS_BUSY
-"""The same, of all certificates."""
+"""The same limit for all certificates together."""
 WRITE_BYTES_MAX: Final = 8 << 20
-"""A connection with more bytes of replies unread is dropped."""
+"""A connection with more bytes of unread replies is closed."""
 FLUSH_CLIENTS: Final = 16
-"""When so many connections have replies, these leave before the end of the turn: their clients go
-on while the rest of a large batch is applied."""
+"""Once this many connections have replies, they are sent before the turn ends. Their clients can
+then continue while the rest of a large batch is applied."""
 TIMER_S_MIN: Final = 0.001
-"""uvloop runs a shorter timer at once."""
+"""The shortest timer; uvloop fires a shorter one immediately."""
 
 
 def bytes_of(request: ClientRequest) -> int:
-    """How many bytes, about, wait with a request; beside those that any request takes."""
+    """The approximate payload size of a request, without the overhead that every request has."""
     if type(request) is Submit:
         return len(request.command)
     match request:
@@ -72,20 +72,22 @@ def bytes_of(request: ClientRequest) -> int:
 
 
 NOT_YET_VALID: Final = 9
-"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID: of a certificate that the cluster's authority signed."""
+"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID. Only a certificate signed by the cluster's authority
+gets this error."""
 
 R = TypeVar("R", bound=ClientRequest)
 
 
 class Inbox(Generic[R]):
-    """Requests that wait: of each certificate in the order they came, one of each in turn."""
+    """A queue of requests: first in, first out for each certificate, round-robin between
+    certificates."""
 
     def __init__(self) -> None:
         self._queues: dict[str, deque[tuple[ClientConnection, R]]] = {}
-        """By serial; whose turn is next comes first."""
+        """Queues by certificate serial, in the order in which they are served."""
         self._count = 0
         self.bytes = 0
-        """What those that wait carry, about."""
+        """Approximate payload size of all queued requests."""
 
     def __len__(self) -> int:
         return self._count
@@ -95,35 +97,35 @@ class Inbox(Generic[R]):
 
     @property
     def holders(self) -> int:
-        """How many certificates have requests here."""
+        """The number of certificates with queued requests."""
         return len(self._queues)
 
     def waiting(self, client: ClientConnection) -> int:
-        """How many wait under the certificate of ``client``."""
+        """The number of queued requests under the certificate of ``client``."""
         return len(self._queues.get(client.holder.serial, ()))
 
     def add(self, client: ClientConnection, request: R, size_bytes: int) -> bool:
-        """Have a request wait, which has that :func:`bytes_of`; False if too many wait. A client
-        that fills the inbox is held."""
+        """Queue a request whose :func:`bytes_of` is ``size_bytes``. Returns False if too many are
+        queued. Pauses reading from a client that fills the inbox."""
         serial = client.holder.serial
         queue = self._queues.get(serial) or deque()
         waiting = len(queue)
-        has_room = waiting < INBOX_REQUESTS_BUSY and self._count < INBOX_REQUESTS_ALL
-        if has_room:
+        fits = waiting < INBOX_REQUESTS_BUSY and self._count < INBOX_REQUESTS_ALL
+        if fits:
             queue.append((client, request))
             self._queues[serial] = queue
             self._count += 1
             self.bytes += size_bytes
         if waiting >= INBOX_REQUESTS_MAX or self.bytes >= INBOX_BYTES_MAX:
             client.hold(self)
-        return has_room
+        return fits
 
     def first(self) -> R:
-        """What :meth:`take` gives next. Requires that there is something."""
+        """The request that :meth:`take` returns next. The inbox must not be empty."""
         return next(iter(self._queues.values()))[0][1]
 
     def take(self) -> tuple[ClientConnection, R]:
-        """The next request. Requires that there is one."""
+        """Remove and return the next request. The inbox must not be empty."""
         queues = self._queues
         serial, queue = next(iter(queues.items()))
         client, request = queue.popleft()
@@ -137,7 +139,7 @@ class Inbox(Generic[R]):
         return client, request
 
     def take_all(self) -> list[tuple[ClientConnection, R]]:
-        """All that wait."""
+        """Remove and return all requests."""
         taken: list[tuple[ClientConnection, R]] = []
         for queue in self._queues.values():
             taken += queue
@@ -145,8 +147,8 @@ class Inbox(Generic[R]):
         self._count = self.bytes = 0
         return taken
 
-    def roomy(self, client: ClientConnection) -> bool:
-        """Whether a client that was held is to be read again."""
+    def has_capacity(self, client: ClientConnection) -> bool:
+        """Whether reading from a paused client may resume."""
         few = self.waiting(client) < INBOX_REQUESTS_MAX // 2
         return few and self.bytes < INBOX_BYTES_MAX // 2
 
@@ -161,10 +163,10 @@ class ClientConnection(FrameConnection):
         self._replies: list[bytes] = []
         self.is_dirty = False
         self.held_by: Inbox[Any] | None = None
-        """The inbox that was full when this client was held; None: it is read."""
+        """The full inbox that paused reading from this client; None if reading is not paused."""
 
     def on_frames(self, frames: list[Frame]) -> None:
-        """Take a request from each."""
+        """Decode one request from each frame, and queue them."""
         requests = []
         try:
             for frame in frames:
@@ -180,13 +182,13 @@ class ClientConnection(FrameConnection):
         self.server.take_in(self, requests)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the connection, and what it waits for."""
+        """Forget the connection and whatever it was waiting for."""
         super().connection_lost(exc)
-        self.server.gathering.gone(self)
+        self.server.batcher.gone(self)
         self.server.on_gone(self)
 
     def reply(self, message: ClientReply) -> None:
-        """Queue a reply; it leaves at the gateway's next flush, at the latest."""
+        """Queue a reply. It is sent at the server's next flush at the latest."""
         if not self.open:
             return
         if not self.is_dirty:
@@ -201,7 +203,7 @@ class ClientConnection(FrameConnection):
         self.server.reply_bytes += len(reply)
 
     def flush(self) -> None:
-        """Write what was queued."""
+        """Write the queued replies."""
         if not self._replies:
             return
         data = self._replies[0] if len(self._replies) == 1 else b"".join(self._replies)
@@ -209,7 +211,7 @@ class ClientConnection(FrameConnection):
         self.write(data)
 
     def turn_away(self, request_id: int) -> None:
-        """Say that the certificate was revoked, and hang up."""
+        """Reply that the certificate was revoked, and close the connection."""
         holder = self.holder
         why = f"the certificate {holder.serial} of {holder.grant.name!r} was revoked"
         self.reply(Refusal(request_id, RefusalReason.UNAUTHORIZED, 0, why))
@@ -217,21 +219,21 @@ class ClientConnection(FrameConnection):
         self.dismiss("revoked")
 
     def hold(self, inbox: Inbox[Any]) -> None:
-        """Read no more from this client until ``inbox`` has room."""
+        """Pause reading from this client until ``inbox`` has free capacity."""
         if self.held_by is None and self.open:
             self.held_by = inbox
             self.transport.pause_reading()
             self.server.held.append(self)
 
     def release(self) -> None:
-        """Read again."""
+        """Resume reading."""
         self.held_by = None
         if self.open:
             self.transport.resume_reading()
 
 
 class ClientServer(FrameServer):
-    """The server of clients' connections. ``on_input`` is called when a request came."""
+    """The server for client connections. It calls ``on_input`` when a request has arrived."""
 
     def __init__(
         self,
@@ -243,8 +245,8 @@ class ClientServer(FrameServer):
         on_input: Callable[[], None],
     ) -> None:
         self.too_early = 0
-        """How many clients in a row could not connect because their certificate is not valid yet by
-        this machine's clock."""
+        """Number of consecutive clients that could not connect because, by this machine's clock,
+        their certificate is not valid yet."""
         super().__init__(
             "client",
             identity.cluster_id,
@@ -259,19 +261,19 @@ class ClientServer(FrameServer):
         self.submits: Inbox[Submit] = Inbox()
         """Commands to be proposed."""
         self.others: Inbox[ClientRequest] = Inbox()
-        """All other requests; the server takes them from here."""
-        self.gathering: Final = WriteBatcher()
-        self._gather_timer: asyncio.TimerHandle | None = None
+        """All other requests; the voter takes them from here."""
+        self.batcher: Final = WriteBatcher()
+        self._batch_timer: asyncio.TimerHandle | None = None
         self.dirty: list[ClientConnection] = []
-        """Who got a reply since the last flush."""
+        """Connections that got a reply since the last flush."""
         self.reply_bytes = 0
-        """Of all replies since the last flush."""
+        """Total size of the replies since the last flush."""
         self.held: list[ClientConnection] = []
         self._entry = entry
         self._names = names
         self._on_input = on_input
         self.on_alone = on_input
-        """Called instead of ``on_input`` for commands of the only client that writes."""
+        """Called instead of ``on_input`` for commands of the only writing client."""
         self.on_gone: Callable[[ClientConnection], None] = lambda _client: None
         """Called with each client whose connection has ended."""
         self._revoked_before: frozenset[str] = frozenset()
@@ -286,19 +288,19 @@ class ClientServer(FrameServer):
         count: Count,
         on_input: Callable[[], None],
     ) -> ClientServer:
-        """Bind and listen; ``names`` says of a command what it would change. Raises
-        ``StartError`` naming the port and its key."""
+        """Bind and listen. ``names`` returns the names that a command would change. Raises
+        ``StartError`` naming the port and its key in the cluster file."""
         self = cls(identity, entry, credentials, names, count, on_input)
         key = f"voters: client_port of voter {entry.id}"
         await self.listen(entry.bind_host, entry.client_port, key)
         return self
 
     def connection(self) -> FrameConnection:
-        """A new client."""
+        """Create the protocol for a new client."""
         return ClientConnection(self)
 
     def refused(self, error: ssl.SSLError) -> None:
-        """Count clients that come too early."""
+        """Count clients whose certificate is not valid yet."""
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == NOT_YET_VALID:
             self.too_early += 1
 
@@ -308,12 +310,13 @@ class ClientServer(FrameServer):
         super().admit(connection)
 
     def why_denied(self, holder: Holder) -> str:  # noqa: ARG002 - the answer to a request says why
-        """Every holder of a certificate may connect. A revoked one gets an answer that says so."""
+        """Allow every certificate to connect. A revoked one gets the reason in the reply to its
+        request."""
         return ""
 
     def sweep(self) -> None:
-        """Close connections that are overdue, and those of certificates that were revoked before
-        the last sweep: their clients had time to send a request and to get the reason."""
+        """Close overdue connections, and those whose certificate was revoked before the previous
+        sweep. Their clients have had time to send a request and get the reason."""
         for connection in list(self.connections):
             if (
                 isinstance(connection, ClientConnection)
@@ -324,7 +327,7 @@ class ClientServer(FrameServer):
         super().sweep()
 
     def take_in(self, client: ClientConnection, requests: list[ClientRequest]) -> None:
-        """Queue the requests of one read. Those that can never be proposed are answered here."""
+        """Queue the requests of one read. Requests that can never be proposed are refused here."""
         if client.holder.serial in self.revoked:
             client.turn_away(requests[0].id)
             return
@@ -350,32 +353,34 @@ class ClientServer(FrameServer):
                 detail = "too many requests are waiting"
                 client.reply(Refusal(request.id, RefusalReason.BUSY, 0, detail))
         if commands:
-            self.gathering.came(client, time.monotonic())
-        if commands == len(requests) and self.gathering.is_alone(client):
+            self.batcher.came(client, time.monotonic())
+        if commands == len(requests) and self.batcher.is_alone(client):
             self.on_alone()
-        elif commands < len(requests) or not self._gathers():
+        elif commands < len(requests) or not self._batch_is_open():
             self._on_input()
 
-    def _gathers(self) -> bool:
-        """Whether the commands that came wait for more. If so, a turn follows when that is over."""
-        wait_s = self.gathering.wait_s(time.monotonic())
-        if wait_s and self._gather_timer is None:
-            self._gather_timer = self.loop.call_later(max(wait_s, TIMER_S_MIN), self._gathered)
+    def _batch_is_open(self) -> bool:
+        """Whether the queued commands should wait for more. If so, schedule a turn for the end of
+        the wait."""
+        wait_s = self.batcher.wait_s(time.monotonic())
+        if wait_s and self._batch_timer is None:
+            self._batch_timer = self.loop.call_later(max(wait_s, TIMER_S_MIN), self._close_batch)
         return wait_s > 0
 
-    def _gathered(self) -> None:
-        self._gather_timer = None
+    def _close_batch(self) -> None:
+        self._batch_timer = None
         self._on_input()
 
     def _taken(self) -> None:
-        self.gathering.taken(some_left=bool(self.submits))
-        if self._gather_timer is not None:
-            self._gather_timer.cancel()
-            self._gather_timer = None
+        self.batcher.taken(some_left=bool(self.submits))
+        if self._batch_timer is not None:
+            self._batch_timer.cancel()
+            self._batch_timer = None
 
     def take_submits(self, slots_max: int, bytes_max: int) -> list[tuple[ClientConnection, Submit]]:
-        """The next waiting commands, as many as fit both bounds; none while more are gathered."""
-        if self._gathers():
+        """Remove and return as many queued commands as fit both limits; none while a batch is still
+        being collected."""
+        if self._batch_is_open():
             return []
         taken: list[tuple[ClientConnection, Submit]] = []
         submits = self.submits
@@ -390,14 +395,14 @@ class ClientServer(FrameServer):
         return taken
 
     def take_all_submits(self) -> list[tuple[ClientConnection, Submit]]:
-        """All waiting commands, to be refused."""
+        """Remove and return all queued commands, for example to refuse them."""
         taken = self.submits.take_all()
         self._taken()
         return taken
 
     def flush(self, proposed_s: float | None = None) -> None:
-        """Write all queued replies, and let held clients speak again once there is room. If they
-        answer a commit, ``proposed_s`` is when it began, by the monotonic clock."""
+        """Write all queued replies, and resume paused clients whose inbox has capacity again. If
+        the replies answer a commit, ``proposed_s`` is its start time on the monotonic clock."""
         self.reply_bytes = 0
         if self.dirty:
             dirty, self.dirty = self.dirty, []
@@ -406,11 +411,11 @@ class ClientServer(FrameServer):
                 client.flush()
             if proposed_s is not None:
                 now_s = time.monotonic()
-                self.gathering.answered(dirty, now_s, now_s - proposed_s)
+                self.batcher.answered(dirty, now_s, now_s - proposed_s)
         if self.held:
             held, self.held = self.held, []
             for client in held:
-                if client.held_by is None or client.held_by.roomy(client):
+                if client.held_by is None or client.held_by.has_capacity(client):
                     client.release()
                 else:
                     self.held.append(client)

@@ -1,14 +1,16 @@
-"""TCP servers that speak frames, and how long a connection may stay unused.
+"""TLS servers for framed messages, with limits on connections and idle time.
 
-Links of voters and connections of clients are bytes from outside, so a voter listens for both
-through :class:`FrameServer`: each connection is cut into frames as it comes, garbage is counted by
-reason and its connection closed, and nothing raises past it.  Without a certificate of the cluster
-nobody gets further than :class:`TlsAcceptor`, which TLS handshakes cannot occupy for long.  Bounds:
-at most ``connections_max`` connections, a quarter of them under one certificate (the oldest that
-never sent what it may makes room for a new one, or else one that was idle for IDLE_S_MIN),
-STRANGER_S_MAX seconds for the first such frame, FRAME_S_MAX for finishing one, UNFINISHED_BYTES_MAX
-unfinished in all, ``write_bytes_max`` waiting to be read by the other end.  A machine that
-vanished is noticed by TCP keep-alive, or when it acknowledges nothing (TCP_USER_TIMEOUT).
+Peer links and client connections both carry untrusted bytes, so a voter accepts both through
+:class:`FrameServer`. It splits each connection into frames, counts invalid input by reason, closes
+that connection, and lets no exception escape. A connection without a certificate of the cluster
+gets no further than :class:`TlsAcceptor`, which limits handshakes.
+
+Limits: ``connections_max`` connections, a quarter of them per certificate; STRANGER_S_MAX seconds
+until the first permitted frame; FRAME_S_MAX seconds to finish a frame; UNFINISHED_BYTES_MAX bytes
+of unfinished frames in total; ``write_bytes_max`` bytes not yet read by the other end. At a
+connection limit, a new connection evicts the oldest one that has sent no permitted frame, or else
+one that has been idle for IDLE_S_MIN. TCP keep-alive and TCP_USER_TIMEOUT detect a machine that has
+vanished.
 """
 
 from __future__ import annotations
@@ -33,43 +35,42 @@ from trex_paxos.runtime.net.sockets import AddressError, address_of, server_sock
 from trex_paxos.voters.config import StartError
 
 STRANGER_S_MAX: Final = 10.0
-"""A new connection is closed unless it sends a whole frame that it may send within this many
-seconds."""
+"""Seconds within which a new connection must send a complete, permitted frame."""
 FRAME_S_MAX: Final = 30.0
-"""A connection whose frame is unfinished for this many seconds is closed."""
+"""Seconds within which a started frame must be complete."""
 IDLE_S_MIN: Final = 300.0
-"""A connection on which nothing came for this many seconds may make room for a new one."""
+"""Idle seconds after which a connection may be evicted for a new one."""
 HOLDER_SHARE: Final = 4
-"""One certificate may have at most this part (1 / HOLDER_SHARE) of all connections."""
+"""One certificate may use at most 1 / HOLDER_SHARE of all connections."""
 UNFINISHED_BYTES_MAX: Final = 64 << 20
-"""Most bytes of unfinished frames of all connections of a server. Above it, the certificate with
-the most of them loses its largest connection."""
+"""Maximum bytes of unfinished frames per server. Above it, the certificate with the most such bytes
+loses its largest connection."""
 GREETINGS_MAX: Final = 64
-"""Most connections in the middle of their handshake; the oldest is closed for a new one."""
+"""Maximum number of handshakes in progress; the oldest is closed for a new one."""
 GOODBYE_S_MAX: Final = 0.5
-"""Seconds that the other end has for saying goodbye when a connection is closed."""
+"""Seconds that the other end has to complete the TLS shutdown."""
 GREETINGS_PER_S: Final = 200
-"""Most handshakes begun in a second: each costs the loop some 1.5 ms, and anybody can ask for
-one."""
+"""Maximum handshakes started per second. Each blocks the loop for about 1.5 ms, and needs no
+authentication to start."""
 GREETINGS_BURST: Final = 4
-"""So many begin without waiting for that rate. All clients come to a new leader at the same time:
-its commits and heartbeats must go on between their handshakes."""
+"""Handshakes that may start at once. It is small because all clients connect to a new leader
+together, and its commits and heartbeats must continue between their handshakes."""
 CONNECTIONS_WAITING_MAX: Final = 512
-"""Most connections that wait for being accepted."""
+"""The listen backlog."""
 PORT_S_MAX: Final = 3.0
-"""How long a port in use is waited for, in seconds, where that may help."""
+"""Seconds that :func:`port_in_time` waits for a port that is in use."""
 PORT_AGAIN_S: Final = 0.05
 
 Count = Callable[[str], None]
-"""Counts one occurrence of a named thing."""
+"""A callback that increments the named counter."""
 
 
 class NotYetStartError(StartError, AddressError):
-    """The voter cannot start now, but may later: a name or an address is missing."""
+    """The voter cannot start now, but may later: a host name or an address is missing."""
 
 
 def bind_error(error: OSError, host: str, port: int, key: str) -> StartError:
-    """What to tell the operator when a port of the cluster file cannot be bound."""
+    """Build the operator's error message for a port of the cluster file that cannot be bound."""
     where = f"{key} = {port}: {with_port(host, port)}"
     if isinstance(error, AddressError):
         return NotYetStartError(f"{key} = {port}: {error}")
@@ -89,8 +90,8 @@ def bind_error(error: OSError, host: str, port: int, key: str) -> StartError:
 
 
 def listening_socket(host: str, port: int, key: str) -> socket.socket:
-    """A bound TCP socket that accepts. Raises :class:`StartError` naming ``key`` when the port is
-    taken, :class:`NotYetStartError` when the name or address is missing."""
+    """Open a listening TCP socket. Raises :class:`StartError` naming ``key`` if the port is in use,
+    and :class:`NotYetStartError` if the host name or address is missing."""
     try:
         return server_socket(address_of(host), port, CONNECTIONS_WAITING_MAX)
     except OSError as error:
@@ -98,8 +99,8 @@ def listening_socket(host: str, port: int, key: str) -> socket.socket:
 
 
 async def port_in_time(host: str, port: int, key: str) -> socket.socket:
-    """As :func:`listening_socket`, but a port in use is waited for, up to PORT_S_MAX seconds: the
-    process that used it may have been killed a moment ago and be ending still."""
+    """Like :func:`listening_socket`, but wait up to PORT_S_MAX seconds for a port that is in use.
+    Its previous owner may just have been killed and still be exiting."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + PORT_S_MAX
     while True:
@@ -159,31 +160,31 @@ class TlsAcceptor(Acceptor):
 
 
 class FrameConnection(asyncio.Protocol):
-    """One accepted connection. Subclasses say what frames mean in :meth:`on_frames`."""
+    """One accepted connection. Subclasses handle its frames in :meth:`on_frames`."""
 
     transport: asyncio.Transport
     holder: Holder
-    """Who is at the other end."""
+    """The certificate holder at the other end."""
 
     def __init__(self, server: FrameServer) -> None:
         self.server = server
         self.open = False
         self.known = False
-        """Whether a whole frame came that this holder may send: set by :meth:`on_frames`."""
+        """Whether a complete, permitted frame has arrived. Set by :meth:`on_frames`."""
         self.since = 0.0
-        """Loop time at which the frame now awaited or unfinished began to be awaited; until it is
-        known, that of the beginning."""
+        """Loop time at which the wait for the current frame began; until ``known`` is set, the time
+        of connecting."""
         self.unfinished = 0
-        """Bytes of a frame that is not whole yet."""
+        """Bytes received of an incomplete frame."""
         self._buffer = FrameBuffer(server.cluster_id, server.channel, server.body_bytes_max)
 
     def on_frames(self, frames: list[Frame]) -> None:
-        """Take the frames of one read; ``known`` is to be set if one was admitted. Raises
-        :class:`FrameError` if the connection is to be closed."""
+        """Handle the frames of one read, and set ``known`` if one was permitted. Raises
+        :class:`FrameError` to close the connection."""
         raise NotImplementedError
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register, or be turned away."""
+        """Check the certificate, then register or close the connection."""
         self.transport = transport  # type: ignore[assignment]  # uvloop's has its own class
         self.since = self.server.loop.time()
         self.open = True
@@ -200,7 +201,7 @@ class FrameConnection(asyncio.Protocol):
         self.server.admit(self)
 
     def data_received(self, data: bytes) -> None:
-        """Cut into frames and take each."""
+        """Split the data into frames and handle them."""
         if not self.open:
             return
         try:
@@ -222,7 +223,7 @@ class FrameConnection(asyncio.Protocol):
         self.unfinished = count
 
     def eof_received(self) -> bool:
-        """The other end sends no more: close."""
+        """Close the connection when the other end stops sending."""
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
@@ -233,7 +234,7 @@ class FrameConnection(asyncio.Protocol):
         self.server.changed.set()
 
     def write(self, data: bytes) -> None:
-        """Send; the connection of a reader that is too slow is dropped and counted."""
+        """Send ``data``. If the other end reads too slowly, count that and close the connection."""
         if not self.open:
             return
         self.transport.write(data)
@@ -241,12 +242,12 @@ class FrameConnection(asyncio.Protocol):
             self.close("slow_reader")
 
     def close(self, reason: str) -> None:
-        """Count ``reason`` and drop the connection at once."""
+        """Count ``reason`` and abort the connection."""
         if self._end(reason):
             self.transport.abort()
 
     def dismiss(self, reason: str) -> None:
-        """The same, but what was written is sent if that can be done at once."""
+        """Like :meth:`close`, but first send written data if that needs no waiting."""
         if self._end(reason):
             self.transport.close()
 
@@ -259,7 +260,8 @@ class FrameConnection(asyncio.Protocol):
         return True
 
     def overdue(self, now: float) -> str | None:
-        """Why this connection has been idle for too long; None if it has not."""
+        """The counter name for a timeout that this connection has exceeded; None if there is
+        none."""
         if not self.known and now - self.since > STRANGER_S_MAX:
             return "stranger_closed"
         if self.unfinished and now - self.since > FRAME_S_MAX:
@@ -268,7 +270,7 @@ class FrameConnection(asyncio.Protocol):
 
 
 class FrameServer:
-    """A listening TCP socket whose connections carry frames of one channel, in TLS."""
+    """A TLS server whose connections carry the frames of one channel."""
 
     def __init__(
         self,
@@ -294,40 +296,40 @@ class FrameServer:
         self.loop = asyncio.get_running_loop()
         self.connections: dict[FrameConnection, None] = {}
         self.revoked: frozenset[str] = frozenset()
-        """Serials of certificates that are no longer good."""
+        """Serials of revoked certificates."""
         self.unfinished_bytes = 0
-        """Of all connections."""
+        """Bytes of incomplete frames on all connections."""
         self.changed = asyncio.Event()
-        """Set whenever a connection ended."""
-        self._greeter: TlsAcceptor | None = None
+        """Set whenever a connection ends."""
+        self._acceptor: TlsAcceptor | None = None
 
     def connection(self) -> FrameConnection:
-        """A new connection object. To be overridden."""
+        """Create the protocol for a new connection. Subclasses must override this."""
         raise NotImplementedError
 
     async def listen(self, host: str, port: int, key: str) -> None:
-        """Begin to accept. Raises :class:`StartError` naming ``key`` when the port is taken."""
+        """Start accepting. Raises :class:`StartError` naming ``key`` if the port is in use."""
         sock = listening_socket(host, port, key)
-        self._greeter = TlsAcceptor(
+        self._acceptor = TlsAcceptor(
             self.name, sock, self.context, self.connection, self.count, self.refused
         )
 
     def refused(self, error: ssl.SSLError) -> None:
-        """TLS refused a connection. May be overridden."""
+        """Called when a TLS handshake was rejected. May be overridden."""
 
     def why_denied(self, holder: Holder) -> str:
         """Why ``holder`` may not connect here at all; "" if it may."""
         return "revoked" if holder.serial in self.revoked else ""
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """These certificates are no longer good: their connections end."""
+        """Set the revoked certificates, and close their connections."""
         self.revoked = serials
         for connection in list(self.connections):
             if self.why_denied(connection.holder):
                 connection.close("revoked")
 
     def admit(self, connection: FrameConnection) -> None:
-        """Register a connection; over a limit another makes room, or the new one goes."""
+        """Register a connection. At a limit, evict another one, or else close the new one."""
         serial = connection.holder.serial
         same = [held for held in self.connections if held.holder.serial == serial]
         if len(same) >= self.holder_connections_max:
@@ -337,15 +339,15 @@ class FrameServer:
         else:
             self.connections[connection] = None
             return
-        victim = (serial not in self.revoked and self._least_missed(among)) or connection
+        victim = (serial not in self.revoked and self._choose_victim(among)) or connection
         self.connections.pop(victim, None)
         victim.close(reason)
         if victim is not connection:
             self.connections[connection] = None
 
-    def _least_missed(self, among: list[FrameConnection]) -> FrameConnection | None:
-        """The oldest stranger, or else who was idle the longest, and long enough. (Whoever comes
-        back is let in again.)"""
+    def _choose_victim(self, among: list[FrameConnection]) -> FrameConnection | None:
+        """Choose a connection to evict: the oldest without a permitted frame, or else the one idle
+        for longest, if that is at least IDLE_S_MIN. Its client may reconnect."""
         for held in among:
             if not held.known:
                 return held
@@ -353,7 +355,7 @@ class FrameServer:
         return idle if self.loop.time() - idle.since >= IDLE_S_MIN else None
 
     def bound_unfinished(self) -> None:
-        """Have no more than UNFINISHED_BYTES_MAX bytes of frames wait for their end."""
+        """Close connections until incomplete frames take at most UNFINISHED_BYTES_MAX bytes."""
         while self.unfinished_bytes > UNFINISHED_BYTES_MAX:
             held: Counter[str] = Counter()
             for each in self.connections:
@@ -364,7 +366,7 @@ class FrameServer:
             most.close("too_much_unfinished")
 
     def sweep(self) -> None:
-        """Close connections that are overdue. To be called about once a second."""
+        """Close overdue connections. Call this about once a second."""
         now = self.loop.time()
         for connection in list(self.connections):
             reason = connection.overdue(now)
@@ -372,10 +374,11 @@ class FrameServer:
                 connection.close(reason)
 
     async def aclose(self) -> None:
-        """Stop listening; what was written to open connections is sent if it can be at once."""
-        greeter, self._greeter = self._greeter, None
-        if greeter is not None:
-            await greeter.aclose()
+        """Stop listening and close all connections. Written data is sent if that needs no
+        waiting."""
+        acceptor, self._acceptor = self._acceptor, None
+        if acceptor is not None:
+            await acceptor.aclose()
         for connection in list(self.connections):
             connection.open = False
             connection.transport.close()

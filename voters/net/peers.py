@@ -116,33 +116,34 @@ from trex_paxos.voters.net.frame_server import (
 )
 
 LINK_QUEUE_BYTES_MAX: Final = 16 << 20
-"""Most bytes waiting for one peer's TCP link; the oldest messages go first."""
+"""Maximum bytes queued for one peer's link; the oldest messages are dropped first."""
 LINK_CONNECTIONS_MAX: Final = 64
-"""Most accepted TCP connections on the peer port."""
+"""Maximum number of accepted TCP connections on the peer port."""
 CONNECT_S_MAX: Final = 2.0
 BACKOFF_S_MIN: Final = 0.05
 BACKOFF_S_MAX: Final = 1.0
 PEER_GONE_S: Final = 10.0
-"""A peer that acknowledges nothing for so many seconds is gone: the link to it is made again."""
+"""Seconds without a TCP acknowledgement after which the link to a peer is reopened."""
 RETRANSMITS_MAX: Final = 2
-"""More unanswered repetitions of the kernel (the third comes after 1.4 s or later) mean that nobody
-is at the other end of a connection."""
+"""With more unacknowledged TCP retransmissions than this, the other end counts as gone. The third
+comes after 1.4 s or later."""
 SOCKET_BUFFER_BYTES: Final = 4 << 20
 REPAIR_BUFFER_BYTES: Final = 64 << 10
-"""A storm of repair requests overflows this small buffer in the kernel, not in the loop."""
+"""Small, so that a flood of repair requests overflows the kernel's buffer instead of overloading
+the loop."""
 TO_ALL: Final = (Accept, Heartbeat, Poll, Prepare, ChainReport)
-"""What says the same to every voter. Anything else is for one, and its seal says for whom: who
-records it cannot have another voter believe that it was told so (to stop, say)."""
+"""Messages that are the same for every voter. All others are sealed for one receiver, so an
+attacker cannot replay them to another voter (to make it stop, for example)."""
 _NOT_ALLOWED: Final = (errno.EADDRINUSE, errno.EACCES)
-"""Errors that are no sign of a machine without multicast: somebody has to look."""
+"""Errors that need an operator; they do not mean that the machine lacks multicast."""
 RECEIVE_BYTES: Final = 2048
-"""More than any datagram we send."""
+"""Larger than any datagram that a voter sends."""
 
 Address = tuple[str, int]
 
 
 def udp_socket(address: str = ANY_INTERFACE) -> socket.socket:
-    """A non-blocking UDP socket with large buffers, to be bound to ``address`` or to send there."""
+    """A non-blocking UDP socket with large buffers, for binding or sending to ``address``."""
     sock = socket_for(address)
     sock.setblocking(False)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
@@ -151,7 +152,7 @@ def udp_socket(address: str = ANY_INTERFACE) -> socket.socket:
 
 
 def multicast_sender(stream: StreamConfig, address: str = "") -> socket.socket:
-    """A socket that multicasts with the stream's TTL on the interface with that ``address``."""
+    """A socket that multicasts with the stream's TTL, on the interface that has ``address``."""
     sock = udp_socket(stream.group)
     try:
         send_on(sock, stream, address or stream.interface)
@@ -164,7 +165,7 @@ def multicast_sender(stream: StreamConfig, address: str = "") -> socket.socket:
 def multicast_receiver(
     stream: StreamConfig, port: int, buffer_bytes: int, address: str = ""
 ) -> socket.socket:
-    """A socket bound to the group, so that it hears nothing else, shared with other processes."""
+    """A socket that receives only the group's datagrams. Other processes may bind the same port."""
     sock = udp_socket(stream.group)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -182,7 +183,7 @@ def _peer_key(me: VoterEntry) -> str:
 
 
 async def _peer_socket(me: VoterEntry) -> socket.socket:
-    """Raises :class:`StartError`."""
+    """Bind the voter's UDP peer port. Raises :class:`StartError`."""
     with ExitStack() as opened:
         try:
             address = await resolved(me.bind_host)
@@ -195,13 +196,13 @@ async def _peer_socket(me: VoterEntry) -> socket.socket:
 
 
 _Group = tuple[socket.socket, socket.socket, str]
-"""Sockets to say something to the stream's group and to hear listeners, and the address of the
-interface that they use."""
+"""The socket that sends to the stream's group, the socket that receives from listeners, and the
+address of their interface."""
 
 
 async def _open_group(cluster: ClusterConfig) -> _Group:
-    """Raises :class:`StartError`; :class:`NotYetStartError` if this machine lacks the interface or,
-    where the stream may do without, multicast."""
+    """Open the group's sockets. Raises :class:`StartError`, or :class:`NotYetStartError` if this
+    machine lacks the interface or, in mode "auto", multicast."""
     stream = cluster.stream
     with ExitStack() as opened:
         try:
@@ -224,8 +225,8 @@ async def _open_group(cluster: ClusterConfig) -> _Group:
 
 
 async def _group_of(cluster: ClusterConfig) -> tuple[_Group | None, str]:
-    """The sockets of the stream's group, or None where the voter is to begin without, and why.
-    Raises :class:`StartError` where it is not."""
+    """Open the group's sockets, or return None and the reason if the voter may start without them.
+    Raises :class:`StartError` if it may not."""
     if cluster.stream.mode == "unicast":
         return None, ""
     try:
@@ -237,8 +238,8 @@ async def _group_of(cluster: ClusterConfig) -> tuple[_Group | None, str]:
 
 
 async def check_sockets(cluster: ClusterConfig, voter: int) -> None:
-    """Open the sockets that others reach a voter at, and close them again. Raises
-    :class:`StartError` as :meth:`Transport.open` does."""
+    """Check that a voter's sockets can be opened, and close them again. Raises :class:`StartError`
+    as :meth:`Transport.open` does."""
     me = cluster.voter(voter)
     (await _peer_socket(me)).close()
     group, _ = await _group_of(cluster)
@@ -253,11 +254,11 @@ async def check_sockets(cluster: ClusterConfig, voter: int) -> None:
 
 
 class _Inbound(FrameConnection):
-    """A peer's TCP link to us."""
+    """An incoming link from a peer."""
 
     server: _LinkServer
     incarnation = 0
-    """Of the disk that speaks; 0: it has said nothing yet."""
+    """The incarnation of the peer's disk; 0 until its first frame."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -310,10 +311,10 @@ class _LinkServer(FrameServer):
 
 
 class _PeerLink(asyncio.Protocol):
-    """Our TLS link to one peer: a bounded queue and whatever connection there is now. ``where``
-    gives the places at which to try it, the best first. Each connection begins with what
-    ``greeting`` gives for who is at the other end. ``ended`` is called when the peer's process has
-    ended: a connection to it was lost, and nobody listens at any of its places any more."""
+    """The outgoing TLS link to one peer: a bounded queue and the current connection, if any.
+    ``where`` returns the addresses to try, best first. Each connection starts with the frame that
+    ``greeting`` returns for the certificate holder at the other end. ``ended`` is called when the
+    peer's process has exited: a connection was lost, and all its addresses refuse new ones."""
 
     def __init__(
         self,
@@ -328,10 +329,10 @@ class _PeerLink(asyncio.Protocol):
     ) -> None:
         self._ended = ended
         self._refused = False
-        """Whether the last attempt found nobody who listens."""
+        """Whether the last connection attempt was refused."""
         self._greeting = greeting
         self._holder: Holder | None = None
-        """Who is at the other end; None while nobody is who may be."""
+        """The certificate holder at the other end; None without an accepted connection."""
         self._revoked: frozenset[str] = frozenset()
         self._me = me
         self._peer = peer
@@ -339,10 +340,10 @@ class _PeerLink(asyncio.Protocol):
         self._credentials = credentials
         self._where = where
         self._reached: Address | None = None
-        """Where the peer was reached last."""
+        """The address at which the peer was last reached."""
         self._tried: set[Address] = set()
-        """The places tried for the connection that there is, or for none."""
-        self._said = ""
+        """The addresses tried in the latest round of connection attempts."""
+        self._logged = ""
         self._count = count
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
@@ -360,7 +361,7 @@ class _PeerLink(asyncio.Protocol):
         self._flush()
 
     def greet(self) -> None:
-        """Send the greeting again, before what waits."""
+        """Send the greeting again, ahead of the queue."""
         if self._transport is not None and self._holder is not None:
             self._transport.write(self._greeting(self._holder))
 
@@ -378,8 +379,8 @@ class _PeerLink(asyncio.Protocol):
         self.close()
 
     def poke(self) -> None:
-        """The peer was just seen to be there: connect now, if not connected, or if the connection
-        is one that the peer's machine forgot when it lost its power."""
+        """Connect now, because the peer is known to be up. Also replaces a connection that the
+        peer's machine forgot in a power loss."""
         if self._transport is not None and _unanswered(self._transport):
             self._count("peer_tcp.forgotten")
             self.close()
@@ -387,16 +388,15 @@ class _PeerLink(asyncio.Protocol):
 
     @property
     def address(self) -> Address | None:
-        """Where to send datagrams: where the peer was reached last, or else where it should be;
-        None while that is a name that nobody looked up yet."""
+        """The address for datagrams: where the peer was last reached, or else its best known
+        address. None while that is an unresolved host name."""
         if self._reached is not None:
             return self._reached
         best = next(iter(self._where()), None)
         return best if best is not None and is_address(best[0]) else None
 
     def move(self) -> None:
-        """Where to reach the peer may have changed: leave for what is better than any place tried
-        before."""
+        """Reconnect if the peer's best address is now one that has not been tried."""
         if not set(self._where()[:1]) <= self._tried:
             self.close()
             self._poked.set()
@@ -412,7 +412,7 @@ class _PeerLink(asyncio.Protocol):
         self._queued_bytes = 0
 
     async def run(self) -> None:
-        """Keep the link up. Runs until cancelled."""
+        """Keep the link connected until cancelled."""
         loop = asyncio.get_running_loop()
         backoff_s = BACKOFF_S_MIN
         was_there = False
@@ -432,8 +432,8 @@ class _PeerLink(asyncio.Protocol):
                     break
                 refused.append(self._refused)
             else:
-                self._forget()  # what waited is old when the peer is back: it is sent again
-                # While a process ends, its port may still accept connections, and then drops them.
+                self._forget()  # stale when the peer is back; the algorithm resends
+                # An exiting process may still accept connections, and then drop them.
                 if was_there and refused and all(refused):
                     was_there = False
                     self._ended()
@@ -443,7 +443,7 @@ class _PeerLink(asyncio.Protocol):
             backoff_s = min(BACKOFF_S_MAX, 2 * backoff_s)
 
     async def _connect(self, place: Address) -> bool:
-        """Whether the peer is there."""
+        """Try to connect to ``place``. Returns whether the peer is there."""
         self._refused = False
         try:
             address = (await resolved(place[0]), place[1])
@@ -454,9 +454,9 @@ class _PeerLink(asyncio.Protocol):
                 )
         except AddressError as error:
             self._count("peer_udp.host_unknown")
-            if self._said != str(error):
-                self._said = str(error)
-                fields = {"voter": self._me, "peer": self._peer, "why": self._said}
+            if self._logged != str(error):
+                self._logged = str(error)
+                fields = {"voter": self._me, "peer": self._peer, "why": self._logged}
                 log(logging.WARNING, "voter.peer.unknown", **fields)
             return False
         except (OSError, TimeoutError) as error:
@@ -464,9 +464,9 @@ class _PeerLink(asyncio.Protocol):
             self._refused = isinstance(error, ConnectionRefusedError)
             self._count("peer_tcp.tls_refused" if trouble else "peer_tcp.connect_failed")
             return False
-        if self._holder is None:  # somebody else, or it has gone again
+        if self._holder is None:  # the wrong certificate, or already disconnected
             return False
-        self._reached, self._said = address, ""
+        self._reached, self._logged = address, ""
         return True
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -496,7 +496,7 @@ class _PeerLink(asyncio.Protocol):
         self._flush()
 
     def data_received(self, data: bytes) -> None:
-        """The peer sends nothing here."""
+        """Ignore data: the peer sends none on this connection."""
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
         self._transport = self._holder = None
@@ -509,7 +509,7 @@ class _PeerLink(asyncio.Protocol):
 
 
 class Transport:
-    """The sockets of one voter, but its clients'. Made by :meth:`open`."""
+    """All sockets of a voter except those for clients. Create it with :meth:`open`."""
 
     def __init__(
         self,
@@ -534,17 +534,17 @@ class Transport:
         self._me = cluster.voter(identity.sender)
         self._inbox: list[Receive] = []
         self._udp_ready = False
-        self._udp_silence = ReadBatching(0.0)  # votes come one by one, however close they follow
+        self._udp_batching = ReadBatching(0.0)  # votes arrive singly, even in bursts
         self.repairs_ready = False
-        """Whether :meth:`drain_repairs` may have something."""
+        """Whether :meth:`drain_repairs` may have something to return."""
         self._reassembler = Reassembler()
         keys = credentials.keys
         if keys.voter is None or keys.stream is None:
             raise StartError(f"{credentials.folder}: keys.toml holds no voter key")
         self._keys = keys
         self._secret = secrets.token_bytes(KEY_BYTES)
-        self._secret_told: set[str] = set()
-        """Serials of the certificates of those who know it."""
+        self._secret_sent_to: set[str] = set()
+        """Serials of the certificates whose holders were sent the secret."""
         self._voter_key = keys.voter.first
         self._sealer = Sealer(Channel.PEER, identity, keys.voter.first, self._secret)
         self._opener = PeerOpener(identity.cluster_id, keys.voter)
@@ -570,7 +570,7 @@ class Transport:
         self._pair: ArchiveChannel | None = None
         self._repairs_taken = 0
         """Datagrams that came to the repair port."""
-        self._mute = False
+        self._send_failed = False
         """Whether the stream's interface refused a datagram."""
         self._server = _LinkServer(self, identity.cluster_id, credentials, count)
 
@@ -586,11 +586,11 @@ class Transport:
         on_ended: Callable[[int], None] = lambda _voter: None,
         on_messages: Callable[[], None] | None = None,
     ) -> Transport:
-        """Bind all sockets; ``on_input`` is called whenever there is something to drain, or
-        ``on_messages``, if given, when that are messages of peers; ``on_ended`` with each voter
-        whose process has ended.
-        Raises :class:`StartError` naming the port and its key, :class:`NotYetStartError` when a
-        name, an address or an interface is missing now."""
+        """Bind all sockets. ``on_input`` is called whenever there is something to drain; for peer
+        messages, ``on_messages`` is called instead, if given. ``on_ended`` is called with each
+        voter whose process has exited. Raises :class:`StartError` naming the port and its key in
+        the cluster file, or :class:`NotYetStartError` if a host name, an address or an interface is
+        missing now."""
         on_messages = on_messages or on_input
         self = cls(identity, cluster, seats, credentials, count, on_input, on_ended, on_messages)
         try:
@@ -609,14 +609,14 @@ class Transport:
             self._use_group(group)
         if trouble := await asyncio.to_thread(loopback_trouble, self._cluster, me.id):
             log(logging.WARNING, "voter.host.loopback", voter=me.id, why=trouble)
-        # Nothing is waited for from here on: what comes in is the business of our caller.
+        # Nothing suspends from here on, so no callback runs before the caller is ready.
         await self._server.listen(me.bind_host, me.peer_port, _peer_key(me))
-        self._hear(self._udp, self._on_udp)
+        self._add_reader(self._udp, self._on_udp)
         self.use_seats()
         if self._cluster.stream.mode != "unicast":
             self._tasks.append(loop.create_task(self._stay_joined(why)))
 
-    def _hear(self, sock: socket.socket, ready: Callable[[], None]) -> None:
+    def _add_reader(self, sock: socket.socket, ready: Callable[[], None]) -> None:
         self._loop.add_reader(sock, ready)
         self._opened.callback(self._loop.remove_reader, sock)
 
@@ -624,14 +624,14 @@ class Transport:
         self._multicast, self._repairs, self._interface = group
         for sock in group[:2]:
             self._opened.callback(sock.close)
-        self._hear(self._repairs, self._on_repairs)
+        self._add_reader(self._repairs, self._on_repairs)
 
     def use_pair(self, pair: ArchiveChannel) -> None:
-        """Hand the archive process what is said on the stream, from now on, and hear its followers.
-        The pair is closed with these sockets."""
+        """From now on, pass stream datagrams to the archive process, and receive those of its
+        followers. The channel is closed with these sockets."""
         self._pair = pair
         self._opened.callback(pair.close)
-        self._hear(pair.socket, self._on_repairs)
+        self._add_reader(pair.socket, self._on_repairs)
 
     def _on_udp(self) -> None:
         self._udp_ready = True
@@ -658,7 +658,7 @@ class Transport:
                 self._identity.cluster_id,
                 self._credentials,
                 lambda peer=peer: self._where(peer),  # type: ignore[misc]
-                self._told,
+                self._greeting,
                 lambda peer=peer: self._on_ended(peer),  # type: ignore[misc]
                 self._count,
             )
@@ -670,9 +670,9 @@ class Transport:
 
     # --- keys -------------------------------------------------------------------------------
 
-    def _told(self, holder: Holder) -> bytes:
-        """What each link sends first."""
-        self._secret_told.add(holder.serial)
+    def _greeting(self, holder: Holder) -> bytes:
+        """The first frame on each link: this voter's secret, seat and feature level."""
+        self._secret_sent_to.add(holder.serial)
         me, level = self._seats.me, self._seats.levels.get(self._me.id, 0)
         told = SealTold(
             self._voter_key.epoch, self._secret, self._sealer.counter, me, level, self._seats.others
@@ -680,9 +680,9 @@ class Transport:
         return frame(self._identity, Channel.PEER, encode_body(told))
 
     def use(self, keys: Keys) -> None:
-        """Open with the keys of ``keys`` from now on, and seal with the first ones; with a new
-        voter key from the next call on, so that peers have been told before it is used. To be
-        called about once a second."""
+        """Switch to ``keys``: open datagrams with any of them, and seal with the first ones. A new
+        voter key is used for sealing only from the next call on, so that peers learn of it first.
+        Call this about once a second."""
         self._sealer.use(self._voter_key)
         if keys is self._keys or keys.voter is None or keys.stream is None:
             return
@@ -696,15 +696,15 @@ class Transport:
                 link.greet()
 
     def revoke(self, serials: frozenset[str]) -> None:
-        """These certificates are no longer good: nothing is taken from their holders, and a secret
-        that one of them knows is replaced. To be called whenever the list changed."""
+        """Set the revoked certificates: reject everything from their holders, and replace the
+        secret if one of them knows it. Call this whenever the list changes."""
         self._revoked = serials
         self._server.revoke(serials)
         self._opener.revoke(serials)
         for link in self._links.values():
             link.revoke(serials)
-        if self._secret_told & serials:
-            self._secret_told.clear()
+        if self._secret_sent_to & serials:
+            self._secret_sent_to.clear()
             self._secret = secrets.token_bytes(KEY_BYTES)
             self._sealer.use(self._voter_key, self._secret)
             self._last_message = None
@@ -720,8 +720,8 @@ class Transport:
     # --- between voters ---------------------------------------------------------------------
 
     def send(self, to: int, message: PeerMessage) -> None:
-        """Send ``message`` to voter ``to``. The same message for several peers is encoded once if
-        sent in succession."""
+        """Send ``message`` to voter ``to``. A message sent to several peers in a row is encoded
+        once."""
         if message is not self._last_message or self._last_receiver not in (0, to):
             self._encode(message, 0 if type(message) in TO_ALL else to)
         link = self._links.get(to)
@@ -754,8 +754,8 @@ class Transport:
             self._last_datagrams = self._sealer.datagrams(body, receiver)
 
     def drain(self, datagrams_max: int) -> list[Receive]:
-        """What came from peers since the last call: all of TCP, and at most ``datagrams_max``
-        datagrams. Whatever is not a message of a peer is counted and dropped."""
+        """Return the peer messages received since the last call: all from TCP, and those in at most
+        ``datagrams_max`` datagrams. Anything else is counted and dropped."""
         heard = self._inbox
         self._inbox = []
         if not self._udp_ready:
@@ -763,7 +763,7 @@ class Transport:
         self._udp_ready = False
         receive = self._udp.recv
         taken = 0
-        for _ in range(self._udp_silence.room(self._loop.time(), datagrams_max)):
+        for _ in range(self._udp_batching.limit(self._loop.time(), datagrams_max)):
             try:
                 data = receive(RECEIVE_BYTES)
             except BlockingIOError:
@@ -783,13 +783,13 @@ class Transport:
                     heard.append(self._received(part, decode_peer(body)))
             except FrameError as error:
                 self._count(f"peer_udp.dropped.{error.reason}")
-        self._udp_silence.taken(taken)
+        self._udp_batching.taken(taken)
         return heard
 
     def deliver_tcp(self, whole: Frame, body: bytes, serial: str) -> bool:
-        """Take a message from a link whose other end showed the certificate ``serial``. Returns
-        whether an earlier run of that voter ended by it, and so its links. Raises
-        :class:`FrameError` if it is none of a peer."""
+        """Handle a frame from a link whose certificate is ``serial``. Returns whether it shows that
+        the sender has restarted, so that its older links must be closed. Raises :class:`FrameError`
+        if it is not a peer's message."""
         if not self._seats.has(whole.sender, whole.incarnation):
             raise FrameError("sender")
         message = decode_link(body)
@@ -801,8 +801,8 @@ class Transport:
                 )
             except FrameError as error:
                 if error.reason == "replay":
-                    # Its disk may have been rolled back, and then it is to be told: the core does
-                    # that to whoever speaks with an earlier boot. Nobody else minds.
+                    # The sender's disk may have been rolled back. The core notifies any sender with
+                    # an earlier boot number, so pass it an empty Poll. That is harmless otherwise.
                     self._inbox.append(self._received(whole, Poll(0, 0)))
                     self._on_input()
                 raise
@@ -819,7 +819,7 @@ class Transport:
             self._on_input()
             return ended
         self._inbox.append(self._received(whole, message))
-        if len(self._inbox) == 1:  # one call for all frames that come meanwhile
+        if len(self._inbox) == 1:  # one callback for all frames that arrive meanwhile
             self._loop.call_soon(self._on_messages)
         return False
 
@@ -831,8 +831,8 @@ class Transport:
     # --- the stream -------------------------------------------------------------------------
 
     def publish(self, body: bytes) -> None:
-        """Say one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes: once to the
-        group, and once to the archive if somebody follows it."""
+        """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
+        group, and to the archive if it has followers."""
         assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
         (data,) = self._stream_sealer.datagrams(body)
         if self._pair is not None and self._pair.followed(self._loop.time()):
@@ -848,14 +848,14 @@ class Transport:
             self._count("stream.send_buffer_full")
         except OSError:
             self._count("stream.send_failed")
-            self._mute = True
+            self._send_failed = True
 
     def drain_repairs(
         self, datagrams_max: int, reports_max: int
     ) -> tuple[list[RepairRequest], list[ListenerReport]]:
-        """Repair requests that name this voter, and reports of listeners; at most
-        ``datagrams_max`` datagrams are taken, and of them ``reports_max`` reports looked at:
-        further ones are dropped undecoded."""
+        """Return the repair requests addressed to this voter, and the listeners' reports. Reads at
+        most ``datagrams_max`` datagrams. Reports beyond ``reports_max`` are dropped without
+        decoding."""
         wanted: list[RepairRequest] = []
         reports: list[ListenerReport] = []
         self.repairs_ready = False
@@ -881,7 +881,8 @@ class Transport:
         return wanted, reports
 
     def _from_listeners(self, datagrams_max: int) -> Iterator[bytes]:
-        """What came from the group, and from followers of the archive: each may use half."""
+        """Datagrams from the group and from the archive's followers; each source may use half the
+        limit."""
         pair = self._pair
         try:
             if self._repairs is not None:
@@ -900,27 +901,27 @@ class Transport:
     # --- the rest ---------------------------------------------------------------------------
 
     def sweep(self) -> None:
-        """Close connections that are overdue. To be called about once a second."""
+        """Close overdue connections. Call this about once a second."""
         self._server.sweep()
 
     async def _stay_joined(self, why: str) -> None:
-        """Join the stream's group again whenever nothing came to the repair port for a while, or
-        nothing can be sent: the interface may have been made again, or have another address.
-        ``why`` says why it could not be joined at first; "" if it was."""
-        said = ""
+        """Rejoin the group whenever the repair port has been silent for a while or sending fails:
+        the interface may have been recreated or have a new address. ``why`` is the reason why the
+        first join failed; "" if it succeeded."""
+        logged = ""
         while True:
-            if why and why != said:
+            if why and why != logged:
                 log(logging.WARNING, "voter.stream.unavailable", voter=self._me.id, why=why)
-            said = why
+            logged = why
             taken = self._repairs_taken
             await asyncio.sleep(JOIN_AGAIN_S)
-            if taken != self._repairs_taken and not self._mute:
+            if taken != self._repairs_taken and not self._send_failed:
                 continue
-            self._mute = False
+            self._send_failed = False
             why = await self._join_again()
 
     async def _join_again(self) -> str:
-        """Why that is not possible now; "" if all is well."""
+        """Rejoin the group. Returns why that failed, or ""."""
         stream, before = self._cluster.stream, self._interface
         try:
             if self._multicast is None or self._repairs is None:
@@ -939,7 +940,7 @@ class Transport:
         return ""
 
     async def aclose(self) -> None:
-        """Close all sockets. What waits in a link's queue is dropped."""
+        """Close all sockets. Messages queued on links are dropped."""
         tasks = [*self._tasks, *self._running.values()]
         for task in tasks:
             task.cancel()
@@ -951,7 +952,7 @@ class Transport:
 
 
 def _unanswered(transport: asyncio.Transport) -> bool:
-    """Whether the kernel repeats what was sent and hears nothing."""
+    """Whether the kernel keeps retransmitting on this connection without an acknowledgement."""
     sock = transport.get_extra_info("socket")
     if sock is None:  # it is being closed
         return False

@@ -26,7 +26,7 @@ class Socket:
         if not self.waiting:
             return  # the poll says nothing
         self.reads += 1
-        room = self._silence.room(self.now_s, ROOM)
+        room = self._silence.limit(self.now_s, ROOM)
         assert room in (1, ROOM)
         taken = min(self.waiting, room)
         self.waiting -= taken
@@ -80,11 +80,11 @@ def test_a_read_that_was_cut_short_is_not_taken_for_silence():
     silence = ReadBatching()
     now_s = 100.0
     for _ in range(ALONE_MAX):
-        assert silence.room(now_s, ROOM) == 1
+        assert silence.limit(now_s, ROOM) == 1
         silence.taken(1)
         now_s += 1.0
-    assert silence.room(now_s, 2) == 2, "it is asked whether there is another"
+    assert silence.limit(now_s, 2) == 2, "it is asked whether there is another"
     silence.taken(2)
-    assert silence.room(now_s + 1.0, ROOM) == ROOM
+    assert silence.limit(now_s + 1.0, ROOM) == ROOM
     silence.taken(1)
-    assert silence.room(now_s + 2.0, ROOM) == 1
+    assert silence.limit(now_s + 2.0, ROOM) == 1

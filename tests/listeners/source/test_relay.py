@@ -141,7 +141,7 @@ async def test_its_memory_is_bounded_and_chunks_are_too(backbone, monkeypatch):
     monkeypatch.setattr("trex_paxos.listeners.source.trust.SHELF_SLOTS_MAX", 1000)
     backbone.append(*(Value(Kind.NOOP, BALLOT) for _ in range(1999)))
     trust = trusting(backbone, tips=range(100, 2001, 100), delivered=[(1, 2000)])
-    assert sum(map(bool, trust.shelf._values)) == 1000
+    assert sum(map(bool, trust.cache._values)) == 1000
     answer = answer_to(CatchupRequest("x", 1001), trust)
     assert isinstance(answer, CatchupEntries)
     assert answer.end.slot == 1500 and len(answer.values) <= RUN_SLOTS_MAX

@@ -137,7 +137,7 @@ MUTANTS = (
         "ipv6-comes-first",
         "a name that has addresses of both kinds means its IPv4 address where there is a way to it",
         SOCKETS,
-        "    if any(map(_has_way, found)):\n        return found\n",
+        "    if any(map(_has_route, found)):\n        return found\n",
         "",
         "runtime/test_sockets.py::test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_is_a_way",
     ),

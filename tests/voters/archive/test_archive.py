@@ -868,7 +868,7 @@ def test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good
     async def story() -> None:
         async with scene(tmp_path, os.dup(pair.inherited)) as stage:
             stage.voter.fix(1)
-            carrier = stage.server.carrier
+            carrier = stage.server.relay
             carrying = asyncio.create_task(carrier.run())
             follower = await stage.follower()
             assert await follower.ask(Follow("f", 1 << 20)) == FollowAccepted((VOTER,))

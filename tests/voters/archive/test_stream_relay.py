@@ -32,7 +32,7 @@ from trex_paxos.voters.net.archive_channel import (
     RENEWAL,
     ArchiveChannel,
     ArchiveSettings,
-    decode_told,
+    decode_settings,
     waiting,
 )
 
@@ -223,10 +223,10 @@ async def test_an_archive_follows_another_where_that_is_now():
 
 def test_an_archive_understands_a_voter_that_began_before_it_was_installed():
     told = ArchiveSettings(("17",), {2: (("here", 4),)})
-    assert decode_told(told.encode()) == told
-    assert decode_told(b'["17"]\n') == ArchiveSettings(("17",))
+    assert decode_settings(told.encode()) == told
+    assert decode_settings(b'["17"]\n') == ArchiveSettings(("17",))
     with pytest.raises(ConfigError, match="something else"):
-        decode_told(b'{"archives": 7}')
+        decode_settings(b'{"archives": 7}')
 
 
 async def test_what_an_archive_passes_on_goes_to_the_voter_and_no_further():

@@ -1,7 +1,7 @@
-"""Accepting connections so that none stays open when the server stops.
+"""Accepting connections, such that none stays open when the server stops.
 
-``asyncio.Server.close()`` forgets a connection that was accepted but has no protocol yet. So does
-cancelling the task that makes its transport, if that task has not begun.
+``asyncio.Server.close()`` leaks a connection that was accepted but has no protocol yet. So does
+cancelling the task that creates its transport, if that task has not started.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ import anyio
 from trex_paxos.runtime.logs import log_event
 
 ACCEPT_AGAIN_S: Final = 0.1
-"""When the process has no file descriptor or memory left, it accepts again after this time."""
+"""Seconds until accepting is retried when the process is out of file descriptors or memory."""
 HANDSHAKE_S: Final = 5.0
 """Seconds that a TLS handshake may take."""
 LOG: Final = logging.getLogger("trex.accepting")
 
 
 async def accept(listening: socket.socket) -> socket.socket:
-    """The next connection. ``loop.sock_accept`` fails with ``InvalidStateError`` when it is
-    cancelled at the moment in which a connection comes."""
+    """Accept the next connection. Replaces ``loop.sock_accept``, which fails with
+    ``InvalidStateError`` if it is cancelled just as a connection arrives."""
     while True:
         try:
             sock, _ = listening.accept()
@@ -40,8 +40,8 @@ async def accept(listening: socket.socket) -> socket.socket:
 
 class Acceptor:
     """Accepts connections on ``listening`` and gives each a protocol from ``factory``; with a
-    ``context``, after a TLS handshake. When such a connection is closed, the other end has
-    ``goodbye_s`` seconds to answer (None: the loop's default)."""
+    ``context``, after a TLS handshake. ``goodbye_s`` is the timeout of the TLS shutdown in seconds
+    (None: the loop's default)."""
 
     def __init__(
         self,
@@ -63,29 +63,31 @@ class Acceptor:
         self._accepting = self._loop.create_task(self._accept())
 
     async def pause(self) -> None:
-        """Wait until the next connection may be accepted: for one pass of the loop, so that a
-        server that stops takes few of those that wait for its successor. May be overridden."""
+        """Wait until the next connection may be accepted. The default is one pass of the loop, so
+        that a stopping server leaves most of the backlog to its successor. May be overridden."""
         await asyncio.sleep(0)
 
     def accept_failed(self, error: OSError | MemoryError) -> None:
-        """No connection could be accepted: log it, once until it works again. May be overridden."""
+        """Called when accepting fails. Logs the error once, until accepting works again. May be
+        overridden."""
         if not self._failing:
             self._failing = True
             why = str(error) or "there is no memory left"
             log_event(LOG, logging.WARNING, "connection.accept.failed", {"why": why})
 
     def handshake_failed(self, error: OSError) -> None:
-        """A new connection has ended without a protocol. May be overridden."""
+        """Called when a new connection has ended before it got a protocol. May be overridden."""
 
     def drop_oldest(self) -> None:
-        """End the oldest new connection. That is no failed handshake."""
+        """Close the oldest connection without a protocol. This does not count as a failed
+        handshake."""
         oldest = next(iter(self.new))
         del self.new[oldest]
         with suppress(OSError):
             oldest.shutdown(socket.SHUT_RDWR)  # its transport sees the end, and closes it
 
     async def aclose(self) -> None:
-        """Accept no more. Afterwards each connection is closed, or its protocol has it."""
+        """Stop accepting. Afterwards each connection is either closed or owned by its protocol."""
         self._accepting.cancel()
         while self.new:
             self.drop_oldest()

@@ -1,4 +1,4 @@
-"""Reading requests for catch-up from a connection, as voters and listeners serve them."""
+"""Reading catch-up requests from a connection, for archives and relaying listeners."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from trex_paxos.core.wire.frames import HEADER_BYTES, Channel, body_bytes, decod
 from trex_paxos.core.wire.messages import CatchupMessage
 
 REQUEST_BYTES_MAX: Final = 4096
-"""Longest body of a request."""
+"""Maximum size of a request's body."""
 
 
 def request_reader() -> asyncio.StreamReader:
@@ -18,8 +18,8 @@ def request_reader() -> asyncio.StreamReader:
 
 
 async def read_request(reader: asyncio.StreamReader, cluster_id: bytes) -> CatchupMessage | None:
-    """The next request; None at the end of the connection. Raises ``FrameError``, and
-    ``IncompleteReadError`` if it ends within a request."""
+    """Read the next request; None at the end of the connection. Raises ``FrameError``, or
+    ``IncompleteReadError`` if the connection ends within a request."""
     try:
         header = await reader.readexactly(HEADER_BYTES)
     except asyncio.IncompleteReadError as error:

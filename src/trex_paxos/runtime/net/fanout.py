@@ -1,14 +1,13 @@
-"""The stream through connections, for machines that multicast does not reach.
+"""The stream over TCP connections, for machines that multicast does not reach.
 
-A follower connects to a port that serves catch-up and sends :class:`Follow`. From then on it is
-sent the very datagrams that voters multicast, sealed as they are, and what it would multicast to
-voters goes up the same way. Nobody on the way opens them or has to be trusted.
+A follower connects to a catch-up port and sends :class:`Follow`. From then on it receives the same
+sealed datagrams that voters multicast, and sends its datagrams for voters over the same connection.
+Nodes on the way need not open the datagrams, and need not be trusted.
 
-:class:`Fanout` is the serving half, in a voter's archive and in a listener that relays;
-:func:`open_feed` and :class:`FollowerFeed` are the following half. A subscription is a
-lease: a follower
-that sends nothing for FOLLOW_LEASE_S has left. Nobody is waited for: a follower that does not take
-what it is sent loses datagrams, as on any network, and after STUCK_S its connection.
+:class:`Fanout` is the server side, used by archives and relaying listeners. :func:`open_feed` and
+:class:`FollowerFeed` are the follower's side. A subscription is a lease: it expires when the
+follower sends nothing for FOLLOW_LEASE_S. The server never waits for a follower. One that reads too
+slowly loses datagrams, as on any network, and after STUCK_S its connection.
 """
 
 from __future__ import annotations
@@ -46,25 +45,26 @@ from trex_paxos.runtime.credentials import other_end, tls_trouble
 from trex_paxos.runtime.net.sockets import resolved
 
 FOLLOW_RENEW_S: Final = 3.0
-"""A follower sends something at least this often, in seconds."""
+"""Maximum seconds between two messages from a follower."""
 FOLLOW_LEASE_S: Final = 10.0
-"""A follower that sent no whole message for so many seconds has left."""
+"""Seconds without a complete message after which a follower's subscription expires."""
 SILENCE_S: Final = 3.0
-"""A feed without a datagram for so many seconds is broken: each voter speaks every second."""
+"""Seconds without a datagram after which a feed counts as broken. Each voter sends every second."""
 FOLLOWER_BYTES_MAX: Final = 1 << 18
-"""Most bytes waiting for one follower; what comes beyond is lost to it."""
+"""Maximum bytes buffered for one follower; further datagrams for it are dropped."""
 STUCK_S: Final = 10.0
-"""A follower for which that many wait for so many seconds loses its connection."""
+"""Seconds with a full buffer after which a follower is disconnected."""
 UP_PER_S_MAX: Final = 100
-"""Most datagrams a second that one follower may send up; the others are dropped."""
+"""Maximum datagrams per second from one follower; further ones are dropped."""
 FLOOD_PAUSE_S: Final = 1.0
-"""Who sends more is not read for so many seconds: what it sends next waits at its own end."""
+"""Seconds for which reading pauses when a follower exceeds that rate. Its data then queues up at
+its own end."""
 ARCHIVES_MAX: Final = 2 * VOTERS_MAX
-"""Most archives that follow another; they don't count as its followers."""
+"""Maximum number of archives that follow one archive. They do not count as followers."""
 CONNECT_S: Final = 3.0
-"""Seconds for the connection of a feed, and again for the first answer."""
+"""Timeout in seconds for connecting a feed, and again for its first answer."""
 _BODY_BYTES_MAX: Final = 1 << 16
-"""Longest body of a message while following."""
+"""Maximum body size of a message on a feed."""
 _READ_BYTES: Final = 1 << 16
 
 assert CARRIED_MAX * (DATAGRAM_BYTES_MAX + 16) < _BODY_BYTES_MAX, "a Carried fits"
@@ -72,8 +72,8 @@ assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives rene
 
 
 class AskedOtherError(ConnectionError):
-    """Who was to be followed carries no more followers, or none now. ``addresses`` ("host:port")
-    are listeners that may."""
+    """The node accepts no more followers, or none at the moment. ``addresses`` ("host:port") are
+    listeners to try instead."""
 
     def __init__(self, answer: AskOther) -> None:
         super().__init__(answer.reason)
@@ -81,13 +81,13 @@ class AskedOtherError(ConnectionError):
 
 
 def _carried(identity: Identity, datagrams: Sequence[bytes]) -> Iterator[bytes]:
-    """Frames that hold ``datagrams``, or one that says "still here"."""
+    """Frames that hold ``datagrams``; if there are none, one empty frame that renews the lease."""
     for at in range(0, max(1, len(datagrams)), CARRIED_MAX):
         some = Carried(tuple(datagrams[at : at + CARRIED_MAX]))
         yield frame(identity, Channel.CATCHUP, encode_body(some))
 
 
-# --- who is followed ------------------------------------------------------------------------
+# --- the server side ------------------------------------------------------------------------
 
 
 class Allowance:
@@ -113,11 +113,11 @@ class _Follower:
         self.follow = follow
         self._transport = transport
         self._stuck_s: float | None = None
-        """Since when more wait for it than may."""
+        """Since when its buffer has been full."""
         self.up: Final = Allowance(UP_PER_S_MAX, now_s)
 
     def write(self, data: bytes, now_s: float) -> str:
-        """Send, if not too much waits already. What is to be counted; "" if all is well."""
+        """Send ``data`` unless the buffer is full. Returns the counter to increment, or ""."""
         if self._transport.is_closing():
             return ""
         if self._transport.get_write_buffer_size() + len(data) <= FOLLOWER_BYTES_MAX:
@@ -137,10 +137,13 @@ class _Follower:
 
 
 class Fanout:
-    """Carries datagrams to at most ``followers_max`` followers, and to archives beside. ``path()``
-    is how this node gets them itself (None: it gets none now, so nobody may follow it); ``up`` is
-    given what followers send for the voters, and whether an archive did; ``others()`` are listeners
-    for whom there is no room here; ``changed`` is called when a follower came or left."""
+    """Forwards datagrams to at most ``followers_max`` followers, and also to archives.
+
+    ``path()`` returns the route by which this node gets the stream; while that is None, followers
+    are refused. ``up`` receives the followers' datagrams for voters, and whether the sender is an
+    archive. ``others()`` returns listeners to suggest to a refused follower. ``changed`` is called
+    when a follower has joined or left.
+    """
 
     def __init__(
         self,
@@ -165,19 +168,19 @@ class Fanout:
 
     @property
     def followers(self) -> int:
-        """How many there are, without archives."""
+        """The number of followers, not counting archives."""
         return self._count_of(own=False)
 
     @property
     def archives(self) -> int:
-        """How many archives follow this one."""
+        """The number of archives that follow this node."""
         return self._count_of(own=True)
 
     def _count_of(self, *, own: bool) -> int:
         return sum(each.follow.own == own for each in self._followers)
 
     def _why_not(self, follow: Follow, path: tuple[int, ...] | None) -> str:
-        """Why this node does not carry to that follower; "" if it does."""
+        """Why this follower is refused; "" if it is accepted."""
         if path is None:
             return "it gets no stream itself now"
         if follow.instance in path:
@@ -193,9 +196,9 @@ class Fanout:
         follow: Follow,
         may: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Carry to who sent ``follow`` until it leaves, or renews its lease and ``may`` not any
-        more. The connection is to be closed then. Raises ``FrameError`` at garbage,
-        ``TimeoutError`` at the end of its lease, ``OSError``."""
+        """Forward the stream to the sender of ``follow`` until it leaves, or ``may`` returns False
+        at a renewal. The caller must then close the connection. Raises ``FrameError`` on invalid
+        data, ``TimeoutError`` when the lease expires, or ``OSError``."""
         if writer.is_closing():
             return
         path = self._path()
@@ -206,20 +209,21 @@ class Fanout:
                 await writer.drain()
             return
         assert path is not None
-        # What waits in the kernel is old when it arrives, and there may be many followers.
+        # Keep the kernel's buffer small: data queued there arrives stale, and followers may be
+        # many.
         sock = writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, FOLLOWER_BYTES_MAX)
         follower = _Follower(writer.transport, follow, self._loop.time())
         writer.write(self._framed(FollowAccepted(path)))
         self._followers[follower] = None
-        self._tell()
+        self._notify()
         try:
-            await self._hear(reader, follower, may)
+            await self._read_follower(reader, follower, may)
         finally:
             del self._followers[follower]
-            self._tell()
+            self._notify()
 
-    async def _hear(
+    async def _read_follower(
         self, reader: asyncio.StreamReader, follower: _Follower, may: Callable[[], bool]
     ) -> None:
         buffer = FrameBuffer(self._identity.cluster_id, Channel.CATCHUP, _BODY_BYTES_MAX)
@@ -244,14 +248,15 @@ class Fanout:
                         await asyncio.sleep(FLOOD_PAUSE_S)
 
     def carry(self, datagrams: Sequence[bytes], *, own: bool) -> None:
-        """Send to all followers, without waiting for any; to archives only this node's ``own``."""
+        """Send ``datagrams`` to all followers without waiting. Archives get them only if they are
+        this node's ``own``."""
         to = [each for each in self._followers if own or not each.follow.own]
         if to and datagrams:
             for data in _carried(self._identity, datagrams):
                 self._write(to, data)
 
     def moved(self) -> None:
-        """``path()`` is another now: tell followers, or have them leave if there is none."""
+        """Send the changed ``path()`` to all followers, or dismiss them if it is None."""
         path = self._path()
         answer = FollowAccepted(path) if path is not None else AskOther(0, "its own stream ended")
         self._write(list(self._followers), self._framed(answer))
@@ -265,23 +270,24 @@ class Fanout:
     def _framed(self, message: CatchupMessage) -> bytes:
         return frame(self._identity, Channel.CATCHUP, encode_body(message))
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         if self._changed is not None:
             self._changed()
 
 
-# --- who follows ----------------------------------------------------------------------------
+# --- the follower's side --------------------------------------------------------------------
 
 
 class FollowerFeed:
-    """What a follower is sent. Made by :func:`open_feed`; for one task at a time."""
+    """A follower's connection to the stream. Create it with :func:`open_feed`, and use it from one
+    task at a time."""
 
     def __init__(
         self, identity: Identity, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self.path: tuple[int, ...] = ()
-        """Who stands between here and the voters, the nearest first. The feed goes on when this
-        changes; whoever finds itself in it is to leave."""
+        """The nodes between this follower and the voters, nearest first. It may change while the
+        feed runs. A follower that finds itself in the path must leave."""
         self._identity = identity
         self._reader = reader
         self._writer = writer
@@ -289,19 +295,19 @@ class FollowerFeed:
         self._loop = asyncio.get_running_loop()
         self._sent_s = self._loop.time()
         self._first: tuple[bytes, ...] = ()
-        """What came with the answer."""
+        """Datagrams that arrived together with the first answer."""
 
     async def begin(self, follow: Follow) -> None:
-        """Ask, and wait for the answer. Raises ``ConnectionError``."""
+        """Send ``follow`` and wait for the answer. Raises ``ConnectionError``."""
         self._writer.write(frame(self._identity, Channel.CATCHUP, encode_body(follow)))
         while not self.path:
-            self._first += await self._heard()
+            self._first += await self._read()
 
     async def receive(self) -> tuple[bytes, ...]:
-        """The next datagrams; none if only ``path`` has changed. To be called again at once: this
-        renews the subscription too. Raises ``ConnectionError`` when the feed has ended, or was
-        silent for SILENCE_S."""
-        for _ in range(2):  # after a time in which this loop was busy, something may wait
+        """Return the next datagrams; none if only ``path`` has changed. Call it again at once,
+        because it also renews the subscription. Raises ``ConnectionError`` if the feed has ended or
+        has been silent for SILENCE_S."""
+        for _ in range(2):  # after a stall of this loop, data may be waiting
             with suppress(TimeoutError):
                 async with asyncio.timeout(SILENCE_S / 2):
                     return await self._received()
@@ -315,11 +321,11 @@ class FollowerFeed:
             if self._loop.time() - self._sent_s >= FOLLOW_RENEW_S:
                 self.send(())
             path = self.path
-            datagrams = await self._heard()
+            datagrams = await self._read()
             if datagrams or path != self.path:
                 return datagrams
 
-    async def _heard(self) -> tuple[bytes, ...]:
+    async def _read(self) -> tuple[bytes, ...]:
         try:
             data = await self._reader.read(_READ_BYTES)
         except OSError as error:
@@ -345,7 +351,8 @@ class FollowerFeed:
         return tuple(found)
 
     def send(self, datagrams: Sequence[bytes]) -> None:
-        """Send up to the voters. Never waits: what the other end does not take is lost."""
+        """Send datagrams towards the voters. Never waits: if the buffer is full, they are
+        dropped."""
         self._sent_s = self._loop.time()
         transport = self._writer.transport
         for data in _carried(self._identity, datagrams):
@@ -354,11 +361,11 @@ class FollowerFeed:
                 transport.write(data)
 
     def leave(self) -> None:
-        """End the connection. What was sent before is on its way, unless the network is slow."""
+        """Abort the connection. Data sent before still arrives, unless the network is slow."""
         self._writer.transport.abort()
 
     async def aclose(self) -> None:
-        """Leave, and wait until that is done."""
+        """Abort the connection and wait until it is closed."""
         self.leave()
         with suppress(OSError):
             await self._writer.wait_closed()
@@ -372,9 +379,9 @@ async def open_feed(
     identity: Identity,
     follow: Follow,
 ) -> FollowerFeed:
-    """Follow who serves catch-up at ``host`` and ``port``. ``check`` says why not to, if whoever
-    shows that certificate is there; "" to go on. Raises ``ConnectionError``, which says why it is
-    not possible, and :class:`AskedOtherError` if it knows others to ask."""
+    """Follow the node whose catch-up port is ``host`` and ``port``. ``check`` returns why its
+    certificate is rejected, or "". Raises ``ConnectionError`` with the reason of a failure, or
+    :class:`AskedOtherError` if the node refuses and may suggest others."""
     try:
         async with asyncio.timeout(CONNECT_S):
             reader, writer = await asyncio.open_connection(await resolved(host), port, ssl=context)

@@ -1,4 +1,4 @@
-"""TCP keep-alive: how a connection notices that the other machine is gone."""
+"""TCP keep-alive: detecting that the machine at the other end is gone."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ KEEPALIVE_IDLE_S: Final = 15
 KEEPALIVE_INTERVAL_S: Final = 5
 KEEPALIVE_PROBES: Final = 3
 GONE_S: Final = KEEPALIVE_IDLE_S + KEEPALIVE_PROBES * KEEPALIVE_INTERVAL_S
-"""A machine that does not answer for so many seconds is gone: its connections end."""
+"""Seconds without a response after which a connection is closed."""
 
 
 def keep_alive(transport: asyncio.BaseTransport, gone_s: float = GONE_S) -> None:
-    """Have the kernel probe a silent connection, end it when the other machine acknowledges nothing
-    for ``gone_s`` seconds, and send small frames at once."""
+    """Make the kernel probe an idle connection, close it after ``gone_s`` seconds without an
+    acknowledgement, and send small frames without delay."""
     sock = transport.get_extra_info("socket")
     if sock is None:
         return
@@ -25,8 +25,8 @@ def keep_alive(transport: asyncio.BaseTransport, gone_s: float = GONE_S) -> None
         ("TCP_KEEPIDLE", KEEPALIVE_IDLE_S),
         ("TCP_KEEPINTVL", KEEPALIVE_INTERVAL_S),
         ("TCP_KEEPCNT", KEEPALIVE_PROBES),
-        # Keep-alive does not probe while data is unacknowledged, and the kernel would go on sending
-        # that for a quarter of an hour, ever more rarely.
+        # Keep-alive sends no probes while data is unacknowledged. Without this option the kernel
+        # would retransmit that data for 15 minutes, at growing intervals.
         ("TCP_USER_TIMEOUT", int(gone_s * 1000)),
     ):
         if hasattr(socket, option):

@@ -1,7 +1,7 @@
-"""Names, addresses and interfaces of the cluster file, as this machine knows them now.
+"""Resolving the cluster file's host names, addresses and interfaces on this machine.
 
-Whether an address is one of IPv4 or IPv6 is known here only: everybody else gets addresses and
-sockets that fit. A name that has both means its IPv4 address where this machine has a way there.
+Only this module distinguishes IPv4 from IPv6; other modules get matching addresses and sockets. A
+name with both kinds resolves to its IPv4 address if this machine has a route to it.
 """
 
 from __future__ import annotations
@@ -22,51 +22,51 @@ from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 
 ANY_INTERFACE: Final = "0.0.0.0"
-"""As ``stream.interface``: the kernel chooses."""
+"""As ``stream.interface``: let the kernel choose."""
 _ANY_IPV6: Final = "::"
-"""As an address to listen on: all of this machine, of both kinds."""
+"""As a listen address: all IPv4 and IPv6 addresses of this machine."""
 _NO_MULTICAST: Final = "::1"
 """Linux sends no IPv6 multicast through the loopback interface."""
 JOIN_AGAIN_S: Final = 5.0
-"""After so many seconds in which nothing came from the stream's group, it is joined again."""
+"""Seconds without a datagram after which the stream's group is joined again."""
 _MISSING: Final = (errno.ENODEV, errno.EADDRNOTAVAIL, errno.ENXIO)
 INTERFACES_MAX: Final = 1024
-"""Most addresses of this machine that are looked at."""
+"""Maximum number of this machine's addresses that are examined."""
 _SIOCGIFCONF: Final = 0x8912
 """Linux: the IPv4 addresses of all interfaces."""
 _IPV6_ADDRESSES: Final = Path("/proc/net/if_inet6")
 """Linux: a line for each IPv6 address. Number, length of the prefix and kind are hexadecimal."""
 _ENTRY_BYTES: Final = 16 + struct.calcsize("LLHBBB0L")
-"""Size of one of them (``struct ifreq``): a name of 16 bytes, then the largest of a union."""
+"""Size of one SIOCGIFCONF entry (``struct ifreq``): a name of 16 bytes, then a union."""
 
 
 class AddressError(OSError):
-    """A name, an address or an interface is missing now and may appear later: try again."""
+    """A host name, an address or an interface is missing now, but may appear later. Retry."""
 
 
 def addresses_of(host: str) -> list[str]:
-    """The addresses of a host name: first those that this machine has a way to, and of these first
-    those of IPv4. An address is returned as it is. Blocks as long as the name service takes. Raises
-    :class:`AddressError` if the name is not known now."""
+    """Resolve a host name. Addresses with a route from this machine come first, and among them
+    IPv4. An address is returned unchanged. Blocks while the name service works. Raises
+    :class:`AddressError` if the name is unknown now."""
     if is_address(host):
         return [host]
     found, trouble = _looked_up(host, socket.AF_INET)
-    if any(map(_has_way, found)):
+    if any(map(_has_route, found)):
         return found
     others, _ = _looked_up(host, socket.AF_INET6)
     if others and not found:
-        # The name service may have come up a moment ago: then it knows the first ones by now.
+        # The name service may just have come up, and know the IPv4 addresses by now.
         found, _ = _looked_up(host, socket.AF_INET)
     if not found and not others:
         raise AddressError(
             f"The host name {host} has no address here ({trouble}). Check the name in the cluster "
             "file, and DNS or /etc/hosts on this machine"
         )
-    return sorted(found + others, key=_has_way, reverse=True)
+    return sorted(found + others, key=_has_route, reverse=True)
 
 
 def _looked_up(host: str, family: socket.AddressFamily) -> tuple[list[str], str]:
-    """The addresses of one kind, or why there are none."""
+    """The addresses of one family, or the reason why there are none."""
     try:
         answers = socket.getaddrinfo(host, None, family)
     except OSError as error:
@@ -74,7 +74,7 @@ def _looked_up(host: str, family: socket.AddressFamily) -> tuple[list[str], str]
     return list(dict.fromkeys(str(answer[4][0]) for answer in answers)), ""
 
 
-def _has_way(address: str) -> bool:
+def _has_route(address: str) -> bool:
     try:
         source_towards(address)
     except OSError:
@@ -88,15 +88,16 @@ def address_of(host: str) -> str:
 
 
 async def resolved(host: str) -> str:
-    """The same, without blocking the event loop."""
+    """Like :func:`address_of`, without blocking the event loop."""
     if is_address(host):
         return host
     return await call_aside(partial(address_of, host))
 
 
 def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
-    """Why other machines cannot connect to ``voter`` if it runs here: its ``host`` is a loopback
-    address on this machine. "" if that is not so, or is meant. Blocks as :func:`addresses_of`."""
+    """A warning if ``voter``'s ``host`` resolves to a loopback address on this machine, so that
+    other machines cannot connect to it; "" if it does not, or if that is intended. Blocks like
+    :func:`addresses_of`."""
     entry = cluster.voter(voter)
     try:
         address = address_of(entry.host)
@@ -125,7 +126,7 @@ def _means_loopback(host: str) -> bool:
 
 
 class _Datagrams(socket.socket):
-    """A UDP socket that sends to addresses of the other kind, too: from a port of the kernel's."""
+    """A UDP socket that can also send to the other address family, from an ephemeral port."""
 
     _other: socket.socket | None = None
 
@@ -148,7 +149,8 @@ class _Datagrams(socket.socket):
 
 
 def socket_for(address: str, kind: socket.SocketKind = socket.SOCK_DGRAM) -> socket.socket:
-    """A socket that can be bound to ``address``. One for datagrams sends to any address."""
+    """A socket that can be bound to ``address``. A datagram socket can send to either address
+    family."""
     made = _Datagrams if kind == socket.SOCK_DGRAM else socket.socket
     if not is_ipv6(address):
         return made(socket.AF_INET, kind)
@@ -158,8 +160,7 @@ def socket_for(address: str, kind: socket.SocketKind = socket.SOCK_DGRAM) -> soc
 
 
 def server_socket(address: str, port: int, waiting_max: int) -> socket.socket:
-    """A bound, non-blocking TCP socket that accepts; ``waiting_max`` connections may wait for that.
-    Raises ``OSError``."""
+    """A non-blocking listening TCP socket with a backlog of ``waiting_max``. Raises ``OSError``."""
     sock = socket_for(address, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -176,8 +177,8 @@ def server_socket(address: str, port: int, waiting_max: int) -> socket.socket:
 
 
 def interfaces() -> list[tuple[str, str]]:
-    """The name and address of each interface of this machine; one with several addresses is listed
-    several times. Without the IPv6 addresses of one link."""
+    """The name and address of each interface of this machine, once per address. Link-local IPv6
+    addresses are left out."""
     found = array("B", bytes(INTERFACES_MAX * _ENTRY_BYTES))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         asked = struct.pack("iP", len(found), found.buffer_info()[0])
@@ -204,15 +205,14 @@ def _ipv6_interfaces() -> list[tuple[str, str]]:
 
 
 def stream_address(cluster: ClusterConfig) -> str:
-    """The address of the interface that ``[stream] interface`` means on this machine, now; of the
-    same kind as the group. Raises :class:`AddressError`, which says what there is. Blocks
-    for "auto"
-    as :func:`addresses_of` does."""
+    """The current address of the interface that ``[stream] interface`` selects on this machine, in
+    the group's address family. Raises :class:`AddressError`, which lists the interfaces. For "auto"
+    it blocks like :func:`addresses_of`."""
     wanted, group = cluster.stream.interface, cluster.stream.group
     if wanted in (ANY_INTERFACE, _ANY_IPV6):
-        if not is_ipv6(group) and _has_way(group):
+        if not is_ipv6(group) and _has_route(group):
             return ANY_INTERFACE
-        wanted = AUTO  # without a default route the kernel has no choice, and for IPv6 no reason
+        wanted = AUTO  # the kernel cannot choose without a default route, nor sensibly for IPv6
     if wanted == AUTO:
         wanted = way_to_voters(cluster)
     if is_address(wanted) and not is_ipv6(wanted) and not is_ipv6(group):
@@ -231,8 +231,8 @@ def stream_address(cluster: ClusterConfig) -> str:
 
 
 def missing_interface(cluster: ClusterConfig, error: OSError) -> AddressError | None:
-    """What to say of an error of the stream's sockets if ``[stream] interface`` is missing on this
-    machine now; None if it is another error."""
+    """Translate an error of the stream's sockets into an :class:`AddressError` if it means that
+    ``[stream] interface`` is missing on this machine now; otherwise return None."""
     if isinstance(error, AddressError):
         return error
     return _no_interface(cluster) if error.errno in _MISSING else None
@@ -252,7 +252,7 @@ def _no_interface(cluster: ClusterConfig) -> AddressError:
 
 
 def source_towards(address: str) -> str:
-    """The address of this machine from which it sends to ``address``. Raises ``OSError`` when there
+    """The local address from which this machine sends to ``address``. Raises ``OSError`` if there
     is no route."""
     with socket_for(address) as probe:
         probe.connect((address, 9))  # sends nothing
@@ -260,10 +260,9 @@ def source_towards(address: str) -> str:
 
 
 def way_to_voters(cluster: ClusterConfig) -> str:
-    """The address from which this machine reaches the first voter that it reaches over a network; a
-    loopback address only if all of them are on this machine. Raises :class:`AddressError`.
-    Blocks as
-    :func:`addresses_of` does."""
+    """The local address of the route to the first voter on another machine; a loopback address only
+    if all voters are on this machine. Raises :class:`AddressError`. Blocks like
+    :func:`addresses_of`."""
     local, trouble = "", ""
     for host in [voter.host for voter in cluster.voters]:
         try:
@@ -282,7 +281,7 @@ def way_to_voters(cluster: ClusterConfig) -> str:
 
 
 def send_on(sock: socket.socket, stream: StreamConfig, address: str) -> None:
-    """Have ``sock`` multicast on the interface with that address. Raises ``OSError``."""
+    """Make ``sock`` multicast on the interface that has ``address``. Raises ``OSError``."""
     if is_ipv6(stream.group):
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, _index_of(address))
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, stream.ttl)
@@ -294,8 +293,8 @@ def send_on(sock: socket.socket, stream: StreamConfig, address: str) -> None:
 
 
 def join(sock: socket.socket, group: str, address: str) -> bool:
-    """Have ``sock`` hear ``group`` on the interface with that address. Whether it did not before.
-    Raises ``OSError``."""
+    """Join ``group`` on the interface that has ``address``. Returns False if ``sock`` was already a
+    member. Raises ``OSError``."""
     member = _member(group, address)
     try:
         if is_ipv6(group):
@@ -310,8 +309,8 @@ def join(sock: socket.socket, group: str, address: str) -> bool:
 
 
 def join_again(sock: socket.socket, group: str, before: str, address: str) -> bool:
-    """The same for a socket that joined when the address was ``before``. An interface that was
-    removed and made again is joined; nothing happens to one that is as it was."""
+    """Like :func:`join`, for a socket that joined when the address was ``before``. It joins on a
+    recreated interface, and does nothing on an unchanged one."""
     if not join(sock, group, address):
         return False
     # The kernel keeps the membership of an interface that is gone, and allows a socket only 20.
@@ -323,8 +322,8 @@ def join_again(sock: socket.socket, group: str, before: str, address: str) -> bo
 
 
 def leave(sock: socket.socket, group: str, address: str) -> None:
-    """The inverse of :func:`join`; for IPv6 on any interface, as an address that is gone does not
-    say which it was. Raises ``OSError`` if ``sock`` does not hear the group there."""
+    """The inverse of :func:`join`. For IPv6 it leaves on any interface, because a removed address
+    no longer identifies one. Raises ``OSError`` if ``sock`` is not a member."""
     if is_ipv6(group):
         member = _ipv6_member(group, 0)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, member)
@@ -343,7 +342,7 @@ def _ipv6_member(group: str, index: int) -> bytes:
 
 
 def _index_of(address: str) -> int:
-    """The number of the interface with that IPv6 address. Raises ``OSError``."""
+    """The index of the interface that has this IPv6 address. Raises ``OSError``."""
     names = [name for name, each in _ipv6_interfaces() if each == address]
     if not names:
         raise OSError(errno.EADDRNOTAVAIL, f"No interface has the address {address}")
