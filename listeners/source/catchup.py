@@ -13,27 +13,21 @@ import random
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Final, TypeAlias
 
-import anyio
 import msgspec
-from anyio.streams.tls import TLSAttribute, TLSStream
 
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.wire.frames import (
-    Channel,
     Frame,
-    FrameBuffer,
     FrameError,
     Identity,
     decode_catchup,
-    encode_body,
-    frame,
 )
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
@@ -50,11 +44,9 @@ from trex_paxos.listeners.source.relay import HELPED_ROLES, Revoked
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
-from trex_paxos.runtime.net.sockets import resolved
+from trex_paxos.runtime.credentials import Credentials, tls_trouble
+from trex_paxos.runtime.net.catchup_client import CatchupLink
 
-CONNECT_DEADLINE_S: Final = 2.0
-"""Longest wait for a TCP connection, in seconds."""
 ANSWER_DEADLINE_S: Final = 5.0
 """Seconds to wait for the complete answer to one request."""
 SNAPSHOT_BYTES_MAX: Final = 1 << 32
@@ -63,9 +55,6 @@ MARK_SPREAD_S: Final = 1.0
 """The request for a voter's address mark is delayed at random by up to this many seconds, because
 hundreds of listeners may need it at once."""
 LOG: Final = logging.getLogger("trex.listener")
-_READ_BYTES: Final = 1 << 18
-_BROKEN: Final = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, ConfigError)
-"""What ends a conversation, or keeps it from beginning."""
 _BEYOND: Final = 1 << 62
 """A slot that no voter has. A request for it returns only the signed tip."""
 
@@ -165,9 +154,8 @@ class CatchupConnection:
         self._credentials = credentials
         self._counters = counters
         self._identity = Identity(cluster.cluster_id_bytes)
-        self._stream: TLSStream | None = None
+        self._link: CatchupLink | None = None
         self._helper = 0
-        self._buffer = FrameBuffer(cluster.cluster_id_bytes, Channel.CATCHUP)
 
     async def ask(self, helper: int, request: CatchupMessage) -> CatchupMessage:
         """Send ``request`` to ``helper`` and return its answer. Raises :class:`CatchupError`."""
@@ -178,10 +166,8 @@ class CatchupConnection:
         sender's disk."""
         self._counters["catchup_requests"] += 1
         try:
-            stream = await self._connected(helper)
-            with anyio.fail_after(ANSWER_DEADLINE_S):
-                await stream.send(frame(self._identity, Channel.CATCHUP, encode_body(request)))
-                answer = await self._next_frame(stream)
+            link = await self._connected(helper)
+            answer = await link.ask(request, ANSWER_DEADLINE_S, self._count_bytes)
             return answer, decode_catchup(answer.body)
         except TimeoutError as error:
             await self.hang_up()
@@ -192,26 +178,27 @@ class CatchupConnection:
             raise CatchupError(
                 helper, f"it sent something that is no message of this cluster ({error.reason})"
             ) from error
-        except _BROKEN as error:
+        except (OSError, ConfigError) as error:
             await self.hang_up()
-            why = tls_trouble(error.__cause__ or error) or str(error) or type(error).__name__
+            why = tls_trouble(error) or str(error) or type(error).__name__
             raise CatchupError(helper, why) from error
         except BaseException:
             # Cancelled in the middle of an answer: the connection cannot be used again.
             await self.hang_up()
             raise
 
-    async def _connected(self, helper: int) -> TLSStream:
-        if self._stream is not None and self._helper == helper:
-            return self._stream
-        await self.hang_up()
-        places = self._places(helper)
-        for host, port in places[:-1]:
-            try:
-                return await self._connect(helper, host, port)
-            except _BROKEN:
-                continue  # it may be at the next
-        return await self._connect(helper, *places[-1])
+    def _count_bytes(self, size: int) -> None:
+        self._counters["catchup_bytes"] += size
+
+    async def _connected(self, helper: int) -> CatchupLink:
+        if self._link is None or self._helper != helper:
+            await self.hang_up()
+            check = partial(why_not_ask, helper, self._revoked)
+            self._link = await CatchupLink.open(
+                self._places(helper), self._credentials.client, self._identity, check
+            )
+            self._helper = helper
+        return self._link
 
     def _places(self, helper: int) -> tuple[tuple[str, int], ...]:
         """The possible hosts and ports of ``helper``; at least one."""
@@ -224,43 +211,11 @@ class CatchupConnection:
             raise ConfigError("neither the log nor the cluster file says where it is")
         return found
 
-    async def _connect(self, helper: int, host: str, port: int) -> TLSStream:
-        with anyio.fail_after(CONNECT_DEADLINE_S):
-            stream = await anyio.connect_tcp(
-                await resolved(host),
-                port,
-                ssl_context=self._credentials.client,
-                tls_standard_compatible=False,
-            )
-        session = stream.extra(TLSAttribute.ssl_object)  # noqa: S610 - not SQL
-        try:
-            holder = other_end(session, self._cluster.cluster_id_bytes)
-            why = why_not_ask(helper, self._revoked, holder)
-            if why:
-                raise ConfigError(why)
-        except ConfigError:
-            await anyio.aclose_forcefully(stream)
-            raise
-        self._stream, self._helper = stream, helper
-        self._buffer = FrameBuffer(self._cluster.cluster_id_bytes, Channel.CATCHUP)
-        return stream
-
-    async def _next_frame(self, stream: TLSStream) -> Frame:
-        while True:
-            data = await stream.receive(_READ_BYTES)
-            self._counters["catchup_bytes"] += len(data)
-            frames = self._buffer.feed(data)
-            if len(frames) > 1:
-                raise FrameError("length")
-            if frames:
-                return frames[0]
-
     async def hang_up(self) -> None:
         """Close the connection, if there is one."""
-        stream, self._stream, self._helper = self._stream, None, 0
-        if stream is not None:
-            with anyio.CancelScope(shield=True), suppress(OSError):
-                await anyio.aclose_forcefully(stream)
+        link, self._link = self._link, None
+        if link is not None:
+            await link.aclose()
 
 
 class CatchupClient(CatchupConnection):

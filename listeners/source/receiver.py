@@ -39,6 +39,7 @@ from trex_paxos.core.stream.roster import (
     outgoing,
     sane,
 )
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.crypto import STREAM_SALT_BYTES, Sealer, StreamOpener
 from trex_paxos.core.wire.frames import (
     HEADER_BYTES,
@@ -335,8 +336,7 @@ class Source:
         self._believed: deque[Heard] = deque()
         self._newest: dict[int, _Newest] = {}
         self._credentials = credentials
-        self._reports_left = REPORTS_HEARD_PER_S
-        self._reports_second = 0
+        self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._waker = Waker()
         self._reading = False
         self._closed = False
@@ -563,13 +563,8 @@ class Source:
 
     def _report_too_many(self, body: bytes) -> bool:
         """Whether ``body`` is a report that exceeds the rate limit."""
-        if message_tag(body[:4]) != LISTENER_REPORT_TAG:
-            return False
-        second = int(self._loop.time())
-        if second != self._reports_second:
-            self._reports_second, self._reports_left = second, REPORTS_HEARD_PER_S
-        self._reports_left -= 1
-        return self._reports_left < 0
+        is_report = message_tag(body[:4]) == LISTENER_REPORT_TAG
+        return is_report and not self._reports.take(1, self._loop.time())
 
     def _refresh(self) -> None:
         """Load rotated keys and a renewed certificate."""

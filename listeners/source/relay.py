@@ -17,15 +17,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-import ssl
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.addresses import with_port
-from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, encode_body, frame
 from trex_paxos.core.wire.messages import (
     RUN_BYTES_MAX,
@@ -38,9 +36,10 @@ from trex_paxos.core.wire.messages import (
     SnapshotRequest,
 )
 from trex_paxos.listeners.source.trust import Trust
-from trex_paxos.runtime.credentials import Credentials, other_end
-from trex_paxos.runtime.net.acceptor import Acceptor
-from trex_paxos.runtime.net.catchup_requests import read_request, request_reader
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.acceptor import HandshakeLimits, TlsAcceptor
+from trex_paxos.runtime.net.catchup_requests import request_reader
+from trex_paxos.runtime.net.catchup_server import Session, serve_connection
 from trex_paxos.runtime.net.fanout import Fanout
 from trex_paxos.runtime.net.sockets import ANY_INTERFACE, server_socket, source_towards
 
@@ -53,9 +52,7 @@ FOLLOWERS_MAX: Final = 8
 CONNECTIONS_WAITING_MAX: Final = 64
 """The listen backlog."""
 HANDSHAKES_PER_S: Final = 50
-"""Maximum TLS handshakes started per second. Each costs about 1.5 ms, and needs no authentication
-to start."""
-GOODBYE_S: Final = 0.5
+"""Maximum TLS handshakes started per second."""
 IDLE_S: Final = 10.0
 """Seconds within which the next request must arrive."""
 DENIED_S: Final = 1.0
@@ -104,29 +101,6 @@ def _helped(holder: Holder, revoked: Revoked) -> bool:
     return holder.grant.role in HELPED_ROLES and holder.serial not in revoked()
 
 
-class _Port(Acceptor):
-    """Keeps to HANDSHAKES_PER_S, and counts what fails."""
-
-    def __init__(
-        self,
-        listening: socket.socket,
-        factory: Callable[[], asyncio.BaseProtocol],
-        context: ssl.SSLContext,
-        counters: Counter[str],
-    ) -> None:
-        super().__init__(listening, factory, context, GOODBYE_S)
-        self._counters = counters
-
-    async def pause(self) -> None:
-        await asyncio.sleep(1 / HANDSHAKES_PER_S)
-
-    def accept_failed(self, error: OSError | MemoryError) -> None:  # noqa: ARG002
-        self._counters["relay_accept_failed"] += 1
-
-    def handshake_failed(self, error: OSError) -> None:  # noqa: ARG002
-        self._counters["relay_tls_refused"] += 1
-
-
 class Relay:
     """A listener's catch-up server. It serves the slots cached in ``trust`` and the stream of
     ``fanout``, on an ephemeral port at ``interface``, the address of the stream's interface."""
@@ -148,7 +122,9 @@ class Relay:
         self._fanout = fanout
         self._counters = counters
         self._pace = asyncio.Lock()
-        self._served = 0
+        self._served: set[Session] = set()
+        """Sessions that count against CONNECTIONS_MAX."""
+        self._revoked: Revoked = frozenset
         if interface == ANY_INTERFACE:
             interface = source_towards(cluster.stream.group)
         self._socket = server_socket(interface, 0, CONNECTIONS_WAITING_MAX)
@@ -162,78 +138,73 @@ class Relay:
 
     async def serve(self, revoked: Revoked) -> None:
         """Serve until cancelled; then the port is closed."""
+        self._revoked = revoked
 
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            tasks.create_task(self._serve(reader, writer, revoked))
+            tasks.create_task(
+                serve_connection(self, self._cluster_id, reader, writer, graceful=False)
+            )
 
         def protocol() -> asyncio.StreamReaderProtocol:
             return asyncio.StreamReaderProtocol(request_reader(), connected)
 
         async with asyncio.TaskGroup() as tasks:
-            port = _Port(self._socket, protocol, self._credentials.server, self._counters)
+            limits = HandshakeLimits(HANDSHAKES_PER_S)
+            port = TlsAcceptor(self._socket, protocol, self._credentials.server, limits, self.count)
             try:
                 await asyncio.Event().wait()
             finally:
                 await port.aclose()
 
-    async def _serve(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, revoked: Revoked
-    ) -> None:
-        helped = False
-        try:
-            holder = other_end(writer.get_extra_info("ssl_object"), self._cluster_id)
-            helped = _helped(holder, revoked)
-            self._served += helped
-            if self._served > CONNECTIONS_MAX and helped:
-                self._counters["relay_too_many"] += 1
-                await self._send(writer, AskOther(0, "this listener is busy: ask another"))
-                return
-            follow = await self._converse(reader, writer, holder, revoked)
-            if follow is not None:
-                self._served -= helped
-                helped = False  # the fanout counts those that follow
-                await self._fanout.serve(reader, writer, follow, lambda: _helped(holder, revoked))
-        except ConfigError:
-            self._counters["relay_denied"] += 1
-        except FrameError as error:
-            self._counters[f"relay_dropped_{error.reason}"] += 1
-        except TimeoutError:
-            self._counters["relay_too_slow"] += 1
-        except (OSError, asyncio.IncompleteReadError, ssl.SSLError):
-            self._counters["relay_broken"] += 1
-        finally:
-            self._served -= helped
-            writer.transport.abort()
-            with suppress(OSError):
-                await writer.wait_closed()
+    # --- CatchupService ---------------------------------------------------------------------
 
-    async def _converse(
-        self,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        holder: Holder,
-        revoked: Revoked,
-    ) -> Follow | None:
-        """Answer requests until the connection ends, or its other end wants to follow."""
-        # No answer waits in memory behind another: drain() returns when all was taken.
-        writer.transport.set_write_buffer_limits(high=1, low=0)
-        while True:
-            async with asyncio.timeout(IDLE_S if _helped(holder, revoked) else DENIED_S):
-                message = await read_request(reader, self._cluster_id)
-            if message is None:
-                return None
-            if not _helped(holder, revoked):
-                self._counters["relay_denied"] += 1
-                why = f"role {holder.grant.role} may not use catch-up"
-                await self._send(writer, AskOther(0, why))
-                return None
-            if isinstance(message, Follow):
-                return message
-            answer = answer_to(message, self._trust)
-            self._counters["relay_answers"] += 1
-            if isinstance(answer, CatchupEntries):
-                self._counters["relay_slots"] += len(answer.values)
-            await self._send(writer, answer)
+    async def admit(self, session: Session) -> bool:
+        """Register a session, or send it a refusal if the relay is full. A client that is not
+        permitted is refused when it sends a request."""
+        if _helped(session.holder, self._revoked):
+            self._served.add(session)
+            if len(self._served) > CONNECTIONS_MAX:
+                self.count("too_many")
+                await self._send(session.writer, AskOther(0, "this listener is busy: ask another"))
+                return False
+        return True
+
+    def request_timeout_s(self, session: Session) -> float:
+        """Seconds within which the session's next request must arrive."""
+        return IDLE_S if _helped(session.holder, self._revoked) else DENIED_S
+
+    async def answer(self, session: Session, request: CatchupMessage) -> bool:
+        """Answer a request, or serve a follower until it leaves."""
+        writer, holder, revoked = session.writer, session.holder, self._revoked
+        if not _helped(holder, revoked):
+            self.count("denied")
+            await self._send(writer, AskOther(0, f"role {holder.grant.role} may not use catch-up"))
+            return False
+        if isinstance(request, Follow):
+            self._served.discard(session)  # followers have their own limit
+            await self._fanout.serve(
+                session.reader, writer, request, lambda: _helped(holder, revoked)
+            )
+            return False
+        answer = answer_to(request, self._trust)
+        self.count("answers")
+        if isinstance(answer, CatchupEntries):
+            self._counters["relay_slots"] += len(answer.values)
+        await self._send(writer, answer)
+        return True
+
+    def release(self, session: Session) -> None:
+        """Forget a session that has ended."""
+        self._served.discard(session)
+
+    def count(self, name: str) -> None:
+        """Count an event, under the relay's name for it."""
+        name = name.replace("garbage.", "dropped_").replace("tls_unfinished", "tls_refused")
+        self._counters[f"relay_{name}"] += 1
+
+    def io_failed(self, error: OSError) -> None:  # noqa: ARG002
+        """Count the connection as broken: a relay reads no files."""
+        self.count("broken")
 
     async def _send(self, writer: asyncio.StreamWriter, answer: CatchupMessage) -> None:
         data = frame(self._identity, Channel.CATCHUP, encode_body(answer))

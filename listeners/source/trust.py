@@ -27,6 +27,7 @@ from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.stream.proof import Proof
 from trex_paxos.core.stream.repair_cache import RepairCache
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.address_marks import Marks, mark_in
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Verifier
 from trex_paxos.core.wire.messages import (
@@ -79,7 +80,7 @@ class Trust:
         mark."""
         self._ask_again = dict.fromkeys(cluster.voter_ids, (0.0, ASK_AGAIN_S))
         """Voter -> when it may be asked for its mark again, and how long to wait after that."""
-        self._failures_left = float(FAILURES_PER_S)
+        self._failures = TokenBucket(FAILURES_PER_S, FAILURES_PER_S)
         self._forged = 0.0  # recent forgeries and unchecked datagrams
         self._forged_s = 0.0
         self.proof: Final = Proof(self._verify, self._count)
@@ -133,13 +134,12 @@ class Trust:
             return True
         now_s = time.monotonic()
         passed_s, self._forged_s = now_s - self._forged_s, now_s
-        earned = passed_s * FAILURES_PER_S
-        self._failures_left = min(self._failures_left + earned, float(FAILURES_PER_S))
+        failures_left = self._failures.refill(now_s)
         self._forged *= math.exp(-passed_s / LATE_S)
-        if self._forged < 1 and self._failures_left >= FAILURES_PER_S:
+        if self._forged < 1 and failures_left >= FAILURES_PER_S:
             self._forged = 0.0  # no clock reads until the next forgery
         draw = random.random()  # noqa: S311 - gives each a chance, and hides nothing
-        if self._failures_left >= 1 and draw * self._forged < FORGED_FREE:
+        if failures_left >= 1 and draw * self._forged < FORGED_FREE:
             return True
         self._forged += 1
         return False
@@ -148,8 +148,9 @@ class Trust:
         """Record a failed signature check."""
         if not self._forged:
             self._forged_s = time.monotonic()
+            self._failures.refill(self._forged_s)
         self._forged += 1
-        self._failures_left -= 1
+        self._failures.spend(1)
 
     def _verify(
         self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes

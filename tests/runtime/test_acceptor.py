@@ -26,7 +26,7 @@ from trex_paxos.runtime.http.server import serving
 from trex_paxos.runtime.net import acceptor
 from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.voters.net import frame_server
-from trex_paxos.voters.net.frame_server import FrameConnection, FrameServer, TlsAcceptor
+from trex_paxos.voters.net.frame_server import FrameConnection, FrameServer, accept_tls
 
 PASSES = 12
 """After so many passes of the loop, each server here has finished with a new connection."""
@@ -224,7 +224,7 @@ async def greeting():
     """A voter's port; what it counts comes in a queue."""
     listening, counted = server_socket(HERE, 0, 8), asyncio.Queue()
     context = papers(CONFIG, "listener").server
-    greeter = TlsAcceptor("port", listening, context, asyncio.Protocol, counted.put_nowait)
+    greeter = accept_tls("port", listening, context, asyncio.Protocol, counted.put_nowait)
     try:
         async with asyncio.timeout(SOON_S):
             yield listening.getsockname(), counted, greeter

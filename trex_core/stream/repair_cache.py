@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX
 from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
 
@@ -72,10 +73,8 @@ class RepairCache:
         self._count = count
         self._slots_max = slots_max
         self._bytes_max = bytes_max
-        self._rate = repair_bytes_per_s
-        self._burst_bytes = max(repair_bytes_per_s // 10, 2 * DATAGRAM_BYTES_MAX)
-        self._tokens = float(self._burst_bytes)
-        self._tokens_s = 0.0
+        burst_bytes = max(repair_bytes_per_s // 10, 2 * DATAGRAM_BYTES_MAX)
+        self._budget = TokenBucket(repair_bytes_per_s, burst_bytes)
         # By slot, from ``_base`` on: the value, the chain before it, when it was repaired last.
         self._base = 1
         self._values: list[bytes] = []
@@ -178,16 +177,13 @@ class RepairCache:
         """Resend the requested slots through ``send``, as far as the rate limit allows."""
         if not self._ranges:
             return
-        self._tokens = min(
-            float(self._burst_bytes), self._tokens + (now_s - self._tokens_s) * self._rate
-        )
-        self._tokens_s = now_s
+        self._budget.refill(now_s)
         for _ in range(REPAIR_DATAGRAMS_PER_TURN):
             while self._ranges and not self._skip_repaired(now_s):
                 self._ranges.popleft()
             if not self._ranges:
                 return
-            if self._tokens < DATAGRAM_BYTES_MAX:
+            if self._budget.tokens < DATAGRAM_BYTES_MAX:
                 self._count("repair.capped")
                 return
             first, last = self._ranges[0]
@@ -198,7 +194,7 @@ class RepairCache:
             self._ranges[0] = (piece.after, last)
             size = send(piece)
             if size:
-                self._tokens -= size
+                self._budget.spend(size)
                 self._count("repair.sent")
 
     def _skip_repaired(self, now_s: float) -> bool:

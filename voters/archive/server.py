@@ -4,31 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 from collections import Counter
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from trex_paxos.core.access import Holder, voter_of
-from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.wire.frames import Channel, FrameError, encode_body, frame
+from trex_paxos.core.access import voter_of
+from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import (
     AskOther,
     CatchupMessage,
     CatchupRequest,
     Follow,
 )
-from trex_paxos.runtime.credentials import Credentials, other_end
-from trex_paxos.runtime.net.catchup_requests import read_request, request_reader
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.acceptor import TlsAcceptor
+from trex_paxos.runtime.net.catchup_requests import request_reader
+from trex_paxos.runtime.net.catchup_server import Session, serve_connection
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.voters.archive.answers import LOG_S, Archive
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
 from trex_paxos.voters.archive.stream_relay import StreamRelay
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import ArchiveSettings
-from trex_paxos.voters.net.frame_server import TlsAcceptor, port_in_time
+from trex_paxos.voters.net.frame_server import accept_tls, port_in_time
 from trex_paxos.voters.storage.reader import Cursor
 
 CONNECTIONS_MAX: Final = 128
@@ -51,9 +51,6 @@ FOLLOWERS: Final = ("voter", "listener", "admin")
 """The roles that may use catch-up."""
 
 
-# --- the server -----------------------------------------------------------------------------
-
-
 class ArchiveServer:
     """Accepts catch-up connections, enforces their limits, and counts failures. ``pair`` is the
     file descriptor of the archive's end of the channel to the voter, or -1."""
@@ -68,14 +65,17 @@ class ArchiveServer:
         )
         self._credentials = credentials
         self._cluster_id = cluster_id
-        self._open: dict[asyncio.StreamWriter, bool] = {}
-        """Catch-up connections, oldest first, and whether each has sent a request."""
-        self._cursors: dict[asyncio.StreamWriter, Cursor] = {}
+        self._open: dict[Session, None] = {}
+        """Sessions that count against CONNECTIONS_MAX, oldest first."""
+        self._cursors: dict[Session, Cursor] = {}
         """Cursors of the connections with the most recent requests."""
-        self._resting: dict[asyncio.StreamWriter, float] = {}
+        self._resting: dict[Session, float] = {}
         """Idle connections and the time of their last answer, longest idle first."""
+        self._paces: dict[Session, Pace] = {}
+        """Rate limiters of the sessions that are not voters'."""
         self._tasks: set[asyncio.Task[None] | None] = set()
-        self._holders: dict[asyncio.StreamWriter, Holder] = {}
+        self._sessions: set[Session] = set()
+        """All sessions with a permitted certificate, including followers."""
         self._revoked: frozenset[str] = frozenset()
         self._acceptor: TlsAcceptor | None = None
         self._bandwidth = Bandwidth()
@@ -87,7 +87,7 @@ class ArchiveServer:
         killed voter may still bind it before it exits. Raises :class:`StartError` if it stays in
         use."""
         sock = await port_in_time(host, port, "archive_port")
-        self._acceptor = TlsAcceptor(
+        self._acceptor = accept_tls(
             "tcp", sock, self._credentials.server, self._protocol, self.count
         )
 
@@ -99,8 +99,8 @@ class ArchiveServer:
         """Close all connections and stop listening."""
         if self._acceptor is not None:
             await self._acceptor.aclose()
-        for writer in list(self._holders):  # followers too
-            writer.transport.abort()
+        for session in list(self._sessions):
+            session.writer.transport.abort()
         self._closing.set()
         tasks = [task for task in self._tasks if task is not None]
         if tasks:
@@ -118,10 +118,10 @@ class ArchiveServer:
         self._revoked = serials
         self.relay.use(settings.archives)
         self.relay.revoke(serials)
-        for writer, holder in list(self._holders.items()):
-            if holder.serial in serials:
+        for session in list(self._sessions):
+            if session.holder.serial in serials:
                 self.count("revoked")
-                writer.transport.abort()
+                session.writer.transport.abort()
 
     def count(self, name: str) -> None:
         """Count a dropped connection or datagram, and log the counters at most once in LOG_S
@@ -136,106 +136,94 @@ class ArchiveServer:
         task = asyncio.current_task()
         self._tasks.add(task)
         try:
-            keep_alive(writer.transport)
-            holder = other_end(writer.get_extra_info("ssl_object"), self._cluster_id)
-            role = holder.grant.role
-            if role not in FOLLOWERS or holder.serial in self._revoked:
-                self.count("denied")
-                await self._send(writer, AskOther(0, f"role {role} may not use catch-up"))
-                return
-            self._holders[writer] = holder
-            # No answer waits in memory behind another: drain() returns when all was taken.
-            # (High is 1: TLS of asyncio pauses at that size already, not above it.)
-            writer.transport.set_write_buffer_limits(high=1, low=0)
-            if not self._admit(writer, holder.serial):
-                self.count("too_many")
-                why = "too many followers use this archive"
-                await self._send(writer, AskOther(0, why, self.relay.relays()))
-                return
-            await self._converse(reader, writer, role)
-        except ConfigError:
-            self.count("denied")
-        except FrameError as error:
-            self.count(f"garbage.{error.reason}")
-        except TimeoutError:
-            self.count("too_slow")
-        except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
-            self.count("broken")
-        except OSError as error:
-            self.count("disk")
-            self.archive.log_error("archive.disk.failed", str(error))
+            await serve_connection(self, self._cluster_id, reader, writer, graceful=True)
         finally:
-            self._open.pop(writer, None)
-            self._holders.pop(writer, None)
-            self._cursors.pop(writer, None)
-            self._resting.pop(writer, None)
-            if writer.transport.get_write_buffer_size():
-                writer.transport.abort()
-            else:
-                writer.close()
-            with suppress(OSError):
-                await writer.wait_closed()
             self._tasks.discard(task)
 
-    def _admit(self, writer: asyncio.StreamWriter, serial: str) -> bool:
-        if len(self._open) >= CONNECTIONS_MAX:
-            victim, reason = self._choose_victim(serial)
-            if victim is None:
-                return False
-            self.count(reason)
-            del self._open[victim]
-            self._resting.pop(victim, None)
-            victim.transport.abort()
-        self._open[writer] = False
+    # --- CatchupService ---------------------------------------------------------------------
+
+    async def admit(self, session: Session) -> bool:
+        """Register a session, evicting another if necessary, or send it a refusal."""
+        keep_alive(session.writer.transport)
+        role = session.holder.grant.role
+        if role not in FOLLOWERS or session.holder.serial in self._revoked:
+            self.count("denied")
+            await self._send(session.writer, AskOther(0, f"role {role} may not use catch-up"))
+            return False
+        self._sessions.add(session)
+        if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):
+            self.count("too_many")
+            why = "too many followers use this archive"
+            await self._send(session.writer, AskOther(0, why, self.relay.relays()))
+            return False
+        self._open[session] = None
+        if role != "voter":
+            self._paces[session] = Pace(self._bandwidth)
         return True
 
-    def _choose_victim(self, serial: str) -> tuple[asyncio.StreamWriter | None, str]:
+    def request_timeout_s(self, session: Session) -> float:
+        """Seconds within which the session's next request must arrive."""
+        return IDLE_S if session.has_asked else STRANGER_S
+
+    async def answer(self, session: Session, request: CatchupMessage) -> bool:
+        """Answer a request, or serve a follower until it leaves."""
+        writer, pace = session.writer, self._paces.get(session)
+        self._resting.pop(session, None)
+        if isinstance(request, Follow) and (
+            session.holder.grant.role == "voter" or not request.own
+        ):
+            self._open.pop(session, None)  # followers have their own limit
+            await self.relay.fanout.serve(session.reader, writer, request)
+            return False
+        if pace and isinstance(request, CatchupRequest):
+            request = replace(request, bytes_max=min(request.bytes_max, CHUNK_BYTES_MAX))
+        answer, cursor = await self.archive.answer(request, self._cursors.pop(session, None))
+        if cursor is not None:
+            self._cursors[session] = cursor
+            if len(self._cursors) > CURSORS_MAX:
+                del self._cursors[next(iter(self._cursors))]
+        await self._send(writer, answer, pace)
+        self._resting[session] = asyncio.get_running_loop().time()
+        return True
+
+    def release(self, session: Session) -> None:
+        """Forget a session that has ended."""
+        self._sessions.discard(session)
+        for table in (self._open, self._cursors, self._resting, self._paces):
+            table.pop(session, None)
+
+    def io_failed(self, error: OSError) -> None:
+        """Count and log a disk error."""
+        self.count("disk")
+        self.archive.log_error("archive.disk.failed", str(error))
+
+    def _evict_for(self, serial: str) -> bool:
+        victim, reason = self._choose_victim(serial)
+        if victim is None:
+            return False
+        self.count(reason)
+        del self._open[victim]
+        self._resting.pop(victim, None)
+        victim.writer.transport.abort()
+        return True
+
+    def _choose_victim(self, serial: str) -> tuple[Session | None, str]:
         """Choose the connection to evict for a new one of certificate ``serial``, and the counter
         name. In this order: the oldest without a request, the one idle for longest, the oldest of
         the certificate with the most connections if that is more than ``serial`` will have.
         Listeners share a certificate, so a voter that is behind can connect however many listeners
         there are."""
-        for held, asked in self._open.items():
-            if not asked:
+        for held in self._open:
+            if not held.has_asked:
                 return held, "stranger"
         rests, since_s = next(iter(self._resting.items()), (None, 0.0))
         if rests is not None and asyncio.get_running_loop().time() - since_s >= REST_S:
             return rests, "resting"
-        serials = {held: self._holders[held].serial for held in self._open}
-        counts = Counter(serials.values())
+        counts = Counter(held.holder.serial for held in self._open)
         most = max(counts, key=counts.__getitem__)
         if counts[most] <= counts[serial] + 1:
             return None, ""
-        return next(held for held in self._open if serials[held] == most), "most_of_one_holder"
-
-    async def _converse(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, role: str
-    ) -> None:
-        deadline_s = STRANGER_S
-        pace = None if role == "voter" else Pace(self._bandwidth)
-        while True:
-            async with asyncio.timeout(deadline_s):
-                message = await read_request(reader, self._cluster_id)
-            self._resting.pop(writer, None)
-            if message is None:
-                return
-            if writer in self._open:
-                self._open[writer] = True
-            if isinstance(message, Follow) and (role == "voter" or not message.own):
-                self._open.pop(writer, None)  # followers have places of their own
-                await self.relay.fanout.serve(reader, writer, message)
-                return
-            deadline_s = IDLE_S
-            if pace and isinstance(message, CatchupRequest):
-                message = replace(message, bytes_max=min(message.bytes_max, CHUNK_BYTES_MAX))
-            answer, cursor = await self.archive.answer(message, self._cursors.pop(writer, None))
-            if cursor is not None:
-                self._cursors[writer] = cursor
-                if len(self._cursors) > CURSORS_MAX:
-                    del self._cursors[next(iter(self._cursors))]
-            await self._send(writer, answer, pace)
-            self._resting[writer] = asyncio.get_running_loop().time()
-            del answer, message
+        return next(held for held in self._open if held.holder.serial == most), "most_of_one_holder"
 
     async def _send(
         self, writer: asyncio.StreamWriter, answer: CatchupMessage, pace: Pace | None = None

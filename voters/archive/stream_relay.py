@@ -22,11 +22,12 @@ from typing import Final
 
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.stream.roster import Roster, sane
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.crypto import KeyRing, StreamOpener
 from trex_paxos.core.wire.frames import FrameError, Identity, decode_stream
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import Allowance, Fanout, FollowerFeed, open_feed
+from trex_paxos.runtime.net.fanout import Fanout, FollowerFeed, open_feed
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, waiting
 
@@ -84,7 +85,7 @@ class StreamRelay:
         self._moved = asyncio.Event()
         self._feeds: dict[int, tuple[FollowerFeed, Holder]] = {}
         self._revoked: frozenset[str] = frozenset()
-        self._up = Allowance(UP_PER_S_MAX, self._loop.time())
+        self._up = TokenBucket(UP_PER_S_MAX, UP_PER_S_MAX, self._loop.time())
         self._roster = Roster()
         self._keys: KeyRing | None = None
         self._opener: StreamOpener | None = None

@@ -11,80 +11,40 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Final
 
-from trex_paxos.core.access import why_not_voter
+from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.paxos.state import CatchupFailed, Event, Learn
 from trex_paxos.core.snapshot import Snapshot, SnapshotError
 from trex_paxos.core.wire.frames import (
-    Channel,
-    FrameBuffer,
     FrameError,
     Identity,
     decode_catchup,
-    encode_body,
-    frame,
 )
 from trex_paxos.core.wire.messages import (
     AskOther,
     CatchupEntries,
     CatchupMessage,
     CatchupRequest,
-    Seat,
     SnapshotChunk,
     SnapshotOffer,
     SnapshotRequest,
 )
-from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
-from trex_paxos.runtime.net.sockets import resolved
+from trex_paxos.runtime.credentials import Credentials, tls_trouble
+from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.storage.snapshots import Download, Snapshots
 
 ANSWER_S_MAX: Final = 5.0
 """Seconds to wait for an archive's answer."""
-CONNECT_S_MAX: Final = 2.0
 WARN_AGAIN_S: Final = 30.0
-RECEIVE_BYTES: Final = 1 << 18
 
 
-class _Archive:
-    """A connection to the archive of one voter, which showed the certificate ``serial``."""
-
-    def __init__(
-        self,
-        voter: int,
-        serial: str,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        me: Identity,
-    ) -> None:
-        self.voter = voter
-        self.serial = serial
-        self._left = False
-        self._reader = reader
-        self._writer = writer
-        self._me = me
-        self._buffer = FrameBuffer(me.cluster_id, Channel.CATCHUP)
-
-    async def ask(self, request: CatchupRequest | SnapshotRequest) -> CatchupMessage:
-        """One request, one answer. Raises ``OSError``, ``TimeoutError`` or :class:`FrameError`."""
-        async with asyncio.timeout(ANSWER_S_MAX):
-            self._writer.write(frame(self._me, Channel.CATCHUP, encode_body(request)))
-            await self._writer.drain()
-            while True:
-                data = await self._reader.read(RECEIVE_BYTES)
-                if not data or self._left:  # what had come before we left is not taken either
-                    raise ConnectionResetError("its archive closed the connection")
-                for answer in self._buffer.feed(data):
-                    return decode_catchup(answer.body)
-
-    def close(self) -> None:
-        self._left = True
-        self._writer.transport.abort()  # nothing is left to say
-        self._writer.close()
+async def _ask(link: CatchupLink, request: CatchupMessage) -> CatchupMessage:
+    return decode_catchup((await link.ask(request, ANSWER_S_MAX)).body)
 
 
 class VoterCatchup:
@@ -108,7 +68,8 @@ class VoterCatchup:
         self._install = install
         self._wanted: tuple[int, int] | None = None
         self._asked = asyncio.Event()
-        self._archive: _Archive | None = None
+        self._link: CatchupLink | None = None
+        self._linked_voter = 0
         self._download: Download | None = None
         self._warned: dict[int, tuple[str, float]] = {}
         self.revoked: frozenset[str] = frozenset()
@@ -124,7 +85,7 @@ class VoterCatchup:
         """Reject everything from holders of these certificates from now on. The certificate is the
         only reason to trust an archive."""
         self.revoked = serials
-        if self._archive is not None and self._archive.serial in serials:
+        if self._link is not None and self._link.holder.serial in serials:
             self._hang_up()
 
     async def run(self) -> None:
@@ -142,14 +103,14 @@ class VoterCatchup:
                 self._download.abort()
 
     def _hang_up(self) -> None:
-        if self._archive is not None:
-            self._archive.close()
-            self._archive = None
+        if self._link is not None:
+            self._link.abort()
+            self._link = None
 
     async def _request(self, voter: int, first: int) -> None:
         try:
-            archive = await self._connect(voter)
-            answer = await archive.ask(CatchupRequest(f"voter {self._identity.sender}", first))
+            link = await self._connect(voter)
+            answer = await _ask(link, CatchupRequest(f"voter {self._identity.sender}", first))
             match answer:
                 case CatchupEntries():
                     self._learn(
@@ -162,7 +123,7 @@ class VoterCatchup:
                         )
                     )
                 case SnapshotOffer():
-                    snapshot = await self._fetch(archive, answer)
+                    snapshot = await self._fetch(link, answer)
                     self._install(snapshot)
                 case AskOther(reason=reason):
                     raise SnapshotError(f"its archive cannot help: {reason}")
@@ -181,39 +142,25 @@ class VoterCatchup:
             self._warned[voter] = (why, now_s)
             log(logging.WARNING, "voter.catchup.failed", peer=voter, first=first, why=why)
 
-    async def _connect(self, voter: int) -> _Archive:
-        if self._archive is not None and self._archive.voter == voter:
-            return self._archive
-        self._hang_up()
-        *others, last = self._seats.where(voter) or (Seat(voter, 0),)
-        for seat in others:
-            with suppress(OSError, TimeoutError, ConfigError):
-                self._archive = await self._connect_at(voter, seat)
-                return self._archive
-        self._archive = await self._connect_at(voter, last)
-        return self._archive
-
-    async def _connect_at(self, voter: int, seat: Seat) -> _Archive:
-        if not seat.host:
-            raise ConfigError("its address is not known")
-        async with asyncio.timeout(CONNECT_S_MAX):
-            reader, writer = await asyncio.open_connection(
-                await resolved(seat.host), seat.archive_port, ssl=self._credentials.client
+    async def _connect(self, voter: int) -> CatchupLink:
+        if self._link is None or self._linked_voter != voter:
+            self._hang_up()
+            places = [(seat.host, seat.archive_port) for seat in self._seats.where(voter)]
+            if not places:
+                raise ConfigError("its address is not known")
+            check = partial(self._why_rejected, voter)
+            self._link = await CatchupLink.open(
+                places, self._credentials.client, self._identity, check
             )
-        try:
-            session = writer.get_extra_info("ssl_object")
-            holder = other_end(session, self._identity.cluster_id)
-            why = why_not_voter(holder.grant, voter)
-            if holder.serial in self.revoked:
-                why = f"the certificate of {holder.grant.name!r} was revoked"
-            if why:
-                raise ConfigError(why)
-        except ConfigError:
-            writer.transport.abort()
-            raise
-        return _Archive(voter, holder.serial, reader, writer, self._identity)
+            self._linked_voter = voter
+        return self._link
 
-    async def _fetch(self, archive: _Archive, offer: SnapshotOffer) -> Snapshot:
+    def _why_rejected(self, voter: int, holder: Holder) -> str:
+        if holder.serial in self.revoked:
+            return f"the certificate of {holder.grant.name!r} was revoked"
+        return why_not_voter(holder.grant, voter)
+
+    async def _fetch(self, link: CatchupLink, offer: SnapshotOffer) -> Snapshot:
         """Download the offered snapshot, resuming an earlier download of it."""
         download = self._download
         if download is None or download.offer != offer:
@@ -222,13 +169,13 @@ class VoterCatchup:
             log(
                 logging.INFO,
                 "voter.snapshot.offered",
-                peer=archive.voter,
+                peer=self._linked_voter,
                 slot=offer.slot,
                 size_bytes=offer.size_bytes,
             )
             download = self._download = self._snapshots.download(offer)
         while download.offset < offer.size_bytes:
-            chunk = await archive.ask(SnapshotRequest(offer.slot, download.offset))
+            chunk = await _ask(link, SnapshotRequest(offer.slot, download.offset))
             if not isinstance(chunk, SnapshotChunk):
                 raise SnapshotError("its archive no longer has the snapshot")
             if (chunk.slot, chunk.offset) != (offer.slot, download.offset) or not chunk.data:

@@ -29,7 +29,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
 from trex_paxos.runtime.credentials import other_end
-from trex_paxos.runtime.net.acceptor import Acceptor
+from trex_paxos.runtime.net.acceptor import GOODBYE_S, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError, address_of, server_socket
 from trex_paxos.voters.config import StartError
@@ -47,11 +47,8 @@ UNFINISHED_BYTES_MAX: Final = 64 << 20
 loses its largest connection."""
 GREETINGS_MAX: Final = 64
 """Maximum number of handshakes in progress; the oldest is closed for a new one."""
-GOODBYE_S_MAX: Final = 0.5
-"""Seconds that the other end has to complete the TLS shutdown."""
 GREETINGS_PER_S: Final = 200
-"""Maximum handshakes started per second. Each blocks the loop for about 1.5 ms, and needs no
-authentication to start."""
+"""Maximum handshakes started per second."""
 GREETINGS_BURST: Final = 4
 """Handshakes that may start at once. It is small because all clients connect to a new leader
 together, and its commits and heartbeats must continue between their handshakes."""
@@ -114,49 +111,18 @@ async def port_in_time(host: str, port: int, key: str) -> socket.socket:
         await asyncio.sleep(PORT_AGAIN_S)
 
 
-class TlsAcceptor(Acceptor):
-    """Accepts connections on ``sock`` and has them prove who they are by TLS; each that can gets a
-    protocol from ``factory``.  What fails is counted under ``name``; ``refused`` is called when TLS
-    refuses a connection."""
-
-    def __init__(
-        self,
-        name: str,
-        sock: socket.socket,
-        context: ssl.SSLContext,
-        factory: Callable[[], asyncio.BaseProtocol],
-        count: Count,
-        refused: Callable[[ssl.SSLError], None] | None = None,
-    ) -> None:
-        super().__init__(sock, factory, context, GOODBYE_S_MAX)
-        self._refused = refused
-        self._name = name
-        self._count = count
-        self._left, self._since_s = float(GREETINGS_BURST), self._loop.time()
-
-    async def pause(self) -> None:
-        """Keep to GREETINGS_MAX and GREETINGS_PER_S."""
-        if len(self.new) > GREETINGS_MAX:
-            self.drop_oldest()
-            self._count(f"{self._name}.too_many_greetings")
-        now_s = self._loop.time()
-        earned = (now_s - self._since_s) * GREETINGS_PER_S
-        self._left, self._since_s = min(GREETINGS_BURST, self._left + earned) - 1, now_s
-        if self._left < 0:
-            await asyncio.sleep(-self._left / GREETINGS_PER_S)
-
-    def accept_failed(self, error: OSError | MemoryError) -> None:  # noqa: ARG002
-        """Count it."""
-        self._count(f"{self._name}.accept_failed")
-
-    def handshake_failed(self, error: OSError) -> None:
-        """Count it, and report what TLS refused."""
-        if not isinstance(error, ssl.SSLError):
-            self._count(f"{self._name}.tls_unfinished")
-            return
-        self._count(f"{self._name}.tls_refused")
-        if self._refused is not None:
-            self._refused(error)
+def accept_tls(
+    name: str,
+    sock: socket.socket,
+    context: ssl.SSLContext,
+    factory: Callable[[], asyncio.BaseProtocol],
+    count: Count,
+    refused: Callable[[ssl.SSLError], None] | None = None,
+) -> TlsAcceptor:
+    """Start accepting on ``sock`` with a voter's handshake limits. Failures are counted with the
+    prefix ``name``."""
+    limits = HandshakeLimits(GREETINGS_PER_S, GREETINGS_BURST, GREETINGS_MAX)
+    return TlsAcceptor(sock, factory, context, limits, lambda why: count(f"{name}.{why}"), refused)
 
 
 class FrameConnection(asyncio.Protocol):
@@ -310,7 +276,7 @@ class FrameServer:
     async def listen(self, host: str, port: int, key: str) -> None:
         """Start accepting. Raises :class:`StartError` naming ``key`` if the port is in use."""
         sock = listening_socket(host, port, key)
-        self._acceptor = TlsAcceptor(
+        self._acceptor = accept_tls(
             self.name, sock, self.context, self.connection, self.count, self.refused
         )
 
@@ -383,7 +349,7 @@ class FrameServer:
             connection.open = False
             connection.transport.close()
         with suppress(TimeoutError):
-            async with asyncio.timeout(GOODBYE_S_MAX):
+            async with asyncio.timeout(GOODBYE_S):
                 while self.connections:
                     self.changed.clear()
                     await self.changed.wait()

@@ -170,9 +170,9 @@ async def test_a_report_on_the_streams_port_is_dropped(heard):
     await until(source, lambda: source.counters["dropped_body"] == 1)
 
 
-async def test_a_flood_of_reports_is_dropped_unread_and_requests_get_through(heard, monkeypatch):
+async def test_a_flood_of_reports_is_dropped_unread_and_requests_get_through(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.receiver, "REPORTS_HEARD_PER_S", 20)
-    backbone, source = heard
+    source = Source(backbone.cluster, held(backbone.cluster), Counter())
     other = Source(backbone.cluster, held(backbone.cluster), Counter())
     for _ in range(300):
         other.report(REPORT)
@@ -185,6 +185,7 @@ async def test_a_flood_of_reports_is_dropped_unread_and_requests_get_through(hea
     taken = got.count(REPORT)
     assert taken + source.counters["dropped_report_flood"] == 300
     assert 0 < taken <= 20 * 4, "the flood may have lasted from one second into others"
+    source.close()
     other.close()
 
 

@@ -93,6 +93,14 @@ MUTANTS = (
         "runtime/test_acceptor.py::test_a_server_that_stops_leaves_a_crowd_to_its_successor",
     ),
     one(
+        "greetings-without-limit",
+        "only so many handshakes are under way",
+        ACCEPTOR,
+        "            self.drop_oldest()\n            self._count(",
+        "            self._count(",
+        "runtime/test_acceptor.py::test_the_oldest_handshakes_make_room_for_new_ones",
+    ),
+    one(
         "slow-follower-is-hoarded-for",
         "what a follower does not take is lost to it, and held for nobody",
         FANOUT,

@@ -921,7 +921,7 @@ async def test_the_loop_goes_on_between_the_handshakes_of_a_crowd(monkeypatch):
         for _ in range(crowd):
             stack.enter_context(socket.create_connection(listening.getsockname()))
         stack.push_async_callback(
-            frame_server.TlsAcceptor("client", listening, None, None, print).aclose
+            frame_server.accept_tls("client", listening, None, None, print).aclose
         )
         while begun.total() < crowd:
             passes += 1

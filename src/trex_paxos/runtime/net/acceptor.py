@@ -12,16 +12,19 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import anyio
 
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.runtime.logs import log_event
 
 ACCEPT_AGAIN_S: Final = 0.1
 """Seconds until accepting is retried when the process is out of file descriptors or memory."""
 HANDSHAKE_S: Final = 5.0
 """Seconds that a TLS handshake may take."""
+GOODBYE_S: Final = 0.5
+"""Seconds that a client of a :class:`TlsAcceptor` has to complete the TLS shutdown."""
 LOG: Final = logging.getLogger("trex.accepting")
 
 
@@ -128,3 +131,58 @@ class Acceptor:
                 self.handshake_failed(error)
         finally:
             self.new.pop(sock, None)
+
+
+class HandshakeLimits(NamedTuple):
+    """The limits of a :class:`TlsAcceptor`."""
+
+    per_s: int
+    """Maximum handshakes started per second."""
+    burst: int = 0
+    """Handshakes that may start without a pause after them."""
+    pending_max: int | None = None
+    """Maximum number of handshakes in progress; the oldest is closed for a new one."""
+
+
+class TlsAcceptor(Acceptor):
+    """An acceptor that limits TLS handshakes: each blocks the loop for about 1.5 ms, and needs no
+    authentication to start. ``count`` gets "accept_failed", "too_many_greetings", "tls_unfinished"
+    or "tls_refused". ``refused`` is called with the error when TLS rejects a connection."""
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        factory: Callable[[], asyncio.BaseProtocol],
+        context: ssl.SSLContext,
+        limits: HandshakeLimits,
+        count: Callable[[str], None],
+        refused: Callable[[ssl.SSLError], None] | None = None,
+    ) -> None:
+        super().__init__(listening, factory, context, GOODBYE_S)
+        self._pending_max = limits.pending_max
+        self._handshakes = TokenBucket(limits.per_s, limits.burst, self._loop.time())
+        self._count = count
+        self._refused = refused
+
+    async def pause(self) -> None:
+        """Enforce the limits."""
+        if self._pending_max is not None and len(self.new) > self._pending_max:
+            self.drop_oldest()
+            self._count("too_many_greetings")
+        self._handshakes.refill(self._loop.time())
+        self._handshakes.spend(1)
+        if wait_s := self._handshakes.debt_s:
+            await asyncio.sleep(wait_s)
+
+    def accept_failed(self, error: OSError | MemoryError) -> None:  # noqa: ARG002
+        """Count the failure."""
+        self._count("accept_failed")
+
+    def handshake_failed(self, error: OSError) -> None:
+        """Count the failure, and report it if TLS rejected the connection."""
+        if not isinstance(error, ssl.SSLError):
+            self._count("tls_unfinished")
+            return
+        self._count("tls_refused")
+        if self._refused is not None:
+            self._refused(error)

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import (
     Channel,
     FrameBuffer,
@@ -41,8 +41,8 @@ from trex_paxos.core.wire.messages import (
     Follow,
     FollowAccepted,
 )
-from trex_paxos.runtime.credentials import other_end, tls_trouble
-from trex_paxos.runtime.net.sockets import resolved
+from trex_paxos.runtime.credentials import tls_trouble
+from trex_paxos.runtime.net.catchup_client import Check, connect_checked
 
 FOLLOW_RENEW_S: Final = 3.0
 """Maximum seconds between two messages from a follower."""
@@ -90,22 +90,6 @@ def _carried(identity: Identity, datagrams: Sequence[bytes]) -> Iterator[bytes]:
 # --- the server side ------------------------------------------------------------------------
 
 
-class Allowance:
-    """How much may come: ``per_s`` in a second, and as many at once after a pause."""
-
-    def __init__(self, per_s: int, now_s: float) -> None:
-        self._per_s = per_s
-        self._left = float(per_s)
-        self._since_s = now_s
-
-    def take(self, wanted: int, now_s: float) -> int:
-        """How many of ``wanted`` may come now."""
-        left = min(self._per_s, self._left + (now_s - self._since_s) * self._per_s)
-        taken = min(wanted, int(left))
-        self._left, self._since_s = left - taken, now_s
-        return taken
-
-
 class _Follower:
     """One subscription."""
 
@@ -114,7 +98,7 @@ class _Follower:
         self._transport = transport
         self._stuck_s: float | None = None
         """Since when its buffer has been full."""
-        self.up: Final = Allowance(UP_PER_S_MAX, now_s)
+        self.up: Final = TokenBucket(UP_PER_S_MAX, UP_PER_S_MAX, now_s)
 
     def write(self, data: bytes, now_s: float) -> str:
         """Send ``data`` unless the buffer is full. Returns the counter to increment, or ""."""
@@ -375,7 +359,7 @@ async def open_feed(
     host: str,
     port: int,
     context: ssl.SSLContext,
-    check: Callable[[Holder], str],
+    check: Check,
     identity: Identity,
     follow: Follow,
 ) -> FollowerFeed:
@@ -383,17 +367,16 @@ async def open_feed(
     certificate is rejected, or "". Raises ``ConnectionError`` with the reason of a failure, or
     :class:`AskedOtherError` if the node refuses and may suggest others."""
     try:
-        async with asyncio.timeout(CONNECT_S):
-            reader, writer = await asyncio.open_connection(await resolved(host), port, ssl=context)
-    except OSError as error:
+        reader, writer, _ = await connect_checked(
+            host, port, context, identity.cluster_id, check, CONNECT_S
+        )
+    except (OSError, ConfigError) as error:
         raise ConnectionError(_why(error)) from error
     feed = FollowerFeed(identity, reader, writer)
     try:
-        if why := check(other_end(writer.get_extra_info("ssl_object"), identity.cluster_id)):
-            raise ConnectionError(why)
         async with asyncio.timeout(CONNECT_S):
             await feed.begin(follow)
-    except (ConfigError, TimeoutError) as error:
+    except TimeoutError as error:
         await feed.aclose()
         raise ConnectionError(_why(error)) from error
     except BaseException:

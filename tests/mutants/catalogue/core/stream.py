@@ -8,6 +8,7 @@ PROOF = "trex_core/stream/proof.py"
 READ_BATCHING = "trex_core/stream/read_batching.py"
 REPAIR_CACHE = "trex_core/stream/repair_cache.py"
 ROSTER = "trex_core/stream/roster.py"
+TOKEN_BUCKET = "trex_core/stream/token_bucket.py"
 
 MUTANTS = (
     one(
@@ -222,8 +223,8 @@ MUTANTS = (
         "repairs-without-a-cap",
         "repairs have a cap that commits never share",
         REPAIR_CACHE,
-        "                self._tokens -= size\n",
-        "                self._tokens -= 0\n",
+        "                self._budget.spend(size)\n",
+        "                self._budget.spend(0)\n",
         "voters/server/test_publisher.py::test_repairs_have_a_cap_of_their_own_and_commits_do_not_share_it",
     ),
     one(
@@ -273,5 +274,37 @@ MUTANTS = (
         "            self.next_ms = min(self.next_ms, self._promised_ms)\n",
         "",
         "core/stream/test_roster.py::test_who_waits_hears_it_soon_and_all_together_keep_their_rate",
+    ),
+    one(
+        "bucket-overflows",
+        "a pause fills a bucket only to its capacity",
+        TOKEN_BUCKET,
+        "min(self._capacity, self._tokens + gained)",
+        "self._tokens + gained",
+        "core/stream/test_token_bucket.py::test_a_pause_fills_it_only_to_its_capacity",
+    ),
+    one(
+        "bucket-gains-twice",
+        "each second adds its tokens once",
+        TOKEN_BUCKET,
+        "        self._refilled_s = now_s\n        return",
+        "        return",
+        "core/stream/test_token_bucket.py::test_it_refills_at_its_rate_and_keeps_fractions",
+    ),
+    one(
+        "bucket-never-empties",
+        "taken tokens are gone",
+        TOKEN_BUCKET,
+        "        self._tokens -= taken\n",
+        "",
+        "core/stream/test_token_bucket.py::test_it_starts_full_and_gives_no_more_than_it_has",
+    ),
+    one(
+        "bucket-forgives-debts",
+        "a debt is repaid before tokens are given",
+        TOKEN_BUCKET,
+        "max(0, min(wanted, int(self.refill(now_s))))",
+        "min(wanted, int(self.refill(now_s)))",
+        "core/stream/test_token_bucket.py::test_a_debt_is_repaid_before_anything_is_given",
     ),
 )

@@ -44,7 +44,7 @@ MUTANTS = (
         "followers-take-the-places-of-catch-up",
         "followers do not keep others from catching up",
         SERVER,
-        "                self._open.pop(writer, None)  # followers have places of their own\n",
+        "            self._open.pop(session, None)  # followers have their own limit\n",
         "",
         "voters/archive/test_archive.py::test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good",
     ),

@@ -5,7 +5,6 @@ from tests.mutants.tree import one
 ADDRESS_BOOK = "voters/net/address_book.py"
 CATCHUP = "voters/net/catchup.py"
 CLIENTS = "voters/net/clients.py"
-FRAME_SERVER = "voters/net/frame_server.py"
 PEERS = "voters/net/peers.py"
 WRITE_BATCHING = "voters/net/write_batching.py"
 
@@ -39,8 +38,8 @@ MUTANTS = (
         "revoked-archive-is-believed",
         "a voter learns nothing from who shows a revoked certificate",
         CATCHUP,
-        "            if holder.serial in self.revoked:\n",
-        "            if not holder.serial:\n",
+        "        if holder.serial in self.revoked:\n",
+        "        if not holder.serial:\n",
         "voters/archive/test_archive.py::test_a_voter_learns_nothing_from_who_was_revoked",
     ),
     one(
@@ -67,14 +66,6 @@ MUTANTS = (
         "",
         "voters/server/test_watches.py::test_nothing_is_left_of_who_gives_up_or_goes_away",
         dies_of="ExceptionGroup",
-    ),
-    one(
-        "greetings-without-limit",
-        "only so many handshakes are under way",
-        FRAME_SERVER,
-        "            self.drop_oldest()\n",
-        "",
-        "runtime/test_acceptor.py::test_the_oldest_handshakes_make_room_for_new_ones",
     ),
     one(
         "links-of-who-has-gone-stay-open",

@@ -1,0 +1,132 @@
+"""The client side of a catch-up port, for voters and listeners.
+
+This module connects, shows the server's certificate to the caller's check, and exchanges frames.
+The caller decides what to trust: a voter trusts the certificate, a listener only signatures.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.access import Holder
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.wire.frames import (
+    Channel,
+    Frame,
+    FrameBuffer,
+    FrameError,
+    Identity,
+    encode_body,
+    frame,
+)
+from trex_paxos.core.wire.messages import CatchupMessage
+from trex_paxos.runtime.credentials import other_end
+from trex_paxos.runtime.net.sockets import resolved
+
+CONNECT_S: Final = 2.0
+"""Seconds to resolve one address, connect to it and finish the TLS handshake."""
+_READ_BYTES: Final = 1 << 18
+
+Check = Callable[[Holder], str]
+"""A callback that returns why a server's certificate is rejected; "" if it is accepted."""
+
+
+async def connect_checked(
+    host: str, port: int, context: ssl.SSLContext, cluster_id: bytes, check: Check, timeout_s: float
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
+    """Open a TLS connection, and return it with the holder of the server's certificate. Raises
+    ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if that is rejected."""
+    async with asyncio.timeout(timeout_s):
+        reader, writer = await asyncio.open_connection(await resolved(host), port, ssl=context)
+    try:
+        holder = other_end(writer.get_extra_info("ssl_object"), cluster_id)
+        if why := check(holder):
+            raise ConfigError(why)
+    except BaseException:
+        writer.transport.abort()
+        await _closed(writer)
+        raise
+    return reader, writer, holder
+
+
+async def _closed(writer: asyncio.StreamWriter) -> None:
+    """Wait until an aborted connection has closed its socket, which takes a few loop passes."""
+    with anyio.CancelScope(shield=True), suppress(OSError):
+        await writer.wait_closed()
+
+
+class CatchupLink:
+    """A connection to a catch-up port, with one request at a time. Create it with :meth:`open`.
+    After a failed or cancelled request it must be closed."""
+
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        holder: Holder,
+        identity: Identity,
+    ) -> None:
+        self.holder: Final = holder
+        """The holder of the server's certificate."""
+        self._reader = reader
+        self._writer = writer
+        self._identity = identity
+        self._buffer = FrameBuffer(identity.cluster_id, Channel.CATCHUP)
+        self._aborted = False
+
+    @classmethod
+    async def open(
+        cls,
+        places: Sequence[tuple[str, int]],
+        context: ssl.SSLContext,
+        identity: Identity,
+        check: Check,
+    ) -> CatchupLink:
+        """Connect to the first of ``places`` (at least one host and port) that answers and passes
+        ``check``. If none does, raises the error of the last, as :func:`connect_checked` does."""
+        options = (context, identity.cluster_id, check, CONNECT_S)
+        for place in places[:-1]:
+            with suppress(OSError, ConfigError):
+                return cls(*await connect_checked(*place, *options), identity)
+        return cls(*await connect_checked(*places[-1], *options), identity)
+
+    async def ask(
+        self,
+        request: CatchupMessage,
+        timeout_s: float,
+        on_read: Callable[[int], None] = lambda _size: None,
+    ) -> Frame:
+        """Send ``request`` and return the frame of its answer. ``on_read`` gets the size of each
+        read. Raises ``OSError`` (including ``TimeoutError``) or :class:`FrameError`."""
+        # No drain(): a request is small, and a server that refused the connection and closed it has
+        # left its reason to be read.
+        if not self._writer.is_closing():
+            self._writer.write(frame(self._identity, Channel.CATCHUP, encode_body(request)))
+        async with asyncio.timeout(timeout_s):
+            while True:
+                data = await self._reader.read(_READ_BYTES)
+                if not data or self._aborted:
+                    raise ConnectionResetError("it closed the connection")
+                on_read(len(data))
+                frames = self._buffer.feed(data)
+                if len(frames) > 1:
+                    raise FrameError("length")
+                if frames:
+                    return frames[0]
+
+    def abort(self) -> None:
+        """Close at once. A running :meth:`ask` fails, even if its answer has already arrived."""
+        if not self._aborted:
+            self._aborted = True
+            self._writer.transport.abort()
+
+    async def aclose(self) -> None:
+        """Abort, and wait until the socket is closed."""
+        self.abort()
+        await _closed(self._writer)
