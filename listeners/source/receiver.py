@@ -16,7 +16,6 @@ import logging
 import os
 import random
 import secrets
-import socket
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -30,8 +29,6 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.stream.proof import tip_of
-from trex_paxos.core.stream.read_batching import ReadBatching
-from trex_paxos.core.stream.repair_cache import Piece
 from trex_paxos.core.stream.roster import (
     REPORTS_PER_S_MAX,
     helper_address,
@@ -42,7 +39,6 @@ from trex_paxos.core.stream.roster import (
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.crypto import STREAM_SALT_BYTES, Sealer, StreamOpener
 from trex_paxos.core.wire.frames import (
-    HEADER_BYTES,
     Channel,
     FrameError,
     Identity,
@@ -52,7 +48,6 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
-    DATAGRAM_BYTES_MAX,
     LISTENER_REPORT_TAG,
     VOTER_ID_MAX,
     WORDS_BYTES,
@@ -64,30 +59,19 @@ from trex_paxos.core.wire.messages import (
     message_tag,
 )
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupConnection, values_good
-from trex_paxos.listeners.source.network import Heard, NotYetSourceError, SourceError
-from trex_paxos.listeners.source.relay import FOLLOWERS_MAX, Relay, Revoked
+from trex_paxos.listeners.source.multicast import CARRIED, REPAIR, STREAM, MulticastGroup, Port
+from trex_paxos.listeners.source.multicast import (
+    RECEIVE_BUFFER_BYTES as RECEIVE_BUFFER_BYTES,  # noqa: PLC0414  # MOVED
+)
+from trex_paxos.listeners.source.network import Heard
+from trex_paxos.listeners.source.relay import FOLLOWERS_MAX, Relay, RepairSender, Revoked
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.unicast import UnicastSubscriber
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.fanout import Fanout
-from trex_paxos.runtime.net.sockets import (
-    ANY_INTERFACE,
-    JOIN_AGAIN_S,
-    AddressError,
-    join,
-    join_again,
-    missing_interface,
-    send_on,
-    socket_for,
-    stream_address,
-    way_to_voters,
-)
 
-RECEIVE_BUFFER_BYTES: Final = 8 << 20
-"""The requested socket receive buffer; the kernel may grant less (``net.core.rmem_max``)."""
 TURN_DATAGRAMS_MAX: Final = 128
 """Maximum datagrams read from one socket per turn of the loop, so that other tasks get to run."""
 INBOX_DATAGRAMS_MAX: Final = 512
@@ -103,8 +87,6 @@ REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
 """Maximum listeners' reports accepted per second; further ones are dropped without decoding."""
 ADDRESSES_MAX: Final = 1024
 """Maximum number of listeners' addresses kept; the least recently reported is dropped first."""
-REPAIR_AGAIN_S: Final = 0.005
-"""Seconds after which repairs that hit the rate limit are continued."""
 TIPS_TRIED_MAX: Final = 8
 """Maximum tips verified per batch of datagrams, newest first, while some of its runs are
 unproven."""
@@ -113,11 +95,6 @@ REFRESH_S: Final = 1.0
 LOG: Final = logging.getLogger("trex.listener")
 DROP_VARIABLE: Final = "TREX_TEST_DROP_PERCENT"
 SEED_VARIABLE: Final = "TREX_TEST_DROP_SEED"
-_SO_RCVBUFFORCE: Final = 33
-"""Linux: ``SO_RCVBUF`` beyond ``rmem_max`` for a process that may (CAP_NET_ADMIN)."""
-
-_STREAM, _REPAIR, _CARRIED = range(3)
-"""How a datagram came: to the stream's port, to that of repairs, or by unicast."""
 
 Keep: TypeAlias = Callable[[bytes], bool]
 """A test hook, called with each received stream datagram. False drops it, to simulate loss."""
@@ -226,39 +203,6 @@ class Sockets:
                 tasks.create_task(self._source.relay.serve(revoked))
 
 
-# --- multicast ------------------------------------------------------------------------------
-
-
-def _group_socket(group: str, port: int) -> socket.socket:
-    """A socket bound to ``group`` at ``port``. Raises ``OSError``."""
-    opened = socket_for(group)
-    try:
-        opened.setblocking(False)
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            opened.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
-        except OSError:
-            opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        opened.bind((group, port))
-    except OSError:
-        opened.close()
-        raise
-    return opened
-
-
-def _cannot_join(cluster: ClusterConfig, error: OSError) -> SourceError:
-    missing = missing_interface(cluster, error)
-    if missing is not None:
-        return NotYetSourceError(error.errno, str(missing))
-    stream = cluster.stream
-    return SourceError(
-        error.errno,
-        f"The multicast group {stream.group}, port {stream.port}, cannot be joined on interface "
-        f"{stream.interface}: {error.strerror or error}. Check [stream] group, port and interface "
-        "in the cluster file",
-    )
-
-
 def _sane(message: StreamMessage) -> bool:
     """Whether the numbers and values of a decoded message are valid."""
     match message:
@@ -317,8 +261,6 @@ class Source:
         """The catch-up addresses that listeners have reported, by instance."""
         self.relay: Relay | None = None
         self._cluster_id = cluster.cluster_id_bytes
-        self._stream_address = (cluster.stream.group, cluster.stream.port)
-        self._repair_address = (cluster.stream.group, cluster.stream.repair_port)
         self._keep = keep
         self._reassembler = Reassembler()
         self._inbox: deque[tuple[int, bytes]] = deque()
@@ -338,13 +280,10 @@ class Source:
         self._credentials = credentials
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
         self._waker = Waker()
-        self._reading = False
-        self._closed = False
         self._loop = asyncio.get_running_loop()
         self._refresh_s = 0.0
-        self._stream_silence = ReadBatching()
-        self._repair_silence = ReadBatching()
-        self._cluster = cluster
+        self._has_unicast = cluster.stream.mode != "multicast"
+        self._group = MulticastGroup(cluster, counters, self._drain)
         self._fanout = Fanout(
             self._identity,
             self._count,
@@ -352,7 +291,7 @@ class Source:
             path=lambda: self._following.path,
             up=self._send_up,
             others=self._other_relays,
-            changed=self._resume,
+            changed=self._group.resume,
         )
         self._following = UnicastSubscriber(
             cluster,
@@ -362,66 +301,27 @@ class Source:
             lambda: self.trust.voters,
             self._take_carried,
             self._fanout.moved,
+            lambda: self._group.joined,
         )
-        self._stream: socket.socket | None = None
-        self._repair: socket.socket | None = None
-        self._interface = ANY_INTERFACE
-        self._taken = self._unsent = 0
-        """Datagrams of the stream, and errors of sending, at the last look of
-        :meth:`_stay_joined`."""
-        self._joining: asyncio.Future[None] | None = None
-        self._trouble = ""
-        self._watch: asyncio.Handle | None = None
-        self._pump: asyncio.Handle | None = None
-        if cluster.stream.mode != "unicast":
-            self._join()
+        self._repairs = RepairSender(
+            self.trust, self._sealer, lambda data: self._group.send(data, STREAM, "repairs_told")
+        )
         if helps:
             try:
                 self.relay = Relay(
-                    cluster, credentials, self.trust, counters, self._own_address(), self._fanout
+                    cluster,
+                    credentials,
+                    self.trust,
+                    counters,
+                    self._group.own_address(),
+                    self._fanout,
                 )
             except OSError as error:  # following is what matters
                 fields = {"trex_fields": {"why": error.strerror or str(error)}}
                 LOG.warning("listener.relay.unavailable", extra=fields)
-        self._resume()
+        self._group.resume()
 
-    def _join(self) -> None:
-        """Open the sockets and join the group."""
-        stream = self._cluster.stream
-        try:
-            self._stream = _group_socket(stream.group, stream.port)
-            self._repair = _group_socket(stream.group, stream.repair_port)
-            address = stream_address(self._cluster)
-            for sock in (self._stream, self._repair):
-                join(sock, stream.group, address)
-                send_on(sock, stream, address)
-            self._interface = address
-        except OSError as error:
-            trouble = _cannot_join(self._cluster, error)
-            if stream.mode == "multicast":
-                self._close_group()
-                raise trouble from error
-            self._following.joined = False
-            self._trouble = str(trouble)
-            log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": self._trouble})
-        self._watch = self._loop.call_later(JOIN_AGAIN_S, self._stay_joined)
-
-    @property
-    def _group(self) -> tuple[tuple[socket.socket, int], ...]:
-        """The sockets of the group, if there are any, and what comes there."""
-        if self._stream is None or self._repair is None:
-            return ()
-        return (self._stream, _STREAM), (self._repair, _REPAIR)
-
-    def _own_address(self) -> str:
-        """The address at which others reach this listener: that of the stream's interface or, if
-        there is none, of the route to the voters."""
-        if self._group and self._following.joined:
-            return self._interface
-        try:
-            return stream_address(self._cluster)
-        except AddressError:
-            return way_to_voters(self._cluster)
+    _stream = property(lambda self: self._group.stream)  # MOVED
 
     @property
     def helps(self) -> str:
@@ -435,94 +335,28 @@ class Source:
 
     # -- receiving --
 
-    def _resume(self) -> None:
-        if not self._reading and not self._closed:
-            self._reading = True
-            for sock, origin in self._group:
-                self._loop.add_reader(sock.fileno(), self._drain, sock, origin)
-
-    def _pause(self) -> None:
-        """Stop reading: datagrams wait in the kernel's buffer, and are lost when it is full."""
-        if self._reading:
-            self._reading = False
-            for sock, _ in self._group:
-                self._loop.remove_reader(sock.fileno())
-
     def close(self) -> None:
         """Leave the group and the upstream node, and close the sockets. Idempotent."""
-        self._closed = True
-        if self._watch is not None:
-            self._watch.cancel()
-        self._pause()
         self._following.leave()
-        if self._pump is not None:
-            self._pump.cancel()
+        self._repairs.close()
         if self.relay is not None:
             self.relay.close()
-        self._close_group()
+        self._group.close()
 
-    def _close_group(self) -> None:
-        for sock in (self._stream, self._repair):
-            if sock is not None:
-                sock.close()
-
-    def _stay_joined(self) -> None:
-        """Join the group again whenever nothing came on the stream for a while, or nothing can be
-        sent: the interface may have been made again, or have another address."""
-        taken, unsent = self.counters["datagrams"], self.counters["send_errors"]
-        lost = taken == self._taken or unsent != self._unsent
-        if lost and (self._joining is None or self._joining.done()):
-            # In a thread: "auto" may have to wait for the name service.
-            self._joining = self._loop.run_in_executor(None, self._join_again)
-        self._taken, self._unsent = taken, unsent
-        self._watch = self._loop.call_later(JOIN_AGAIN_S, self._stay_joined)
-
-    def _join_again(self) -> None:
-        group, why = self._cluster.stream.group, ""
-        try:
-            address = stream_address(self._cluster)
-            joined = False
-            for sock, _ in self._group:
-                joined |= join_again(sock, group, self._interface, address)
-                send_on(sock, self._cluster.stream, address)
-            if joined:
-                self._interface = address
-                self._following.joined = True
-                log_event(LOG, logging.INFO, "listener.stream.joined", {"interface": address})
-        except OSError as error:
-            why = str(missing_interface(self._cluster, error) or error)
-            if why != self._trouble and not self._closed:
-                log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": why})
-        self._trouble = why
-
-    def _drain(self, readable: socket.socket, origin: int) -> None:
-        silence = self._repair_silence if origin == _REPAIR else self._stream_silence
-        followed = self._fanout.followers > 0  # they get it, however far this listener is behind
+    def _drain(self, port: Port, _moved: object = None) -> None:  # MOVED
+        followed = self._fanout.followers > 0  # followers get everything, even if this one lags
         most = TURN_DATAGRAMS_MAX
         if not followed:
             most = min(most, INBOX_DATAGRAMS_MAX - len(self._inbox))
-        came = []
-        taken = 0
-        try:
-            for _ in range(silence.limit(self._loop.time(), most)):
-                # One byte more than allowed, so that an oversized datagram fails its length check.
-                data = readable.recv(DATAGRAM_BYTES_MAX + 1)
-                taken += 1
-                if origin == _STREAM:
-                    self.counters["datagrams"] += 1
-                    if not self._is_kept(data):
-                        continue
-                came.append(data)
-        except (BlockingIOError, InterruptedError):
-            pass
-        except OSError:
-            self.counters["receive_errors"] += 1
-        silence.taken(taken)
-        if followed and origin == _STREAM and self._following.feed is None:
-            self._fanout.carry(self._sealed(came), own=False)
-        self._hold(origin, came)
+        came = port.read(self._loop.time(), most)
+        if port.origin == STREAM:
+            if self._keep is not None:
+                came = [data for data in came if self._is_kept(data)]
+            if followed and self._following.feed is None:
+                self._fanout.carry(self._sealed(came), own=False)
+        self._hold(port.origin, came)
         if len(self._inbox) >= INBOX_DATAGRAMS_MAX and not followed:
-            self._pause()
+            self._group.pause()
 
     def _take_carried(self, datagrams: Sequence[bytes]) -> bool:
         """Queue datagrams that came by unicast. Returns whether all earlier ones had been taken."""
@@ -530,7 +364,7 @@ class Source:
         self.counters["carried"] += len(datagrams)
         if self._fanout.followers:
             self._fanout.carry(self._sealed(datagrams), own=False)
-        self._hold(_CARRIED, [data for data in datagrams if self._is_kept(data)])
+        self._hold(CARRIED, [data for data in datagrams if self._is_kept(data)])
         return taken
 
     def _is_kept(self, data: bytes) -> bool:
@@ -585,7 +419,7 @@ class Source:
 
     async def follow(self, revoked: Revoked) -> None:
         """Receive the stream by unicast whenever multicast does not arrive, until cancelled."""
-        if self._cluster.stream.mode != "multicast":
+        if self._has_unicast:
             await self._following.run(revoked)
 
     def wake(self) -> None:
@@ -597,8 +431,8 @@ class Source:
         ``until_s``. If something is left to take, only yield for one turn of the loop."""
         if self._loop.time() >= self._refresh_s:
             self._refresh()
-        if not self._reading and len(self._inbox) < INBOX_DATAGRAMS_MAX // 2:
-            self._resume()
+        if not self._group.reading and len(self._inbox) < INBOX_DATAGRAMS_MAX // 2:
+            self._group.resume()
         await self._waker.wait(until_s, is_ready=bool(self._inbox or self._believed))
 
     def take(self) -> Heard | None:
@@ -680,7 +514,7 @@ class Source:
 
     def _decode(self, data: bytes, origin: int) -> Heard | None:
         whole = self._opener.open(data)
-        is_repair = origin == _REPAIR
+        is_repair = origin == REPAIR
         if whole.sender == 0 and whole.incarnation == self.instance:
             return None
         if is_repair and self._report_too_many(whole.body):
@@ -708,7 +542,8 @@ class Source:
                 message = incoming(message)
                 self._note_address(message)
             case RepairRequest(responder=responder) if responder == self.instance:
-                self._repair_later(message)
+                if self.relay is not None:
+                    self._repairs.request(message)
             case _:
                 pass
         return whole.sender, message
@@ -731,7 +566,7 @@ class Source:
         twice = again and self._following.feed is not None
         if not twice:
             self._verify_heartbeat(sender, message, body)
-        if origin == _STREAM:
+        if origin == STREAM:
             led = 0 <= digest.quorum_age_ms < LED_MS
             self._following.heard(leader=message.leading or not led)
         elif not twice:
@@ -780,16 +615,7 @@ class Source:
             feed.send((data,))
             self.counters[counter] += 1
         else:
-            self._multicast(data, self._repair_address, counter)
-
-    def _multicast(self, data: bytes, address: tuple[str, int], counter: str) -> None:
-        if self._stream is None or not self._following.joined:
-            return
-        try:
-            self._stream.sendto(data, address)
-            self.counters[counter] += 1
-        except OSError:
-            self.counters["send_errors"] += 1
+            self._group.send(data, REPAIR, counter)
 
     def _send_up(self, datagrams: Sequence[bytes], _own: bool) -> None:
         """Forward followers' datagrams to the voters, and receive them here too."""
@@ -797,10 +623,10 @@ class Source:
         feed = self._following.feed
         if feed is not None:
             feed.send(datagrams)
-            self._hold(_REPAIR, datagrams)
+            self._hold(REPAIR, datagrams)
             return
         for data in datagrams:  # the group sends it back to us
-            self._multicast(data, self._repair_address, "reports_passed_on")
+            self._group.send(data, REPAIR, "reports_passed_on")
 
     # -- helping others --
 
@@ -809,34 +635,3 @@ class Source:
         known = list(self.addresses.values())
         drawn = random.sample(known, min(OTHERS_MAX, len(known)))
         return tuple(with_port(*place) for place in drawn)
-
-    def _repair_later(self, wanted: RepairRequest) -> None:
-        """Somebody asks this listener to repair."""
-        if self.relay is None:
-            return
-        self.trust.cache.request(wanted.first, wanted.last)
-        if self._pump is None:
-            self._pump = self._loop.call_soon(self._repair_now)
-
-    def _repair_now(self) -> None:
-        """Say again what was asked for, as fast as the cap allows."""
-        self._pump = None
-        if self._closed:
-            return
-        shelf = self.trust.cache
-        shelf.repair(self._loop.time(), self._tell)
-        if shelf.waiting:
-            self._pump = self._loop.call_later(REPAIR_AGAIN_S, self._repair_now)
-
-    def _tell(self, piece: Piece) -> int:
-        tip = self.trust.proof.newest
-        if tip is None or not piece.values:
-            return 0
-        run = StreamRun(
-            tip.ballot, piece.first, piece.chain_before, piece.values,
-            tip.slot, tip.chain, True, tip.voter, tip.signature,
-        )  # fmt: skip
-        body = encode_body(run)
-        (data,) = self._sealer.datagrams(body)
-        self._multicast(data, self._stream_address, "repairs_told")
-        return HEADER_BYTES + len(body)

@@ -24,7 +24,16 @@ from typing import Final
 from trex_paxos.core.access import Holder
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.wire.frames import Channel, FrameError, Identity, encode_body, frame
+from trex_paxos.core.stream.repair_cache import Piece
+from trex_paxos.core.wire.crypto import Sealer
+from trex_paxos.core.wire.frames import (
+    HEADER_BYTES,
+    Channel,
+    FrameError,
+    Identity,
+    encode_body,
+    frame,
+)
 from trex_paxos.core.wire.messages import (
     RUN_BYTES_MAX,
     RUN_SLOTS_MAX,
@@ -33,7 +42,9 @@ from trex_paxos.core.wire.messages import (
     CatchupMessage,
     CatchupRequest,
     Follow,
+    RepairRequest,
     SnapshotRequest,
+    StreamRun,
 )
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.credentials import Credentials
@@ -63,6 +74,8 @@ BYTES_PER_S: Final = 16 << 20
 """Maximum bytes per second of all answers together."""
 ANSWER_S: Final = 0.002
 """Minimum seconds between two answers, because building one takes CPU time."""
+REPAIR_AGAIN_S: Final = 0.005
+"""Seconds after which repairs that hit the rate limit are continued."""
 HELPED_ROLES: Final = ("listener", "voter", "admin")
 LOG: Final = logging.getLogger("trex.listener")
 
@@ -213,3 +226,49 @@ class Relay:
         writer.write(data)
         async with asyncio.timeout(WRITE_S):
             await writer.drain()
+
+
+class RepairSender:
+    """Answers repair requests from the slots cached in ``trust``. ``multicast`` sends a datagram to
+    the stream's port."""
+
+    def __init__(self, trust: Trust, sealer: Sealer, multicast: Callable[[bytes], None]) -> None:
+        self._trust = trust
+        self._sealer = sealer
+        self._multicast = multicast
+        self._loop = asyncio.get_running_loop()
+        self._next: asyncio.Handle | None = None
+        self._closed = False
+
+    def request(self, wanted: RepairRequest) -> None:
+        """Queue a request that is addressed to this listener."""
+        self._trust.cache.request(wanted.first, wanted.last)
+        if self._next is None and not self._closed:
+            self._next = self._loop.call_soon(self._repair)
+
+    def close(self) -> None:
+        """Send no more repairs. Idempotent."""
+        self._closed = True
+        if self._next is not None:
+            self._next.cancel()
+
+    def _repair(self) -> None:
+        """Resend the requested slots, as fast as the rate limit allows."""
+        self._next = None
+        cache = self._trust.cache
+        cache.repair(self._loop.time(), self._resend)
+        if cache.waiting:
+            self._next = self._loop.call_later(REPAIR_AGAIN_S, self._repair)
+
+    def _resend(self, piece: Piece) -> int:
+        tip = self._trust.proof.newest
+        if tip is None or not piece.values:
+            return 0
+        run = StreamRun(
+            tip.ballot, piece.first, piece.chain_before, piece.values,
+            tip.slot, tip.chain, True, tip.voter, tip.signature,
+        )  # fmt: skip
+        body = encode_body(run)
+        (data,) = self._sealer.datagrams(body)
+        self._multicast(data)
+        return HEADER_BYTES + len(body)

@@ -75,7 +75,8 @@ def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
 class UnicastSubscriber:
     """The unicast subscription of the listener ``name``, whose id is ``instance``. ``take``
     receives the datagrams, and returns whether all earlier ones had been processed. ``moved`` is
-    called when ``path`` has changed."""
+    called when ``path`` has changed.
+    ``joined`` returns whether the multicast group is joined."""
 
     def __init__(
         self,
@@ -86,11 +87,11 @@ class UnicastSubscriber:
         voters: Callable[[], Voters],
         take: Callable[[Sequence[bytes]], bool],
         moved: Callable[[], None],
+        joined: Callable[[], bool],
     ) -> None:
         self.feed: FollowerFeed | None = None
         """The upstream connection; None if there is none."""
-        self.joined = True
-        """Whether the multicast group is joined."""
+        self._joined = joined
         self._credentials = credentials
         self._identity = Identity(cluster.cluster_id_bytes, incarnation=instance)
         self._follow = Follow(name, instance)
@@ -168,7 +169,7 @@ class UnicastSubscriber:
     def _is_unicast(self) -> bool:
         """Update the choice of mode, and return whether it is unicast."""
         before = self._mode.unicast
-        self._mode.look(self._loop.time(), joined=self.joined, fed=self.feed is not None)
+        self._mode.look(self._loop.time(), joined=self._joined(), fed=self.feed is not None)
         if before and not self._mode.unicast:
             self._announce_way()
         return self._mode.unicast

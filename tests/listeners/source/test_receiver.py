@@ -17,6 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 import trex_paxos.listeners.source.catchup
+import trex_paxos.listeners.source.multicast
 import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.trust
 from tests.credentials import held
@@ -45,10 +46,10 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.dashboard.admin.ports import PORTS_FIRST, PORTS_LAST
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
+from trex_paxos.listeners.source.network import NotYetSourceError
 from trex_paxos.listeners.source.receiver import (
     DROP_VARIABLE,
     TIPS_TRIED_MAX,
-    NotYetSourceError,
     Source,
     drop_from_environment,
     drop_share,
@@ -531,10 +532,10 @@ async def test_a_group_that_cannot_be_joined_says_what_to_check():
 
 
 async def test_a_group_that_was_lost_is_joined_again(backbone, monkeypatch):
-    monkeypatch.setattr(trex_paxos.listeners.source.receiver, "JOIN_AGAIN_S", 0.1)
+    monkeypatch.setattr(trex_paxos.listeners.source.multicast, "JOIN_AGAIN_S", 0.1)
     source = Source(backbone.cluster, held(backbone.cluster), Counter())
     member = socket.inet_aton(backbone.cluster.stream.group) + socket.inet_aton("127.0.0.1")
-    for sock in (source._stream, source._repair):
+    for sock in (source._group.stream.socket, source._group.repair.socket):
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, member)
     backbone.heartbeat()
     await asyncio.sleep(0)
@@ -552,7 +553,7 @@ async def heard_again(backbone, source):
 
 
 async def test_an_interface_that_was_made_again_with_another_address_is_heard(monkeypatch, caplog):
-    monkeypatch.setattr(trex_paxos.listeners.source.receiver, "JOIN_AGAIN_S", 0.1)
+    monkeypatch.setattr(trex_paxos.listeners.source.multicast, "JOIN_AGAIN_S", 0.1)
     with own_network():
         make_interface("10.9.0.1")
         cluster = make_cluster()
@@ -571,7 +572,7 @@ async def test_an_interface_that_was_made_again_with_another_address_is_heard(mo
 
 
 async def test_an_interface_that_got_another_address_is_sent_to_again(monkeypatch):
-    monkeypatch.setattr(trex_paxos.listeners.source.receiver, "JOIN_AGAIN_S", 0.1)
+    monkeypatch.setattr(trex_paxos.listeners.source.multicast, "JOIN_AGAIN_S", 0.1)
     with own_network():
         make_interface("10.9.0.1")
         cluster = make_cluster()

@@ -128,7 +128,7 @@ async def following(here, *voters):
 
 async def test_one_archive_carries_what_all_voters_say_and_all_hear_its_followers(tmp_path):
     async with scene(tmp_path, "unicast") as here:
-        assert not any(voter._transport._multicast for voter in here.running.values())
+        assert not any(voter._transport._stream._multicast for voter in here.running.values())
         leader = await here.leader()
         other = next(v for v in here.running if v != leader.identity.sender)
         async with following(here, other) as (follower,):
@@ -178,7 +178,7 @@ async def test_a_voter_says_each_datagram_once_more_however_many_follow(tmp_path
 
     async with scene(tmp_path, "auto") as here:
         leader = await here.leader()
-        transport = leader._transport
+        transport = leader._transport._stream
         transport._multicast = Counted(transport._multicast, "group")
         transport._pair.socket = pair = Counted(transport._pair.socket, "archive")
         driver = Driver(here.cluster, folder(here.cluster), SOON_S)

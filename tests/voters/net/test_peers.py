@@ -52,16 +52,12 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.net import keepalive
 from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters import StartError
-from trex_paxos.voters.net import archive_channel, frame_server
+from trex_paxos.voters.net import archive_channel, frame_server, links, multicast
 from trex_paxos.voters.net import peers as transport
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.frame_server import FRAME_S_MAX, STRANGER_S_MAX, NotYetStartError
-from trex_paxos.voters.net.peers import (
-    Transport,
-    check_sockets,
-    multicast_receiver,
-    multicast_sender,
-)
+from trex_paxos.voters.net.multicast import multicast_receiver, multicast_sender
+from trex_paxos.voters.net.peers import Transport, check_sockets
 
 pytestmark = pytest.mark.anyio
 
@@ -195,7 +191,7 @@ async def test_frames_that_come_together_ask_for_one_turn_after_the_last(peers):
     body = encode_body(BEAT)
     for frames_read in (3, 1):
         for _ in range(frames_read):
-            two.transport.deliver_tcp(Frame(Channel.PEER, 1, 101, 1, 0, 0, 0, 1, body), body, "")
+            two.transport._on_frame(Frame(Channel.PEER, 1, 101, 1, 0, 0, 0, 1, body), "")
         await asyncio.sleep(0)
     assert turns == [3, 1]
 
@@ -268,10 +264,10 @@ async def test_the_link_is_made_again_when_the_peer_is_back(peers):
 async def test_a_peer_that_has_ended_is_told_of_once_and_a_lost_connection_is_no_end(peers):
     one, two = await peers(1), await peers(2)
     await met(one, two)
-    before = set(two.transport._server.connections)
+    before = set(two.transport._tls._server.connections)
     for connection in before:
         connection.close("lost")
-    await two.until(lambda: set(two.transport._server.connections) - before)
+    await two.until(lambda: set(two.transport._tls._server.connections) - before)
     assert one.counted["ended 2"] == 0
     await two.transport.aclose()
     await one.until(lambda: one.counted["ended 2"])
@@ -282,7 +278,7 @@ async def test_a_peer_that_has_ended_is_told_of_once_and_a_lost_connection_is_no
 
 async def test_for_a_peer_that_is_away_nothing_is_hoarded(peers, monkeypatch):
     one = await peers(1)
-    monkeypatch.setattr(transport, "LINK_QUEUE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(links, "LINK_QUEUE_BYTES_MAX", 100_000)
     for _ in range(10):
         one.transport.send(2, accept(30_000))
     assert one.counted["peer_tcp.queue_full"] == 7
@@ -425,7 +421,7 @@ async def test_a_later_boot_closes_the_links_of_the_earlier_one_and_it_is_not_he
     late_writer.write(greeting(5))
     assert await asyncio.wait_for(late.read(), SOON_S) == b""
     assert two.counted["peer_tcp.dropped.replay"] == 1
-    alive = sorted(each.holder.grant.name for each in two.transport._server.connections)
+    alive = sorted(each.holder.grant.name for each in two.transport._tls._server.connections)
     assert alive == ["voter-1", "voter-3"] and not other.at_eof()
     for writer in (old_writer, other_writer, new_writer, late_writer):
         writer.transport.abort()
@@ -503,7 +499,7 @@ async def test_half_open_and_half_told_connections_are_closed_in_time(peers, mon
     data = frame(mine, Channel.PEER, encode_body(accept(20_000)))
     slow_writer.write(data + data[:-1])
     await two.until(lambda: len(two.heard) == 2)
-    server = two.transport._server
+    server = two.transport._tls._server
     held = list(server.connections)
     assert len(held) == 3
     now = server.loop.time()
@@ -531,14 +527,14 @@ async def test_half_open_and_half_told_connections_are_closed_in_time(peers, mon
 
 
 async def test_strangers_cannot_keep_peers_out(peers, monkeypatch):
-    monkeypatch.setattr(transport, "LINK_CONNECTIONS_MAX", 2 * frame_server.HOLDER_SHARE)
+    monkeypatch.setattr(links, "LINK_CONNECTIONS_MAX", 2 * frame_server.HOLDER_SHARE)
     one, two = await peers(1), await peers(2)
     entry = peers.cluster.voter(2)
     opened = [await linked(peers.cluster, entry, "voter-1") for _ in range(6)]
     one.transport.send(2, accept(20_000))
     await two.until(lambda: two.heard)
     await two.until(lambda: two.counted["peer_tcp.too_many_of_one_holder"] >= 4)
-    assert len(two.transport._server.connections) <= 2
+    assert len(two.transport._tls._server.connections) <= 2
     for _, writer in opened:
         writer.transport.abort()
         writer.close()
@@ -688,11 +684,11 @@ async def test_a_name_that_others_cannot_use_or_nobody_knows_is_logged(peers, ca
 
 
 async def test_a_group_that_was_lost_is_joined_again(peers, monkeypatch):
-    monkeypatch.setattr(transport, "JOIN_AGAIN_S", 0.1)
+    monkeypatch.setattr(multicast, "JOIN_AGAIN_S", 0.1)
     two = await peers(2)
     stream = peers.cluster.stream
     member = socket.inet_aton(stream.group) + socket.inet_aton("127.0.0.1")
-    two.transport._repairs.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, member)
+    two.transport._stream._repairs.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, member)
     wanted = RepairRequest("x", 2, 5, 9)
     anybody = Identity(peers.cluster.cluster_id_bytes)
     (data,) = on_stream(peers.cluster, anybody, encode_body(wanted))
@@ -704,7 +700,7 @@ async def test_a_group_that_was_lost_is_joined_again(peers, monkeypatch):
 
 
 async def test_the_stream_goes_on_when_its_interface_got_another_address(peers, monkeypatch):
-    monkeypatch.setattr(transport, "JOIN_AGAIN_S", 0.1)
+    monkeypatch.setattr(multicast, "JOIN_AGAIN_S", 0.1)
     with own_network():
         make_interface("10.9.0.1")
         stream = msgspec.structs.replace(peers.cluster.stream, interface="10.9.0.0/24")
@@ -727,7 +723,7 @@ async def test_a_machine_without_multicast_begins_without_and_joins_later(
     peers, monkeypatch, caplog, interface
 ):
     caplog.set_level(logging.INFO, "trex.voter")
-    monkeypatch.setattr(transport, "JOIN_AGAIN_S", 0.05)
+    monkeypatch.setattr(multicast, "JOIN_AGAIN_S", 0.05)
     with own_network():
         stream = msgspec.structs.replace(peers.cluster.stream, interface=interface)
         cluster = msgspec.structs.replace(peers.cluster, stream=stream)
@@ -738,7 +734,7 @@ async def test_a_machine_without_multicast_begins_without_and_joins_later(
             return
         make_interface("10.9.0.1")
         async with asyncio.timeout(SOON_S):
-            while two.transport._multicast is None:
+            while two.transport._stream._multicast is None:
                 await asyncio.sleep(0.02)
         two.transport.publish(b"to all")
         assert not {name for name in two.counted if name.startswith("stream")}
@@ -768,10 +764,12 @@ async def test_a_machine_that_is_gone_is_noticed_though_data_waits_for_it(peers)
     one, two = await peers(1), await peers(2)
     await met(one, two)
     (inbound,) = (
-        each for each in two.transport._server.connections if each.holder.grant.name == "voter-1"
+        each
+        for each in two.transport._tls._server.connections
+        if each.holder.grant.name == "voter-1"
     )
     for end, gone_s in (
-        (one.transport._links[2]._transport, transport.PEER_GONE_S),
+        (one.transport._links[2]._transport, links.PEER_GONE_S),
         (inbound.transport, keepalive.GONE_S),
     ):
         sock = end.get_extra_info("socket")
@@ -786,7 +784,7 @@ async def test_a_connection_that_ended_just_now_waits_for_nothing(peers):
     async with asyncio.timeout(SOON_S):
         while ended.get_extra_info("socket") is not None:
             await asyncio.sleep(0)
-    assert not transport._unanswered(ended)
+    assert not links._unanswered(ended)
 
 
 class OtherMachine:
@@ -826,13 +824,13 @@ async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_ba
             peer = await peers(1, cluster=cluster)
             async with asyncio.timeout(SOON_S):
                 links = [await accepted.get()]
-                peer.transport.poke(2)
+                peer.transport._tls._poke(2)
                 assert not peer.counted["peer_tcp.forgotten"], "a link that works is kept"
                 machine.ip("link set v1 down")
                 peer.transport.send(2, accept(20_000))
-                while not transport._unanswered(peer.transport._links[2]._transport):
+                while not links._unanswered(peer.transport._links[2]._transport):
                     await asyncio.sleep(0.05)
-                peer.transport.poke(2)  # as when voter 2 connects
+                peer.transport._tls._poke(2)  # as when voter 2 connects
                 assert peer.counted["peer_tcp.forgotten"] == 1
                 machine.ip("link set v1 up")
                 links.append(await accepted.get())

@@ -90,11 +90,17 @@ class CatchupLink:
     ) -> CatchupLink:
         """Connect to the first of ``places`` (at least one host and port) that answers and passes
         ``check``. If none does, raises the error of the last, as :func:`connect_checked` does."""
-        options = (context, identity.cluster_id, check, CONNECT_S)
+
+        async def connect(host: str, port: int) -> CatchupLink:
+            opened = await connect_checked(
+                host, port, context, identity.cluster_id, check, CONNECT_S
+            )
+            return cls(*opened, identity)
+
         for place in places[:-1]:
             with suppress(OSError, ConfigError):
-                return cls(*await connect_checked(*place, *options), identity)
-        return cls(*await connect_checked(*places[-1], *options), identity)
+                return await connect(*place)
+        return await connect(*places[-1])
 
     async def ask(
         self,

@@ -5,6 +5,8 @@ from tests.mutants.tree import one
 ADDRESS_BOOK = "voters/net/address_book.py"
 CATCHUP = "voters/net/catchup.py"
 CLIENTS = "voters/net/clients.py"
+LINKS = "voters/net/links.py"
+MULTICAST = "voters/net/multicast.py"
 PEERS = "voters/net/peers.py"
 WRITE_BATCHING = "voters/net/write_batching.py"
 
@@ -70,7 +72,7 @@ MUTANTS = (
     one(
         "links-of-who-has-gone-stay-open",
         "links close when a voter has no seat any more",
-        PEERS,
+        LINKS,
         "        for peer in self._links.keys() - peers:\n",
         "        for peer in ():\n",
         "voters/net/test_peers.py::test_links_open_and_close_with_the_seats",
@@ -86,7 +88,7 @@ MUTANTS = (
     one(
         "secret-told-to-an-impostor",
         "a voter's secret is told to that voter only",
-        PEERS,
+        LINKS,
         "        if why_not_voter(holder.grant, self._peer):\n",
         "        if not holder.grant.name:\n",
         "voters/net/test_peers.py::test_who_answers_with_another_voters_certificate_is_told_nothing",
@@ -94,7 +96,7 @@ MUTANTS = (
     one(
         "voter-feeds-an-archive-without-followers",
         "a voter hands over what it says only while somebody follows",
-        PEERS,
+        MULTICAST,
         "        if self._pair is not None and self._pair.followed(self._loop.time()):\n",
         "        if self._pair is not None:\n",
         "voters/net/test_peers.py::test_an_archive_that_hangs_or_has_ended_costs_the_voter_nothing",

@@ -1,0 +1,434 @@
+"""TLS links between voters: one connection in each direction, always open.
+
+A link first carries the secret that the sender's datagrams are sealed with, and then messages that
+do not go by UDP (see ``peers``). Links open and close as the voters in the address book change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from trex_paxos.core.access import Holder, voter_of, why_not_voter
+from trex_paxos.core.addresses import is_address
+from trex_paxos.core.cluster import (
+    ConfigError,
+)
+from trex_paxos.core.wire.frames import (
+    Channel,
+    Frame,
+    FrameError,
+    Identity,
+)
+from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
+from trex_paxos.runtime.net.keepalive import keep_alive
+from trex_paxos.runtime.net.sockets import (
+    AddressError,
+    resolved,
+)
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.net.frame_server import (
+    Count,
+    FrameConnection,
+    FrameServer,
+)
+
+LINK_QUEUE_BYTES_MAX: Final = 16 << 20
+"""Maximum bytes queued for one peer's link; the oldest messages are dropped first."""
+LINK_CONNECTIONS_MAX: Final = 64
+"""Maximum number of accepted TCP connections on the peer port."""
+CONNECT_S_MAX: Final = 2.0
+BACKOFF_S_MIN: Final = 0.05
+BACKOFF_S_MAX: Final = 1.0
+PEER_GONE_S: Final = 10.0
+"""Seconds without a TCP acknowledgement after which the link to a peer is reopened."""
+RETRANSMITS_MAX: Final = 2
+"""With more unacknowledged TCP retransmissions than this, the other end counts as gone. The third
+comes after 1.4 s or later."""
+
+Address = tuple[str, int]
+OnFrame = Callable[[Frame, str], bool]
+"""A callback for a frame from a link and the serial of that link's certificate. It returns whether
+the sender has restarted, so that its older links must be closed. It may raise ``FrameError``."""
+
+
+class _Inbound(FrameConnection):
+    """An incoming link from a peer."""
+
+    server: _LinkServer
+    incarnation = 0
+    """The incarnation of the peer's disk; 0 until its first frame."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if self.open:
+            self.server.connected(voter_of(self.holder.grant))
+
+    def on_frames(self, frames: list[Frame]) -> None:
+        for whole in frames:
+            if whole.sender != voter_of(self.holder.grant):
+                raise FrameError("sender")
+            self.incarnation = whole.incarnation
+            self.server.deliver(self, whole)
+            self.known = True
+
+
+class _LinkServer(FrameServer):
+    """The server for incoming links."""
+
+    def __init__(
+        self,
+        cluster_id: bytes,
+        credentials: Credentials,
+        count: Count,
+        on_connected: Callable[[int], None],
+        on_frame: OnFrame,
+    ) -> None:
+        super().__init__(
+            "peer_tcp",
+            cluster_id,
+            Channel.PEER,
+            credentials.server,
+            count,
+            connections_max=LINK_CONNECTIONS_MAX,
+            body_bytes_max=8 << 20,
+            write_bytes_max=1 << 16,
+        )
+        self.connected: Final = on_connected
+        self._on_frame = on_frame
+
+    def connection(self) -> FrameConnection:
+        return _Inbound(self)
+
+    def why_denied(self, holder: Holder) -> str:
+        return super().why_denied(holder) or ("" if voter_of(holder.grant) else "no voter")
+
+    def deliver(self, link: _Inbound, whole: Frame) -> None:
+        if whole.parts != 1:
+            raise FrameError("part")
+        if self._on_frame(whole, link.holder.serial):
+            for other in [each for each in self.connections if each is not link]:
+                assert isinstance(other, _Inbound)
+                run = (voter_of(other.holder.grant), other.incarnation)
+                if run == (whole.sender, whole.incarnation):
+                    other.close("earlier_run")
+
+
+class PeerLink(asyncio.Protocol):
+    """The outgoing TLS link to one peer: a bounded queue and the current connection, if any.
+    ``where`` returns the addresses to try, best first. Each connection starts with the frame that
+    ``greeting`` returns for the certificate holder at the other end. ``ended`` is called when the
+    peer's process has exited: a connection was lost, and all its addresses refuse new ones."""
+
+    def __init__(
+        self,
+        me: int,
+        peer: int,
+        cluster_id: bytes,
+        credentials: Credentials,
+        where: Callable[[], tuple[Address, ...]],
+        greeting: Callable[[Holder], bytes],
+        ended: Callable[[], None],
+        count: Count,
+    ) -> None:
+        self._ended = ended
+        self._refused = False
+        """Whether the last connection attempt was refused."""
+        self._greeting = greeting
+        self._holder: Holder | None = None
+        """The certificate holder at the other end; None without an accepted connection."""
+        self._revoked: frozenset[str] = frozenset()
+        self._me = me
+        self._peer = peer
+        self._cluster_id = cluster_id
+        self._credentials = credentials
+        self._where = where
+        self._reached: Address | None = None
+        """The address at which the peer was last reached."""
+        self._tried: set[Address] = set()
+        """The addresses tried in the latest round of connection attempts."""
+        self._logged = ""
+        self._count = count
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        self._poked = asyncio.Event()
+        self._lost = asyncio.Event()
+        self._transport: asyncio.Transport | None = None
+        self._writable = False
+
+    def send(self, data: bytes) -> None:
+        """Queue a frame. If the queue is full, the oldest frames are dropped."""
+        self._queue.append(data)
+        self._queued_bytes += len(data)
+        while self._queued_bytes > LINK_QUEUE_BYTES_MAX:
+            self._queued_bytes -= len(self._queue.popleft())
+            self._count("peer_tcp.queue_full")
+        self._flush()
+
+    def greet(self) -> None:
+        """Send the greeting again, ahead of the queue."""
+        if self._transport is not None and self._holder is not None:
+            self._transport.write(self._greeting(self._holder))
+
+    def revoke(self, serials: frozenset[str]) -> None:
+        """Send nothing to a peer with one of these certificates, and close the connection to it."""
+        self._revoked = serials
+        if self._holder is not None and self._holder.serial in serials:
+            self._leave("peer_tcp.revoked")
+
+    def _leave(self, why: str) -> None:
+        self._count(why)
+        self._holder = None
+        self._writable = False
+        self._forget()
+        self.close()
+
+    def poke(self) -> None:
+        """Connect now, because the peer is known to be up. Also replaces a connection that the
+        peer's machine forgot in a power loss."""
+        if self._transport is not None and _unanswered(self._transport):
+            self._count("peer_tcp.forgotten")
+            self.close()
+        self._poked.set()
+
+    @property
+    def address(self) -> Address | None:
+        """The address for datagrams: where the peer was last reached, or else its best known
+        address. None while that is an unresolved host name."""
+        if self._reached is not None:
+            return self._reached
+        best = next(iter(self._where()), None)
+        return best if best is not None and is_address(best[0]) else None
+
+    def move(self) -> None:
+        """Reconnect if the peer's best address is now one that has not been tried."""
+        if not set(self._where()[:1]) <= self._tried:
+            self.close()
+            self._poked.set()
+
+    def _flush(self) -> None:
+        while self._queue and self._writable and self._transport is not None:
+            data = self._queue.popleft()
+            self._queued_bytes -= len(data)
+            self._transport.write(data)
+
+    def _forget(self) -> None:
+        self._queue.clear()
+        self._queued_bytes = 0
+
+    async def run(self) -> None:
+        """Keep the link connected until cancelled."""
+        loop = asyncio.get_running_loop()
+        backoff_s = BACKOFF_S_MIN
+        was_there = False
+        while True:
+            self._poked.clear()
+            self._tried.clear()
+            refused: list[bool] = []
+            for place in self._where():
+                self._tried.add(place)
+                if await self._connect(place):
+                    since_s = loop.time()
+                    await self._lost.wait()
+                    was_there = True
+                    if loop.time() - since_s > BACKOFF_S_MAX:
+                        backoff_s = BACKOFF_S_MIN
+                        self._poked.set()  # at once: has the peer ended?
+                    break
+                refused.append(self._refused)
+            else:
+                self._forget()  # stale when the peer is back; the algorithm resends
+                # An exiting process may still accept connections, and then drop them.
+                if was_there and refused and all(refused):
+                    was_there = False
+                    self._ended()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(backoff_s):
+                    await self._poked.wait()
+            backoff_s = min(BACKOFF_S_MAX, 2 * backoff_s)
+
+    async def _connect(self, place: Address) -> bool:
+        """Try to connect to ``place``. Returns whether the peer is there."""
+        self._refused = False
+        try:
+            address = (await resolved(place[0]), place[1])
+            self._lost.clear()
+            async with asyncio.timeout(CONNECT_S_MAX):
+                await asyncio.get_running_loop().create_connection(
+                    lambda: self, *address, ssl=self._credentials.client
+                )
+        except AddressError as error:
+            self._count("peer_udp.host_unknown")
+            if self._logged != str(error):
+                self._logged = str(error)
+                fields = {"voter": self._me, "peer": self._peer, "why": self._logged}
+                log(logging.WARNING, "voter.peer.unknown", **fields)
+            return False
+        except (OSError, TimeoutError) as error:
+            trouble = tls_trouble(error)
+            self._refused = isinstance(error, ConnectionRefusedError)
+            self._count("peer_tcp.tls_refused" if trouble else "peer_tcp.connect_failed")
+            return False
+        if self._holder is None:  # the wrong certificate, or already disconnected
+            return False
+        self._reached, self._logged = address, ""
+        return True
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Check the certificate, then send the greeting and the queue."""
+        self._transport = transport  # type: ignore[assignment]  # uvloop's has its own class
+        try:
+            holder = other_end(transport.get_extra_info("ssl_object"), self._cluster_id)
+        except ConfigError:
+            self._leave("peer_tcp.wrong_voter")
+            return
+        if why_not_voter(holder.grant, self._peer):
+            self._leave("peer_tcp.wrong_voter")
+            return
+        if holder.serial in self._revoked:
+            self._leave("peer_tcp.revoked")
+            return
+        self._holder = holder
+        self._writable = True
+        keep_alive(transport, PEER_GONE_S)
+        self.greet()
+        self._flush()
+
+    def pause_writing(self) -> None:
+        """Keep frames in the queue."""
+        self._writable = False
+
+    def resume_writing(self) -> None:
+        """Send the queued frames."""
+        self._writable = True
+        self._flush()
+
+    def data_received(self, data: bytes) -> None:
+        """Ignore data: the peer sends none on this connection."""
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
+        """Wake :meth:`run`, which reconnects."""
+        self._transport = self._holder = None
+        self._writable = False
+        self._lost.set()
+
+    def close(self) -> None:
+        """Abort the current connection, if there is one."""
+        if self._transport is not None:
+            self._transport.abort()
+
+
+class Links:
+    """All links of one voter: the outgoing ones, and the server for incoming ones. ``greeting``
+    returns the first frame of an outgoing connection, given the certificate holder at its other
+    end. ``on_ended`` is called with each voter whose process has exited."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        seats: AddressBook,
+        credentials: Credentials,
+        count: Count,
+        *,
+        greeting: Callable[[Holder], bytes],
+        on_frame: OnFrame,
+        on_ended: Callable[[int], None],
+    ) -> None:
+        self._identity = identity
+        self._seats = seats
+        self._credentials = credentials
+        self._count = count
+        self._greeting = greeting
+        self._on_ended = on_ended
+        self._links: dict[int, PeerLink] = {}
+        self.outgoing: Final[Mapping[int, PeerLink]] = self._links
+        """A live view of the outgoing links, by peer."""
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._server = _LinkServer(identity.cluster_id, credentials, count, self._poke, on_frame)
+
+    async def listen(self, host: str, port: int, key: str) -> None:
+        """Start accepting links. Raises ``StartError`` naming ``key`` if the port is in use."""
+        await self._server.listen(host, port, key)
+
+    def use_seats(self) -> None:
+        """Open, close and move links to match the address book."""
+        peers = self._seats.peers
+        for peer in self._links.keys() - peers:
+            self._tasks.pop(peer).cancel()
+            self._links.pop(peer).close()
+        for link in self._links.values():
+            link.move()
+        for peer in peers - self._links.keys():
+            link = self._links[peer] = PeerLink(
+                self._identity.sender,
+                peer,
+                self._identity.cluster_id,
+                self._credentials,
+                partial(self._where, peer),
+                self._greeting,
+                partial(self._on_ended, peer),
+                self._count,
+            )
+            link.revoke(self._server.revoked)
+            self._tasks[peer] = asyncio.create_task(link.run())
+
+    def _where(self, peer: int) -> tuple[Address, ...]:
+        return tuple((seat.host, seat.peer_port) for seat in self._seats.where(peer))
+
+    def _poke(self, peer: int) -> None:
+        """``peer`` has just connected to this voter: connect to it too, if not connected."""
+        link = self._links.get(peer)
+        if link is not None:
+            link.poke()
+
+    def moved(self, peer: int) -> None:
+        """``peer`` has announced a new address: move its link, and forward it to the others."""
+        for voter, link in self._links.items():
+            if voter == peer:
+                link.move()
+            else:
+                link.greet()
+
+    def greet(self) -> None:
+        """Send the greeting again on every link."""
+        for link in self._links.values():
+            link.greet()
+
+    def revoke(self, serials: frozenset[str]) -> None:
+        """Set the revoked certificates, and close their links in both directions."""
+        self._server.revoke(serials)
+        for link in self._links.values():
+            link.revoke(serials)
+
+    def sweep(self) -> None:
+        """Close overdue incoming links. Call this about once a second."""
+        self._server.sweep()
+
+    async def aclose(self) -> None:
+        """Close all links and stop listening. Queued frames are dropped."""
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for link in self._links.values():
+            link.close()
+        await self._server.aclose()
+
+
+def _unanswered(transport: asyncio.Transport) -> bool:
+    """Whether the kernel keeps retransmitting on this connection without an acknowledgement."""
+    sock = transport.get_extra_info("socket")
+    if sock is None:  # it is being closed
+        return False
+    try:
+        info: bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)
+    except OSError:  # it was closed a moment ago
+        return False
+    return info[2] > RETRANSMITS_MAX  # tcpi_retransmits

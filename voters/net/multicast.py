@@ -1,0 +1,328 @@
+"""A voter's side of the stream: sending to listeners, and receiving their requests and reports.
+
+Each sealed datagram is multicast to ``stream.group:port``. Listeners multicast their repair
+requests and reports to ``stream.group:port + 1``. Both kinds also pass through the voter's archive
+(``archive_channel``), for followers without multicast.
+
+``stream.mode`` selects whether multicast is used. With "auto", a voter on a machine without
+multicast starts anyway, and retries periodically.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import secrets
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from typing import Final
+
+from trex_paxos.core.cluster import (
+    ClusterConfig,
+    StreamConfig,
+    address_mark,
+)
+from trex_paxos.core.stream.roster import sane
+from trex_paxos.core.wire.address_marks import Marks
+from trex_paxos.core.wire.crypto import (
+    STREAM_SALT_BYTES,
+    KeyRing,
+    Sealer,
+    StreamOpener,
+)
+from trex_paxos.core.wire.frames import (
+    DATAGRAM_BODY_BYTES_MAX,
+    Channel,
+    FrameError,
+    Identity,
+    decode_stream,
+)
+from trex_paxos.core.wire.messages import (
+    LISTENER_REPORT_TAG,
+    ListenerReport,
+    RepairRequest,
+    message_tag,
+)
+from trex_paxos.runtime.net.sockets import (
+    ANY_INTERFACE,
+    JOIN_AGAIN_S,
+    join,
+    join_again,
+    missing_interface,
+    send_on,
+    socket_for,
+    stream_address,
+)
+from trex_paxos.voters.config import StartError
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.net.archive_channel import RENEWAL, ArchiveChannel, waiting
+from trex_paxos.voters.net.frame_server import (
+    Count,
+    NotYetStartError,
+)
+
+SOCKET_BUFFER_BYTES: Final = 4 << 20
+REPAIR_BUFFER_BYTES: Final = 64 << 10
+"""Small, so that a flood of repair requests overflows the kernel's buffer instead of overloading
+the loop."""
+_NOT_ALLOWED: Final = (errno.EADDRINUSE, errno.EACCES)
+"""Errors that need an operator; they do not mean that the machine lacks multicast."""
+
+
+def udp_socket(address: str = ANY_INTERFACE) -> socket.socket:
+    """A non-blocking UDP socket with large buffers, for binding or sending to ``address``."""
+    sock = socket_for(address)
+    sock.setblocking(False)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
+    return sock
+
+
+def multicast_sender(stream: StreamConfig, address: str = "") -> socket.socket:
+    """A socket that multicasts with the stream's TTL, on the interface that has ``address``."""
+    sock = udp_socket(stream.group)
+    try:
+        send_on(sock, stream, address or stream.interface)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def multicast_receiver(
+    stream: StreamConfig, port: int, buffer_bytes: int, address: str = ""
+) -> socket.socket:
+    """A socket that receives only the group's datagrams. Other processes may bind the same port."""
+    sock = udp_socket(stream.group)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
+        sock.bind((stream.group, port))
+        join(sock, stream.group, address or stream.interface)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+Group = tuple[socket.socket, socket.socket, str]
+"""The socket that sends to the stream's group, the socket that receives from listeners, and the
+address of their interface."""
+
+
+async def _open_group(cluster: ClusterConfig) -> Group:
+    """Open the group's sockets. Raises :class:`StartError`, or :class:`NotYetStartError` if this
+    machine lacks the interface or, in mode "auto", multicast."""
+    stream = cluster.stream
+    with ExitStack() as opened:
+        try:
+            address = await asyncio.to_thread(stream_address, cluster)
+            sender = opened.enter_context(multicast_sender(stream, address))
+            repairs = multicast_receiver(stream, stream.repair_port, REPAIR_BUFFER_BYTES, address)
+        except OSError as error:
+            missing = missing_interface(cluster, error)
+            if missing is not None:
+                raise NotYetStartError(str(missing)) from error
+            why = (
+                f"The multicast group {stream.group}, port {stream.repair_port} (stream.port + 1), "
+                f"cannot be used on interface {stream.interface}: {error.strerror or error}"
+            )
+            if stream.mode == "auto" and error.errno not in _NOT_ALLOWED:
+                raise NotYetStartError(why) from error
+            raise StartError(f"{why}. Check [stream] in the cluster file") from error
+        opened.pop_all()
+    return sender, repairs, address
+
+
+async def open_group_if_possible(cluster: ClusterConfig) -> tuple[Group | None, str]:
+    """Open the group's sockets, or return None and the reason if the voter may start without them.
+    Raises :class:`StartError` if it may not."""
+    if cluster.stream.mode == "unicast":
+        return None, ""
+    try:
+        return await _open_group(cluster), ""
+    except NotYetStartError as error:
+        if cluster.stream.mode == "multicast":
+            raise
+        return None, str(error)
+
+
+class StreamSockets:
+    """The stream sockets and keys of one voter. ``on_input`` is called when :meth:`drain` has
+    something to read. Call :meth:`open`, then :meth:`start`."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        cluster: ClusterConfig,
+        keys: KeyRing,
+        count: Count,
+        on_input: Callable[[], None],
+    ) -> None:
+        self._voter = identity.sender
+        self._cluster = cluster
+        self._count = count
+        self._on_input = on_input
+        self._loop = asyncio.get_running_loop()
+        salt = secrets.token_bytes(STREAM_SALT_BYTES)
+        marks = Marks(address_mark(cluster))
+        self._sealer = Sealer(Channel.STREAM, identity, keys.first, salt, marks)
+        self._opener = StreamOpener(identity.cluster_id, keys, marks)
+        self._stream_address = (cluster.stream.group, cluster.stream.port)
+        self._opened = ExitStack()
+        self._multicast: socket.socket | None = None
+        self._repairs: socket.socket | None = None
+        self._interface = ""
+        self._pair: ArchiveChannel | None = None
+        self._repairs_taken = 0
+        """Number of datagrams received on the repair port."""
+        self._send_failed = False
+        """Whether sending to the group has failed since the last check."""
+        self._why_not_joined = ""
+        """Why :meth:`open` could not join the group."""
+        self._rejoining: asyncio.Task[None] | None = None
+
+    async def open(self) -> None:
+        """Join the group, if the mode uses multicast. Raises :class:`StartError` if that fails and
+        the voter may not start without it."""
+        group, self._why_not_joined = await open_group_if_possible(self._cluster)
+        if group is not None:
+            self._use_group(group)
+
+    def start(self) -> None:
+        """Start the task that keeps the group joined, if the mode uses multicast."""
+        if self._cluster.stream.mode != "unicast":
+            self._rejoining = self._loop.create_task(self._stay_joined(self._why_not_joined))
+
+    def use(self, keys: KeyRing) -> None:
+        """Open datagrams with any of ``keys`` from now on, and seal with the first."""
+        self._sealer.use(keys.first)
+        self._opener.use(keys)
+
+    def _add_reader(self, sock: socket.socket) -> None:
+        self._loop.add_reader(sock, self._on_input)
+        self._opened.callback(self._loop.remove_reader, sock)
+
+    def _use_group(self, group: Group) -> None:
+        self._multicast, self._repairs, self._interface = group
+        for sock in group[:2]:
+            self._opened.callback(sock.close)
+        self._add_reader(self._repairs)
+
+    def use_pair(self, pair: ArchiveChannel) -> None:
+        """From now on, pass stream datagrams to the archive process, and receive those of its
+        followers. The channel is closed with these sockets."""
+        self._pair = pair
+        self._opened.callback(pair.close)
+        self._add_reader(pair.socket)
+
+    def publish(self, body: bytes) -> None:
+        """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
+        group, and to the archive if it has followers."""
+        assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
+        (data,) = self._sealer.datagrams(body)
+        if self._pair is not None and self._pair.followed(self._loop.time()):
+            try:
+                self._pair.socket.send(data)
+            except OSError:
+                self._count("stream.archive_behind")
+        if self._multicast is None:
+            return
+        try:
+            self._multicast.sendto(data, self._stream_address)
+        except BlockingIOError:
+            self._count("stream.send_buffer_full")
+        except OSError:
+            self._count("stream.send_failed")
+            self._send_failed = True
+
+    def drain(
+        self, datagrams_max: int, reports_max: int
+    ) -> tuple[list[RepairRequest], list[ListenerReport]]:
+        """Return the repair requests addressed to this voter, and the listeners' reports. Reads at
+        most ``datagrams_max`` datagrams. Reports beyond ``reports_max`` are dropped without
+        decoding."""
+        wanted: list[RepairRequest] = []
+        reports: list[ListenerReport] = []
+        for data in self._from_listeners(datagrams_max):
+            is_report = False
+            try:
+                body = self._opener.open(data).body
+                is_report = message_tag(body[:4]) == LISTENER_REPORT_TAG
+                if is_report and reports_max <= 0:
+                    self._count("report.too_many")
+                    continue
+                reports_max -= is_report
+                message = decode_stream(body)
+                if isinstance(message, RepairRequest):
+                    if message.responder == self._voter:
+                        wanted.append(message)
+                elif isinstance(message, ListenerReport) and sane(message):
+                    reports.append(message)
+                else:
+                    raise FrameError("body")
+            except FrameError as error:
+                self._count(f"{'report' if is_report else 'repair'}.dropped.{error.reason}")
+        return wanted, reports
+
+    def _from_listeners(self, datagrams_max: int) -> Iterator[bytes]:
+        """Datagrams from the group and from the archive's followers; each source may use half the
+        limit."""
+        pair = self._pair
+        try:
+            if self._repairs is not None:
+                for data in waiting(self._repairs, datagrams_max // 2):
+                    self._repairs_taken += 1
+                    yield data
+            if pair is not None:
+                for data in waiting(pair.socket, datagrams_max // 2):
+                    if data == RENEWAL:
+                        pair.renewed(self._loop.time())
+                    else:
+                        yield data
+        except OSError:
+            self._count("repair.receive_failed")
+
+    async def _stay_joined(self, why: str) -> None:
+        """Rejoin the group whenever the repair port has been silent for a while or sending fails:
+        the interface may have been recreated or have a new address. ``why`` is the reason why the
+        first join failed; "" if it succeeded."""
+        logged = ""
+        while True:
+            if why and why != logged:
+                log(logging.WARNING, "voter.stream.unavailable", voter=self._voter, why=why)
+            logged = why
+            taken = self._repairs_taken
+            await asyncio.sleep(JOIN_AGAIN_S)
+            if taken != self._repairs_taken and not self._send_failed:
+                continue
+            self._send_failed = False
+            why = await self._join_again()
+
+    async def _join_again(self) -> str:
+        """Rejoin the group. Returns why that failed, or ""."""
+        stream, before = self._cluster.stream, self._interface
+        try:
+            if self._multicast is None or self._repairs is None:
+                self._use_group(await _open_group(self._cluster))
+            else:
+                address = await asyncio.to_thread(stream_address, self._cluster)
+                send_on(self._multicast, stream, address)
+                if not join_again(self._repairs, stream.group, before, address):
+                    return ""
+                self._interface = address
+        except OSError as error:
+            return str(missing_interface(self._cluster, error) or error)
+        except StartError as error:
+            return str(error)
+        log(logging.INFO, "voter.stream.joined", voter=self._voter, interface=self._interface)
+        return ""
+
+    async def aclose(self) -> None:
+        """Close the group's sockets and the archive channel."""
+        if self._rejoining is not None:
+            self._rejoining.cancel()
+            await asyncio.gather(self._rejoining, return_exceptions=True)
+        self._opened.close()
