@@ -23,12 +23,7 @@ import msgspec
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.wire.frames import (
-    Frame,
-    FrameError,
-    Identity,
-    decode_catchup,
-)
+from trex_paxos.core.wire.frames import Frame, FrameError, Identity, decode_catchup
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     AskOther,

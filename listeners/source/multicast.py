@@ -16,9 +16,7 @@ from typing import Final
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.stream.read_batching import ReadBatching
-from trex_paxos.core.wire.messages import (
-    DATAGRAM_BYTES_MAX,
-)
+from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
 from trex_paxos.listeners.source.network import NotYetSourceError, SourceError
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.sockets import (

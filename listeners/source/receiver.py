@@ -316,12 +316,12 @@ class Source:
                     self._group.own_address(),
                     self._fanout,
                 )
-            except OSError as error:  # following is what matters
+            except OSError as error:  # the listener works without a relay
                 fields = {"trex_fields": {"why": error.strerror or str(error)}}
                 LOG.warning("listener.relay.unavailable", extra=fields)
         self._group.resume()
 
-    _stream = property(lambda self: self._group.stream)  # MOVED
+    _stream = property(lambda self: self._group.stream)  # for benchmarks/flood.py
 
     @property
     def helps(self) -> str:
@@ -343,7 +343,7 @@ class Source:
             self.relay.close()
         self._group.close()
 
-    def _drain(self, port: Port, _moved: object = None) -> None:  # MOVED
+    def _drain(self, port: Port, _unused: object = None) -> None:  # for benchmarks/flood.py
         followed = self._fanout.followers > 0  # followers get everything, even if this one lags
         most = TURN_DATAGRAMS_MAX
         if not followed:

@@ -1,7 +1,7 @@
-"""The whole flood from a shell: ``python -m tests.adversary --datagrams 1000000``.
+"""The full flood test, run from a shell: ``python -m tests.adversary --datagrams 1000000``.
 
-Prints a line of progress every few seconds, and at the end how often each kind was dropped, where
-and why. Exit code 1 if anything was taken, not counted, or counted under a wrong reason.
+Prints progress every few seconds, and at the end how often each kind of datagram was dropped, where
+and why. Exits with 1 if any was accepted, not counted, or counted under a wrong reason.
 """
 
 from __future__ import annotations

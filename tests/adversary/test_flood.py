@@ -1,4 +1,5 @@
-"""A slice of the flood; all of it is ``python -m tests.adversary --datagrams 1000000``."""
+"""A short run of the flood test. The full one is ``python -m tests.adversary --datagrams
+1000000``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A pretend backbone whose archives carry the stream to followers, as real ones do."""
+"""A fake cluster whose archives relay the stream to followers, as real ones do."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stream through connections: real TLS on this machine, and followers that misbehave."""
+"""The stream over TCP connections: real TLS on this machine, and followers that misbehave."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names, addresses and interfaces: what the cluster file says, as one machine sees it."""
+"""Resolving the cluster file's host names, addresses and interfaces on one machine."""
 
 from __future__ import annotations
 

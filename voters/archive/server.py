@@ -12,12 +12,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access import voter_of
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
-from trex_paxos.core.wire.messages import (
-    AskOther,
-    CatchupMessage,
-    CatchupRequest,
-    Follow,
-)
+from trex_paxos.core.wire.messages import AskOther, CatchupMessage, CatchupRequest, Follow
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader

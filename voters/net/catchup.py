@@ -18,11 +18,7 @@ from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.paxos.state import CatchupFailed, Event, Learn
 from trex_paxos.core.snapshot import Snapshot, SnapshotError
-from trex_paxos.core.wire.frames import (
-    FrameError,
-    Identity,
-    decode_catchup,
-)
+from trex_paxos.core.wire.frames import FrameError, Identity, decode_catchup
 from trex_paxos.core.wire.messages import (
     AskOther,
     CatchupEntries,

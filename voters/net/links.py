@@ -17,28 +17,14 @@ from typing import Final
 
 from trex_paxos.core.access import Holder, voter_of, why_not_voter
 from trex_paxos.core.addresses import is_address
-from trex_paxos.core.cluster import (
-    ConfigError,
-)
-from trex_paxos.core.wire.frames import (
-    Channel,
-    Frame,
-    FrameError,
-    Identity,
-)
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
-from trex_paxos.runtime.net.sockets import (
-    AddressError,
-    resolved,
-)
+from trex_paxos.runtime.net.sockets import AddressError, resolved
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
-from trex_paxos.voters.net.frame_server import (
-    Count,
-    FrameConnection,
-    FrameServer,
-)
+from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
 
 LINK_QUEUE_BYTES_MAX: Final = 16 << 20
 """Maximum bytes queued for one peer's link; the oldest messages are dropped first."""

@@ -19,19 +19,10 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Final
 
-from trex_paxos.core.cluster import (
-    ClusterConfig,
-    StreamConfig,
-    address_mark,
-)
+from trex_paxos.core.cluster import ClusterConfig, StreamConfig, address_mark
 from trex_paxos.core.stream.roster import sane
 from trex_paxos.core.wire.address_marks import Marks
-from trex_paxos.core.wire.crypto import (
-    STREAM_SALT_BYTES,
-    KeyRing,
-    Sealer,
-    StreamOpener,
-)
+from trex_paxos.core.wire.crypto import STREAM_SALT_BYTES, KeyRing, Sealer, StreamOpener
 from trex_paxos.core.wire.frames import (
     DATAGRAM_BODY_BYTES_MAX,
     Channel,
@@ -58,10 +49,7 @@ from trex_paxos.runtime.net.sockets import (
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import RENEWAL, ArchiveChannel, waiting
-from trex_paxos.voters.net.frame_server import (
-    Count,
-    NotYetStartError,
-)
+from trex_paxos.voters.net.frame_server import Count, NotYetStartError
 
 SOCKET_BUFFER_BYTES: Final = 4 << 20
 REPAIR_BUFFER_BYTES: Final = 64 << 10

@@ -31,18 +31,11 @@ from contextlib import ExitStack
 from typing import Final
 
 from trex_paxos.core.access import Holder
-from trex_paxos.core.cluster import (
-    ClusterConfig,
-    VoterEntry,
-)
+from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.credentials import Keys
 from trex_paxos.core.paxos.state import Receive
 from trex_paxos.core.stream.read_batching import ReadBatching
-from trex_paxos.core.wire.crypto import (
-    KEY_BYTES,
-    PeerOpener,
-    Sealer,
-)
+from trex_paxos.core.wire.crypto import KEY_BYTES, PeerOpener, Sealer
 from trex_paxos.core.wire.frames import (
     PEER_UDP_BODY_BYTES_MAX,
     Channel,
@@ -70,19 +63,12 @@ from trex_paxos.core.wire.messages import (
     SealTold,
 )
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.sockets import (
-    loopback_trouble,
-    resolved,
-)
+from trex_paxos.runtime.net.sockets import loopback_trouble, resolved
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.archive_channel import ArchiveChannel
-from trex_paxos.voters.net.frame_server import (
-    Count,
-    bind_error,
-    listening_socket,
-)
+from trex_paxos.voters.net.frame_server import Count, bind_error, listening_socket
 from trex_paxos.voters.net.links import Links
 from trex_paxos.voters.net.multicast import StreamSockets, open_group_if_possible, udp_socket
 from trex_paxos.voters.net.multicast import multicast_receiver as multicast_receiver  # noqa: PLC0414  # MOVED
@@ -219,7 +205,7 @@ class Transport:
         await self._stream.open()
         if trouble := await asyncio.to_thread(loopback_trouble, self._cluster, me.id):
             log(logging.WARNING, "voter.host.loopback", voter=me.id, why=trouble)
-        # Nothing suspends from here on, so no callback runs before the caller is ready.
+        # Nothing suspends from here on, so peers' messages are handled only after the return.
         await self._tls.listen(me.bind_host, me.peer_port, _peer_key(me))
         self._loop.add_reader(self._udp, self._on_udp)
         self._opened.callback(self._loop.remove_reader, self._udp)

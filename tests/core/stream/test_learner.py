@@ -1,4 +1,4 @@
-"""The learner alone: order, uniqueness, repair, suppression, catch-up, and no wait for ever."""
+"""The learner: order, uniqueness, repair, suppression, catch-up, and no endless waits."""
 
 from __future__ import annotations
 

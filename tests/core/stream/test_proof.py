@@ -1,4 +1,4 @@
-"""What is proven by a signed tip: everything it covers, in any order, and nothing a forger says."""
+"""Proof by signed tips: a tip proves everything it covers, in any order, and nothing forged."""
 
 from __future__ import annotations
 

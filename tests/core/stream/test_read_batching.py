@@ -1,4 +1,4 @@
-"""One datagram is read alone where there is one, and never while more come than are read."""
+"""Read batching: a lone datagram costs one read, and a backlog is never read one by one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shelf alone: what is kept, how it is cut, and how little a request may cost."""
+"""The repair cache: what it keeps, how it splits runs, and the limits on the cost of a request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who listens: reports do not flood however many there are, and what is remembered is bounded."""
+"""The roster: the rate of reports and its memory stay bounded for any number of listeners."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A copy of the cluster on the same multicast group: its listeners do not notice."""
+"""Listeners ignore a copy of their cluster on the same multicast group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which way the stream comes: every change of it, and that it does not flap."""
+"""The choice between multicast and unicast: every transition, and no flapping."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The listener's sockets: what is heard, what is dropped, and catch-up with deadlines."""
+"""The listener's sockets: what is accepted, what is dropped, and catch-up with deadlines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Listeners that help each other: what they serve, to whom, and that nobody need believe them."""
+"""Relaying listeners: what they serve, to which clients, and that they need not be trusted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Without multicast: the same guarantees, a tree of relays that mends itself, and the way back."""
+"""Unicast mode: the same guarantees, a self-healing tree of relays, and the return to multicast."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Voters come and go: listeners follow with the files and the addresses that they began with."""
+"""Changes of voters: listeners keep up, with the files and addresses that they started with."""
 
 from __future__ import annotations
 

@@ -7,6 +7,8 @@ AUTH = "src/trex_paxos/runtime/http/auth.py"
 CONNECTION = "src/trex_paxos/runtime/http/connection.py"
 CREDENTIALS = "src/trex_paxos/runtime/http/credentials.py"
 ACCEPTOR = "src/trex_paxos/runtime/net/acceptor.py"
+CATCHUP_CLIENT = "src/trex_paxos/runtime/net/catchup_client.py"
+CATCHUP_SERVER = "src/trex_paxos/runtime/net/catchup_server.py"
 FANOUT = "src/trex_paxos/runtime/net/fanout.py"
 SOCKETS = "src/trex_paxos/runtime/net/sockets.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
@@ -99,6 +101,30 @@ MUTANTS = (
         "            self.drop_oldest()\n            self._count(",
         "            self._count(",
         "runtime/test_acceptor.py::test_the_oldest_handshakes_make_room_for_new_ones",
+    ),
+    one(
+        "certificate-is-not-checked",
+        "a catch-up client leaves a server whose certificate it rejects",
+        CATCHUP_CLIENT,
+        "        if why := check(holder):\n",
+        '        if why := "":\n',
+        "runtime/test_catchup.py::test_a_certificate_that_the_check_rejects_gets_no_connection",
+    ),
+    one(
+        "answer-after-an-abort",
+        "nothing is taken from a connection that was aborted",
+        CATCHUP_CLIENT,
+        "if not data or self._aborted:",
+        "if not data:",
+        "runtime/test_catchup.py::test_after_an_abort_an_answer_that_has_arrived_is_not_returned",
+    ),
+    one(
+        "session-is-never-released",
+        "a session that has ended frees its place",
+        CATCHUP_SERVER,
+        "        service.release(session)\n",
+        "        pass\n",
+        "runtime/test_catchup.py::test_one_connection_answers_request_after_request",
     ),
     one(
         "slow-follower-is-hoarded-for",

@@ -1,4 +1,4 @@
-"""One reading of the journal serves all who ask for the same chunk."""
+"""The chunk cache: one read of the journal serves all requests for the same chunk."""
 
 from __future__ import annotations
 

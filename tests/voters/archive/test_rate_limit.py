@@ -1,4 +1,4 @@
-"""What listeners can make an archive send."""
+"""The limits on how much an archive sends to listeners."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stream without multicast: real voters and archives, and who follows one of these."""
+"""The stream without multicast: real voters and archives, and followers of these archives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients' connections: queues, backpressure, refusals, and what strangers can do (nothing)."""
+"""Client connections: queues, backpressure, refusals, and unauthenticated connections."""
 
 from __future__ import annotations
 

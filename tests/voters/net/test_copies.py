@@ -1,4 +1,4 @@
-"""Requests and reports on the multicast group that listeners of a copy of the cluster sent."""
+"""A voter's handling of requests and reports from listeners of a copy of its cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sockets between voters: what is sent arrives, and what is not ours is counted and harmless."""
+"""Sockets between voters: messages arrive, and foreign input is counted and harmless."""
 
 from __future__ import annotations
 
@@ -52,7 +52,8 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.net import keepalive
 from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters import StartError
-from trex_paxos.voters.net import archive_channel, frame_server, links, multicast
+from trex_paxos.voters.net import archive_channel, frame_server, multicast
+from trex_paxos.voters.net import links as tls_links
 from trex_paxos.voters.net import peers as transport
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.frame_server import FRAME_S_MAX, STRANGER_S_MAX, NotYetStartError
@@ -278,7 +279,7 @@ async def test_a_peer_that_has_ended_is_told_of_once_and_a_lost_connection_is_no
 
 async def test_for_a_peer_that_is_away_nothing_is_hoarded(peers, monkeypatch):
     one = await peers(1)
-    monkeypatch.setattr(links, "LINK_QUEUE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(tls_links, "LINK_QUEUE_BYTES_MAX", 100_000)
     for _ in range(10):
         one.transport.send(2, accept(30_000))
     assert one.counted["peer_tcp.queue_full"] == 7
@@ -527,7 +528,7 @@ async def test_half_open_and_half_told_connections_are_closed_in_time(peers, mon
 
 
 async def test_strangers_cannot_keep_peers_out(peers, monkeypatch):
-    monkeypatch.setattr(links, "LINK_CONNECTIONS_MAX", 2 * frame_server.HOLDER_SHARE)
+    monkeypatch.setattr(tls_links, "LINK_CONNECTIONS_MAX", 2 * frame_server.HOLDER_SHARE)
     one, two = await peers(1), await peers(2)
     entry = peers.cluster.voter(2)
     opened = [await linked(peers.cluster, entry, "voter-1") for _ in range(6)]
@@ -769,7 +770,7 @@ async def test_a_machine_that_is_gone_is_noticed_though_data_waits_for_it(peers)
         if each.holder.grant.name == "voter-1"
     )
     for end, gone_s in (
-        (one.transport._links[2]._transport, links.PEER_GONE_S),
+        (one.transport._links[2]._transport, tls_links.PEER_GONE_S),
         (inbound.transport, keepalive.GONE_S),
     ):
         sock = end.get_extra_info("socket")
@@ -784,7 +785,7 @@ async def test_a_connection_that_ended_just_now_waits_for_nothing(peers):
     async with asyncio.timeout(SOON_S):
         while ended.get_extra_info("socket") is not None:
             await asyncio.sleep(0)
-    assert not links._unanswered(ended)
+    assert not tls_links._unanswered(ended)
 
 
 class OtherMachine:
@@ -828,7 +829,7 @@ async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_ba
                 assert not peer.counted["peer_tcp.forgotten"], "a link that works is kept"
                 machine.ip("link set v1 down")
                 peer.transport.send(2, accept(20_000))
-                while not links._unanswered(peer.transport._links[2]._transport):
+                while not tls_links._unanswered(peer.transport._links[2]._transport):
                     await asyncio.sleep(0.05)
                 peer.transport._tls._poke(2)  # as when voter 2 connects
                 assert peer.counted["peer_tcp.forgotten"] == 1
