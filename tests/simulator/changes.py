@@ -12,13 +12,12 @@ from typing import Final
 
 from tests.simulator.table import Table, begin, expect, of
 from trex_paxos.core import eras
-from trex_paxos.core.paxos.state import Candidate, Follower, Learn, Receive
+from trex_paxos.core.paxos.state import Candidate, Catchup, Follower, Learn, Receive
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Accept,
     Accepted,
     Ballot,
-    Catchup,
     ChainReport,
     HandOver,
     Heartbeat,

@@ -69,6 +69,7 @@ from trex_paxos.core.paxos.state import (
     Ack,
     Beat,
     Candidate,
+    Catchup,
     CatchupFailed,
     CatchupState,
     Config,
@@ -112,7 +113,6 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     Ballot,
-    Catchup,
     ChainReport,
     Fetch,
     Fetched,
@@ -187,7 +187,9 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
             turn.on_disk_room(has_room)
         case Ended(voter=voter):  # pragma: no branch - there is no other event
             turn.on_ended(voter)
-    return turn.state, Effects(tuple(turn.records), tuple(turn.sends), tuple(turn.fixed))
+    return turn.state, Effects(
+        tuple(turn.records), tuple(turn.sends), tuple(turn.fixed), turn.catchups
+    )
 
 
 def window_left(state: State) -> tuple[int, int]:
@@ -239,13 +241,14 @@ def _draw(seed: int, voter: int, attempt: int) -> int:
 class _Turn:
     """The working data of one call of ``step``: the state and the effects so far."""
 
-    __slots__ = ("config", "fixed", "records", "sends", "state")
+    __slots__ = ("catchups", "config", "fixed", "records", "sends", "state")
 
     def __init__(self, config: Config, state: State) -> None:
         self.config = config
         self.state = state
         self.records: list[Record] = []
         self.sends: list[Send] = []
+        self.catchups: tuple[Catchup, ...] = ()
         self.fixed: list[FixedRun] = []
 
     # --- helpers ----------------------------------------------------------------------------
@@ -404,12 +407,10 @@ class _Turn:
                 self.on_hand_over(sender, message)
             case ChainReport():
                 self.on_chain_report(sender, message)
-            case StaleJournal():
-                self.on_fenced(message)
-            case Catchup():  # pragma: no branch - there is no other message
-                pass  # an instruction to the local shell; meaningless from a peer
+            case StaleJournal():  # pragma: no branch - there is no other message
+                self.on_stale_journal(message)
 
-    def on_fenced(self, message: StaleJournal) -> None:
+    def on_stale_journal(self, message: StaleJournal) -> None:
         config = self.config
         if (
             message.reason == 2
@@ -1220,7 +1221,7 @@ class _Turn:
         voter = peers[(start + chase.attempt) % len(peers)]
         until = self.state.tick + CHASE_ROUNDS_MAX * self.config.election_ticks_max
         self.set(chase=_replace(chase, asked=voter, attempt=chase.attempt + 1, until_tick=until))
-        self.send(voter, Catchup(self.state.fixed + 1))
+        self.catchups += (Catchup(voter, self.state.fixed + 1),)
 
     def on_catch_up_failed(self, voter: int) -> None:
         chase = self.state.chase

@@ -395,6 +395,13 @@ class Send(msgspec.Struct, frozen=True, gc=False):
     message: PeerMessage
 
 
+class Catchup(msgspec.Struct, frozen=True, gc=False):
+    """Fetch the fixed slots from ``first`` on from the archive of ``voter``, over TCP."""
+
+    voter: int
+    first: int
+
+
 class Effects(msgspec.Struct, frozen=True, gc=False):
     """What the shell must do after a step.
 
@@ -403,6 +410,7 @@ class Effects(msgspec.Struct, frozen=True, gc=False):
        itself, only after all records of this and earlier steps are synced. Other messages may be
        sent at once.
     3. ``fixed``: apply to the state machine, publish, and reply to clients, at once and in order.
+    4. ``catchups``: start them. Each ends in a ``Learn``, an ``Install`` or a ``CatchupFailed``.
 
     Effects of successive steps concatenate field by field. Source: PMS §2.5; etcd-io/raft Ready.
     """
@@ -410,6 +418,7 @@ class Effects(msgspec.Struct, frozen=True, gc=False):
     records: tuple[Record, ...] = ()
     sends: tuple[Send, ...] = ()
     fixed: tuple[FixedRun, ...] = ()
+    catchups: tuple[Catchup, ...] = ()
 
 
 # --- accepted runs --------------------------------------------------------------------------

@@ -398,13 +398,6 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
 
 
-class Catchup(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """An instruction to the sender's own shell: catch up from ``first`` at voter ``Send.to``
-    over TCP. It never crosses the wire."""
-
-    first: Number
-
-
 PeerMessage: TypeAlias = (
     Poll
     | PollAnswer
@@ -420,7 +413,6 @@ PeerMessage: TypeAlias = (
     | HandOver
     | ChainReport
     | StaleJournal
-    | Catchup
 )
 
 VOTES: Final = (Prepare, Promise, Accepted)

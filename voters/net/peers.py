@@ -50,7 +50,6 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import (
     Accept,
-    Catchup,
     ChainReport,
     Fetch,
     Fetched,
@@ -368,8 +367,6 @@ class Transport:
         return False
 
     def _received(self, part: Frame, message: PeerMessage) -> Receive:
-        if type(message) is Catchup:
-            raise FrameError("body")
         return Receive(part.sender, part.incarnation, part.boot, message)
 
     # --- the stream -------------------------------------------------------------------------

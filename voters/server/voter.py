@@ -67,7 +67,6 @@ from trex_paxos.core.wire.messages import (
     VOTES,
     Accept,
     Accepted,
-    Catchup,
     ChainReport,
     PeerMessage,
     Prepare,
@@ -564,12 +563,12 @@ class Voter:
             message = send.message
             if type(message) in VOTES:
                 self._hold(send)
-            elif type(message) is Catchup:
-                self._catchup.ask(send.to, message.first)
             elif send.to == self._me:
                 self._events.append(self._to_myself(send))
             else:
                 self._batcher.send(send.to, message, self._now_s)
+        for catchup in effects.catchups:
+            self._catchup.ask(catchup.voter, catchup.first)
         if after.eras is not before.eras:  # after the sends, so that a removed voter is notified
             self._seats.use(after.eras)
             self._transport.use_seats()

@@ -308,8 +308,7 @@ class Walk:
                 sender, disk, boot, to, message = self.letters[number]
                 if rng.random() < 0.9:
                     del self.letters[number]
-                if not isinstance(message, m.Catchup):
-                    self.take(to, st.Receive(sender, disk, boot, message))
+                self.take(to, st.Receive(sender, disk, boot, message))
 
 
 def test_a_walk_over_many_borders():

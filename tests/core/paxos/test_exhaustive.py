@@ -316,7 +316,7 @@ class Product:
             text = "\n".join(wrong)
             pytest.fail(f"{self.quorum.name}\nbefore {before}\nevent {event}\n{text}")
         seen = self.seen
-        kinds = {type(record).__name__ for record in effects.records}
+        kinds = {type(record).__name__ for record in (*effects.records, *effects.catchups)}
         kinds |= {type(send.message).__name__ for send in effects.sends}
         kinds.add(type(after.role).__name__)
         if type(after.role) is not type(before.role):
@@ -361,7 +361,6 @@ EVERY_MESSAGE: tuple[m.PeerMessage, ...] = (
     m.HandOver(Ballot(1, 6, 3)),
     m.ChainReport(1024, CHAIN),
     m.StaleJournal(2, 5),
-    m.Catchup(11),
 )
 
 

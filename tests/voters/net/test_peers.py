@@ -34,7 +34,6 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     Ballot,
-    Catchup,
     Era,
     Eras,
     Fetch,
@@ -313,9 +312,9 @@ async def test_what_is_no_message_of_a_peer_is_counted_by_reason(peers):
         "replay": good,
         "receiver": say(body, receiver=3)[0],
     }
-    catch_up = say(encode_body(Catchup(1)))[0]
+    unknown = say(msgspec.msgpack.encode([15, 1]))[0]  # no message has this tag
     told = say(encode_body(SealTold(1, bytes(32), 1)))[0]
-    udp_to(cluster, 2, good, *bad.values(), catch_up, told, again)
+    udp_to(cluster, 2, good, *bad.values(), unknown, told, again)
     await two.until(lambda: len(two.heard) == 2)
     assert two.heard == [Receive(1, 101, 1, BEAT)] * 2
     expected = {f"peer_udp.dropped.{reason}": 1 for reason in bad}

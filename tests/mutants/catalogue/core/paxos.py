@@ -9,6 +9,14 @@ STATE = "trex_core/paxos/state.py"
 
 MUTANTS = (
     one(
+        "catch-up-is-not-an-effect",
+        "a step returns the catch-up that it decided on",
+        ALGORITHM,
+        "self.catchups += (Catchup(voter, self.state.fixed + 1),)",
+        "self.catchups += ()",
+        "core/paxos/test_exhaustive.py::test_tick",
+    ),
+    one(
         "quorum-of-the-era-before",
         "votes are counted among the voters of the era in force",
         ALGORITHM,

@@ -17,6 +17,15 @@ VOTER = "voters/server/voter.py"
 
 MUTANTS = (
     one(
+        "catch-up-is-never-started",
+        "a voter starts each catch-up that a step asks for",
+        VOTER,
+        "        for catchup in effects.catchups:\n",
+        "        for catchup in ():\n",
+        "voters/server/test_voter.py::test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up",
+        dies_of="TimeoutError",
+    ),
+    one(
         "merged-over-a-gap",
         "a value keeps its slot",
         ACCEPT_BATCHING,
@@ -390,7 +399,7 @@ MUTANTS = (
         "Accepts and what is fixed need no local disk",
         VOTER,
         "            if type(message) in VOTES:\n                self._hold(send)\n            elif",
-        "            if not isinstance(message, Catchup):\n                self._hold(send)\n            elif",
+        "            if message is not None:\n                self._hold(send)\n            elif",
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
