@@ -55,7 +55,7 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import FollowerFeed, open_feed
 from trex_paxos.voters.driver.driver import Driver, open_driver
-from trex_paxos.voters.net.peers import multicast_receiver
+from trex_paxos.voters.net.multicast import multicast_receiver
 
 START_S = 60.0
 PROCESSES = 4

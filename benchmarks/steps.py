@@ -28,16 +28,16 @@ STEPS = {
         "FrameConnection.data_received",
         "_Link.data_received",
     ),
-    "build and encode the command": ("Voter._propose", "Client.put", "Driver._send"),
+    "build and encode the command": ("Voter._propose", "Client.put", "LeaderConnection._send"),
     "receive and open datagrams": ("Transport.drain", "Source._drain", "Source.take"),
-    "consensus or learner, hash chain": ("Voter._fold", "Follower._learn"),
+    "consensus or learner, hash chain": ("Voter._fold", "ListenerReplica._learn"),
     "check the invariants": ("check_step",),
     "seal and send to voters": ("Transport.send",),
     "write and sync the journal": ("Voter._write",),
-    "apply": ("Voter._apply", "Follower._apply"),
-    "write TLS and TCP": ("Gateway.flush", "Client.flush", "_Link.write"),
-    "sign and multicast": ("Voter._publish",),
-    "the rest of a turn": ("Voter._turn", "Follower._turn"),
+    "apply": ("Voter._apply", "ListenerReplica._apply"),
+    "write TLS and TCP": ("ClientServer.flush", "ClientConnection.flush", "_Link.write"),
+    "sign and multicast": ("StreamScheduler.publish",),
+    "the rest of a turn": ("Voter._turn", "ListenerReplica._turn"),
 }
 SAMPLER = """
 import collections, json, os, signal, time

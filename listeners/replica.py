@@ -27,17 +27,15 @@ import anyio
 import anyio.abc
 import msgspec
 
-from trex_paxos.core.access import REVOKED_KEY, revoked_serials
+from trex_paxos.core.access import REVOKED_KEY, revoked_in
 from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
 from trex_paxos.core.metadata.ring import Ring
-from trex_paxos.core.metadata.state import (
-    MetadataMachine,
-    MetadataState,
-    state_from,
-)
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
@@ -78,8 +76,7 @@ from trex_paxos.listeners.changes import (
     SlotChanges,
     difference,
 )
-from trex_paxos.listeners.options import ListenerOptions as ListenerOptions  # noqa: PLC0414  # MOVED
-from trex_paxos.listeners.options import Observer
+from trex_paxos.listeners.options import ListenerOptions, Observer
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
@@ -230,12 +227,12 @@ class ListenerReplica:
         self._replica = MachineReplica(MetadataMachine(), chain_start(cluster.cluster_id_bytes))
         self._eras: Eras | None = None
         """The eras that the learner, the network and the read barrier were given last."""
-        self.keeper: Storage | None = None
+        self.storage: Storage | None = None
         """The storage; None for a listener without a directory."""
         if store is not None:
             from trex_paxos.listeners.store.storage import Storage
 
-            self.keeper = Storage(store, lambda: self.kept.tip)
+            self.storage = Storage(store, lambda: self.kept.tip)
             stored = store.load()
             if stored is not None:
                 self._replica = stored.replica()
@@ -274,14 +271,14 @@ class ListenerReplica:
         self._archives = network.archives(self.counters, self.revoked)
         self._slots = SlotWaiters()
         self.barrier: Final = ReadBarrier(self._barrier_connection, self._reach, self.counters)
-        if self.keeper is not None and self.keeper.store.fills:
+        if self.storage is not None and self.storage.store.fills:
             assert isinstance(network, Remembering)
             assert directory is not None
             from trex_paxos.listeners.store.backfill import Backfill
 
-            self.keeper.backfill = Backfill(
+            self.storage.backfill = Backfill(
                 cluster.cluster_id_bytes,
-                self.keeper.writer,
+                self.storage.writer,
                 network.past(Counter(), self.revoked),
                 lambda: self._voters.ids,
                 directory,
@@ -307,11 +304,8 @@ class ListenerReplica:
 
     def revoked(self) -> frozenset[str]:
         """The serial numbers of the revoked certificates, according to :attr:`state`."""
-        entry = self.state.config.get(REVOKED_KEY)
-        if entry is None:
-            return frozenset()
         try:
-            return revoked_serials(entry.value)
+            return revoked_in(self.state.config.get(REVOKED_KEY))
         except ConfigError:
             return frozenset()  # the voters log this error
 
@@ -350,8 +344,8 @@ class ListenerReplica:
             until_s = None if self._wake_ms is None else (self._wake_ms + 0.5) / 1000
             await source.wait(until_s)
             self._turn()
-            if self.keeper is not None:
-                await self._wait_for_store(self.keeper)
+            if self.storage is not None:
+                await self._wait_for_store(self.storage)
 
     async def _wait_for_store(self, storage: Storage) -> None:
         """Wait while the store is too far behind. Meanwhile datagrams queue in the kernel, and
@@ -419,7 +413,7 @@ class ListenerReplica:
         self._wake_ms = effects.wake_ms
 
     def _apply(self, run: FixedRun) -> None:
-        replica, storage = self._replica, self.keeper
+        replica, storage = self._replica, self.storage
         machine = replica.machine
         traced = LOG.isEnabledFor(logging.DEBUG)
         try:
@@ -457,8 +451,8 @@ class ListenerReplica:
         """Pass what this turn applied to the store, to waiting calls and to subscribers."""
         kept = self.kept
         applied, tip = kept.applied, max(self._learned.tip, kept.applied)
-        if self.keeper is not None:
-            self.keeper.flush(self._replica, tip)
+        if self.storage is not None:
+            self.storage.flush(self._replica, tip)
         kept.tip = max(kept.tip, tip)
         self.lateness.moved(applied, tip, self.now_ms)
         self._slots.reached(applied)
@@ -490,8 +484,8 @@ class ListenerReplica:
             self.kept.applied = slot
             self.counters["resets"] += 1
             log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
-            if self.keeper is not None:
-                self.keeper.reset(self._replica)
+            if self.storage is not None:
+                self.storage.reset(self._replica)
             if self._observer is not None:
                 self._observer.jumped(before, slot)
         self._learn(Installed(slot, chain, now_ms))
@@ -548,7 +542,7 @@ class ListenerReplica:
     def _may_skip(self) -> bool:
         """Whether a snapshot may replace slots without losing history or changes that the user
         wants."""
-        return (self.keeper is None or self.keeper.may_skip) and not self.kept.is_read
+        return (self.storage is None or self.storage.may_skip) and not self.kept.is_read
 
     async def _fetch(self, helper: int, first: int) -> LearnerEvent | _Jump:
         archives = self._archives
@@ -601,7 +595,7 @@ class ListenerReplica:
                 self._end(error)
                 tasks.cancel_scope.cancel()
 
-        storage, scopes = self.keeper, tuple(anyio.CancelScope() for _ in range(5))
+        storage, scopes = self.storage, tuple(anyio.CancelScope() for _ in range(5))
         try:
             await self._joined.wait()
             async with anyio.create_task_group() as tasks:

@@ -13,25 +13,25 @@ from trex_paxos.runtime.process import product_version
 
 
 class Reports:
-    """The sender of the reports of listener ``name``, whose replica is ``follower``."""
+    """The sender of the reports of listener ``name``, whose replica is ``replica``."""
 
-    def __init__(self, name: str, follower: ListenerReplica) -> None:
+    def __init__(self, name: str, replica: ListenerReplica) -> None:
         self._name = name
-        self._follower = follower
+        self._replica = replica
         self._loop = asyncio.get_running_loop()
         self._draw = random.random
-        self._started_ms = follower.now_ms()
+        self._started_ms = replica.now_ms()
         self._reporter = Reporter(self._started_ms)
         self._reported = False
         """Whether a report has been sent."""
         self._timer: asyncio.TimerHandle | None = None
-        if follower.reports:
+        if replica.reports:
             self._schedule()
 
     @property
     def uptime_s(self) -> int:
         """Seconds since the listener started."""
-        return (self._follower.now_ms() - self._started_ms) // 1000
+        return (self._replica.now_ms() - self._started_ms) // 1000
 
     def _schedule(self) -> None:
         if self._timer is not None:
@@ -44,13 +44,13 @@ class Reports:
         """Send the next report early. The client that drives a plan of the ring waits until all
         listeners have applied each step."""
         if self._timer is not None:
-            follower = self._follower
-            self._reporter.soon(follower.now_ms(), follower.listeners_known(), self._draw())
+            replica = self._replica
+            self._reporter.soon(replica.now_ms(), replica.listeners_known(), self._draw())
             self._schedule()
 
     def _report_if_due(self) -> None:
-        follower = self._follower
-        if self._reporter.due(follower.now_ms(), follower.listeners_known(), self._draw()):
+        replica = self._replica
+        if self._reporter.due(replica.now_ms(), replica.listeners_known(), self._draw()):
             self._report()
         self._schedule()
 
@@ -60,22 +60,22 @@ class Reports:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._reported and self._follower.failure is None:
+        if self._reported and self._replica.failure is None:
             self._report(leaving=True)
 
     def _report(self, *, leaving: bool = False) -> None:
-        follower = self._follower
-        counters, kept, keeper = follower.counters, follower.kept, follower.keeper
-        now_ms = follower.now_ms()
-        follower.source.report(
+        replica = self._replica
+        counters, kept, storage = replica.counters, replica.kept, replica.storage
+        now_ms = replica.now_ms()
+        replica.source.report(
             ListenerReport(
                 name=self._name,
-                instance=follower.source.instance,
+                instance=replica.source.instance,
                 applied=kept.applied,
-                stored=-1 if keeper is None else keeper.writer.stored,
+                stored=-1 if storage is None else storage.writer.stored,
                 tip=kept.tip,
-                behind_ms=follower.lateness.ms(now_ms),
-                ready=follower.ready.is_set(),
+                behind_ms=replica.lateness.ms(now_ms),
+                ready=replica.ready.is_set(),
                 gaps=counters["gap_opened"],
                 repairs=counters["repair_requested"],
                 catchups=counters["catchups"],
@@ -83,7 +83,7 @@ class Reports:
                 uptime_s=self.uptime_s,
                 version=product_version(),
                 leaving=leaving,
-                helps=follower.source.helps,
+                helps=replica.source.helps,
                 level_known=LEVEL,
             )
         )

@@ -62,7 +62,7 @@ KNOWN = {
     # who decodes -> the decoders that try it; or why none need be
     "trex_core/wire/frames.py": "wire.",
     "trex_core/metadata/commands.py": "metadata.",
-    "trex_core/metadata/state.py": "metadata.state_from",
+    "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
@@ -77,9 +77,9 @@ KNOWN = {
     "voters/config.py": "voters.decode_setup",
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
-    "voters/driver/driver.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
+    "voters/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
     "listeners/sql/unix_socket.py": "sql.",
-    "listeners/store/database.py": None,  # what it wrote itself, in a database with checksums
+    "listeners/store/load.py": None,  # what it wrote itself, in a database with checksums
     "listeners/http/parameters.py": "http.",
     "listeners/http/queries.py": None,  # what its own listener answers
     "listeners/http/launcher.py": None,  # what its own listener gives it

@@ -15,7 +15,7 @@ import msgspec
 from trex_paxos.core.chain import FixedRun, genesis_of
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.machine import GuardedMachine, Machine, TooOld
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
 from trex_paxos.core.sessions_fastpath import Delivery
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, encode_snapshot

@@ -19,16 +19,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from trex_paxos.core.chain import chain_run, chain_start
 from trex_paxos.core.stream.proof import Proof, tip_of
-from trex_paxos.core.wire.crypto import (
-    Key,
-    KeyRing,
-    PeerOpener,
-    Sealer,
-    Signer,
-    StreamOpener,
-    Verifier,
-)
+from trex_paxos.core.wire.crypto import PeerOpener, Sealer, Signer, StreamOpener, Verifier
 from trex_paxos.core.wire.frames import Channel, Identity, frame, unframe
+from trex_paxos.core.wire.keys import Key, KeyRing
 from trex_paxos.core.wire.messages import NO_BALLOT, StreamRun, StreamTip, VoterDigest
 
 CLUSTER = bytes(16)

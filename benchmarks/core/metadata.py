@@ -42,8 +42,11 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     encode_command,
 )
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.ring import TOKEN_MAX, Ring, moves
-from trex_paxos.core.metadata.state import EMPTY, MetadataMachine, MetadataState, apply, ring_of
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.sessions import NO_SESSIONS, deliver
 from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, OutcomeStatus, Value
 from trex_paxos.voters.server.replica import Replica

@@ -46,7 +46,7 @@ from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.dashboard.admin import authority
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health import advice, status_report
+from trex_paxos.dashboard.health import advice, status_report, topics
 from trex_paxos.dashboard.health.rules import LEADERS_OFTEN, Health
 from trex_paxos.dashboard.health.view import View, reduce
 from trex_paxos.dashboard.local import LocalCluster
@@ -118,7 +118,7 @@ class Look(msgspec.Struct, frozen=True):
     at_s: float
     view: View
     verdict: advice.Verdict
-    findings: tuple[advice.Finding, ...]
+    findings: tuple[topics.Finding, ...]
 
     def warns(self, subject: str, but: str = "slow_disk") -> bool:
         """Whether there is a warning about ``subject``, other than ``but``: on a busy machine all
@@ -899,6 +899,7 @@ async def play(directory: Path, faults: list[Fault]) -> list[Row]:
 
 def main(names: list[str]) -> int:
     """Do the faults whose names contain one of ``names`` (none: all); the exit code."""
+    topics.ELECTIONS_MS = 60_000  # or the elections of one fault would be blamed on the next ones
     chosen = [each for each in FAULTS if not names or any(name in each.name for name in names)]
     directory = Path(tempfile.mkdtemp(prefix="trex-faults-"))
     mounted = small_disk(directory)

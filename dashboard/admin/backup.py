@@ -20,7 +20,8 @@ from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotReque
 from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
-from trex_paxos.listeners.store.database import Store, StoreError
+from trex_paxos.listeners.store.database import Store
+from trex_paxos.listeners.store.file import StoreError
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Unavailable

@@ -26,8 +26,7 @@ from trex_paxos.dashboard.health.rules import (
     Known,
     listed,
 )
-from trex_paxos.dashboard.health.topics import LEVELS, Facts, Level
-from trex_paxos.dashboard.health.topics import Finding as Finding  # noqa: PLC0414  # MOVED
+from trex_paxos.dashboard.health.topics import LEVELS, Facts, Finding, Level
 from trex_paxos.dashboard.health.view import (
     PAST_WHY,
     ListenerView,

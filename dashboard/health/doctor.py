@@ -196,12 +196,6 @@ class Diagnosis(msgspec.Struct, frozen=True):
         """One JSON object for each finding."""
         return [{key: getattr(each, key) for key in JSON_KEYS} for each in self.findings]
 
-    @property
-    def checks(self) -> list[msgspec.Struct]:  # MOVED: call as_json
-        """The objects of :meth:`as_json`, as structs."""
-        row = msgspec.defstruct("Row", JSON_KEYS)
-        return [row(**each) for each in self.as_json()]
-
 
 _Judge: TypeAlias = Callable[[Evidence], Iterable[Finding]]
 

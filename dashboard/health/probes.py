@@ -46,7 +46,8 @@ from trex_paxos.dashboard.health.revoked import revoked_voters
 from trex_paxos.dashboard.health.status_report import why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
-from trex_paxos.listeners.source.receiver import RECEIVE_BUFFER_BYTES, Source, drop_from_environment
+from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
+from trex_paxos.listeners.source.receiver import Source, drop_from_environment
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.credentials import Credentials

@@ -14,7 +14,7 @@ from typing import Final
 
 import anyio
 
-from trex_paxos.core.access import REVOKED_KEY, revoked_serials
+from trex_paxos.core.access import REVOKED_KEY, revoked_in
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.credentials import Credentials, other_end
@@ -41,7 +41,7 @@ async def revoked_voters(
     try:
         async with connect(cluster, folder, deadline_s=ASK_S) as client:
             held = await client.get(REVOKED_KEY)
-        serials = revoked_serials(held.value) if held is not None else frozenset()
+        serials = revoked_in(held)
         with anyio.move_on_after(ASK_S):
             for voter in suspects:
                 if await _serial(cluster, credentials, voter) in serials:

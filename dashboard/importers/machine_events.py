@@ -259,7 +259,7 @@ async def _swap(client: Client, key: str, slot: int, value: str | None) -> int:
         return 0
 
 
-class _Progress(NamedTuple):
+class _ImportProgress(NamedTuple):
     """The progress of an import, as its key records it."""
 
     entry: ConfigEntry
@@ -276,23 +276,25 @@ class _Progress(NamedTuple):
         return self.before + sequence - 1 if sequence else None
 
 
-def _progress(entry: ConfigEntry) -> _Progress | None:
+def _progress(entry: ConfigEntry) -> _ImportProgress | None:
     """Parse the value at an import's key; None if no import wrote it."""
     first, _, second = (entry.value or "").partition(" ")
     if first == DONE and second.isdecimal():
-        return _Progress(entry, 0, int(second))
+        return _ImportProgress(entry, 0, int(second))
     if first.isdecimal() and (not second or second.isdecimal()):
-        return _Progress(entry, int(first), int(second or 0))
+        return _ImportProgress(entry, int(first), int(second or 0))
     return None
 
 
-async def _begun(client: Client) -> list[tuple[int, _Progress]]:
+async def _begun(client: Client) -> list[tuple[int, _ImportProgress]]:
     """All imports that have imported rows, each with their number."""
     places = [place for entry in await client.list(KEYS) if (place := _progress(entry)) is not None]
     return [(rows, place) for place in places if (rows := await place.imported(client))]
 
 
-async def _consistent_read(client: Client) -> tuple[list[tuple[int, _Progress]], dict[str, Member]]:
+async def _consistent_read(
+    client: Client,
+) -> tuple[list[tuple[int, _ImportProgress]], dict[str, Member]]:
     """:func:`_begun` and all members, as of the same moment. Rows that were in flight when an
     import stopped may arrive meanwhile: then both are read again."""
     begun = await _begun(client)
@@ -305,15 +307,15 @@ async def _consistent_read(client: Client) -> tuple[list[tuple[int, _Progress]],
 
 
 async def _earlier(
-    source: TraceFile, all_begun: list[tuple[int, _Progress]], members: dict[str, Member]
-) -> tuple[_Progress, int] | None:
+    source: TraceFile, all_begun: list[tuple[int, _ImportProgress]], members: dict[str, Member]
+) -> tuple[_ImportProgress, int] | None:
     """The import of an earlier version of this file, and its number of imported rows.
 
     An import matches if applying that many rows of this file gives exactly the current members. At
     least one of those members must exist, and none may be older than the session: otherwise any
     file would match.
     """
-    begun: dict[int, list[_Progress]] = {}
+    begun: dict[int, list[_ImportProgress]] = {}
     for rows, place in all_begun:
         if rows <= source.rows:
             begun.setdefault(rows, []).append(place)
@@ -384,7 +386,7 @@ async def _begin(client: Client, source: TraceFile) -> None:
         await _swap(client, earlier[0].entry.key, earlier[0].entry.slot, None)
 
 
-async def _session(client: Client, source: TraceFile) -> tuple[_Progress, int]:
+async def _session(client: Client, source: TraceFile) -> tuple[_ImportProgress, int]:
     """The progress of the import of ``source``, and its number of imported rows."""
     while True:
         entry = await client.get(source.key)

@@ -56,7 +56,7 @@ from trex_paxos.dashboard.tui.recording import (
 )
 from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges, Subscription
 from trex_paxos.listeners.listener import Listener, open_listener
-from trex_paxos.listeners.replica import ListenerOptions
+from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.receiver import Keep
 from trex_paxos.listeners.store.schema import describe_value
 from trex_paxos.runtime.process import product_version

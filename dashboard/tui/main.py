@@ -244,7 +244,7 @@ def told(error: BaseException) -> tuple[int, str]:
     from trex_paxos.core.stream.proof import ContradictionError
     from trex_paxos.dashboard.tui.recording import RecordingError
     from trex_paxos.listeners.source.network import SourceError
-    from trex_paxos.listeners.store.database import StoreError
+    from trex_paxos.listeners.store.file import StoreError
 
     match error:
         case ConfigError() | SourceError() | RecordingError():

@@ -20,7 +20,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.state import state_from
+from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, read_header
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.messages import (
@@ -51,7 +51,8 @@ from trex_paxos.dashboard.tui.recording import (
     TipFrame,
 )
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, open_listener
-from trex_paxos.listeners.replica import STORE_FILE, ListenerOptions
+from trex_paxos.listeners.options import ListenerOptions
+from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.source.catchup import CatchupAnswer
 from trex_paxos.listeners.source.network import Heard
 from trex_paxos.listeners.source.relay import Revoked

@@ -59,9 +59,12 @@ from trex_paxos.core.wire.messages import (
     message_tag,
 )
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupConnection, values_good
-from trex_paxos.listeners.source.multicast import CARRIED, REPAIR, STREAM, MulticastGroup, Port
 from trex_paxos.listeners.source.multicast import (
-    RECEIVE_BUFFER_BYTES as RECEIVE_BUFFER_BYTES,  # noqa: PLC0414  # MOVED
+    CARRIED,
+    REPAIR,
+    STREAM,
+    MulticastGroup,
+    Port,
 )
 from trex_paxos.listeners.source.network import Heard
 from trex_paxos.listeners.source.relay import FOLLOWERS_MAX, Relay, RepairSender, Revoked
@@ -321,8 +324,6 @@ class Source:
                 LOG.warning("listener.relay.unavailable", extra=fields)
         self._group.resume()
 
-    _stream = property(lambda self: self._group.stream)  # for benchmarks/flood.py
-
     @property
     def helps(self) -> str:
         """The ``address:port`` at which this listener serves catch-up; "" if it does not."""
@@ -343,7 +344,7 @@ class Source:
             self.relay.close()
         self._group.close()
 
-    def _drain(self, port: Port, _unused: object = None) -> None:  # for benchmarks/flood.py
+    def _drain(self, port: Port) -> None:
         followed = self._fanout.followers > 0  # followers get everything, even if this one lags
         most = TURN_DATAGRAMS_MAX
         if not followed:
@@ -403,19 +404,13 @@ class Source:
     def _refresh(self) -> None:
         """Load rotated keys and a renewed certificate."""
         self._refresh_s = self._loop.time() + REFRESH_S
-        try:
-            if not self._credentials.refresh():
-                return
-        except ConfigError as error:
-            fields = {"trex_fields": {"why": str(error)}}
-            LOG.error("listener.credentials.refused", extra=fields)  # noqa: TRY400 - says it all
+        if not self._credentials.reload(LOG, "listener"):
             return
         ring = self._credentials.keys.stream
         if ring is not None:
             self._opener.use(ring)
             self._sealer.use(ring.first)
         self.trust.use(self.trust.voters)  # keys.toml may name other voters
-        LOG.info("listener.credentials.read")
 
     async def follow(self, revoked: Revoked) -> None:
         """Receive the stream by unicast whenever multicast does not arrive, until cancelled."""

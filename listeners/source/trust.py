@@ -56,9 +56,9 @@ ASK_AGAIN_S: Final = 8.0
 """Seconds before a voter is asked for its address mark again. The time doubles with each request,
 up to ASK_AGAIN_S_MAX."""
 ASK_AGAIN_S_MAX: Final = 64.0
-SHELF_SLOTS_MAX: Final = 8192
+REPAIR_CACHE_SLOTS_MAX: Final = 8192
 """Maximum number of slots cached for other listeners."""
-SHELF_BYTES_MAX: Final = 8 << 20
+REPAIR_CACHE_BYTES_MAX: Final = 8 << 20
 """Maximum bytes of values cached for other listeners."""
 
 
@@ -87,8 +87,8 @@ class Trust:
         self.cache: Final = RepairCache(
             self._count,
             cluster.stream.repair_bytes_per_s_max,
-            slots_max=SHELF_SLOTS_MAX,
-            bytes_max=SHELF_BYTES_MAX,
+            slots_max=REPAIR_CACHE_SLOTS_MAX,
+            bytes_max=REPAIR_CACHE_BYTES_MAX,
         )
 
     def _count(self, name: str) -> None:

@@ -15,7 +15,7 @@ import msgspec
 
 from trex_paxos.core.addresses import why_no_host
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.wire.crypto import KEY_BYTES
+from trex_paxos.core.wire.keys import KEY_BYTES
 from trex_paxos.core.wire.messages import Eras, Genesis, Seat
 
 

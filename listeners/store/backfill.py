@@ -26,7 +26,8 @@ import anyio
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
-from trex_paxos.core.metadata.state import EMPTY, state_chunks, state_from
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer

@@ -30,8 +30,9 @@ import msgspec
 
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.ring import EMPTY_RING
-from trex_paxos.core.metadata.state import MetadataState, ring_of
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Kind, Seat, encode_value
@@ -42,6 +43,7 @@ from trex_paxos.listeners.store.file import (
     OUT_OF_MEMORY,
     Connection,
     StoreDiskError,
+    StoreError,
     StoreFile,
     StoreMovedError,
     format_number,
@@ -50,7 +52,6 @@ from trex_paxos.listeners.store.file import (
     translating_errors,
     voters_changed,
 )
-from trex_paxos.listeners.store.file import StoreError as StoreError  # noqa: PLC0414  # MOVED
 from trex_paxos.listeners.store.load import Stored, load_cursor, load_state, load_voter_ids
 from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,

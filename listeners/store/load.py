@@ -8,7 +8,8 @@ import msgspec
 
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.metadata.commands import Claim, Lease, Member, entry_of
-from trex_paxos.core.metadata.state import MetadataMachine, MetadataState, state_of
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import Sessions, decode_session, sessions_of
 from trex_paxos.core.snapshot import NOT_FORMED

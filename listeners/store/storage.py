@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.listeners.sql.queries import Queries
 from trex_paxos.listeners.store.backfill import Backfill

@@ -9,7 +9,7 @@ from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.eras import ERA_SLOTS, eras_after, first_eras
 from trex_paxos.core.machine import QueryFailed, TooOld
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered
 from trex_paxos.core.snapshot import NOT_FORMED, decode_snapshot

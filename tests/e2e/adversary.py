@@ -28,7 +28,6 @@ from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import KEYS_FILE, parse_keys
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.crypto import (
-    KEY_BYTES,
     SIGNATURE_BYTES,
     STREAM_SALT_BYTES,
     Sealer,
@@ -44,6 +43,7 @@ from trex_paxos.core.wire.frames import (
     decode_stream,
     encode_body,
 )
+from trex_paxos.core.wire.keys import KEY_BYTES
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
     DATAGRAM_BYTES_MAX,

@@ -18,7 +18,8 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     encode_command,
 )
-from trex_paxos.core.metadata.state import EMPTY, apply
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.metadata.transitions import apply
 
 KEY = "k/1/"
 COMMANDS = (

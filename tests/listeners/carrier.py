@@ -20,7 +20,7 @@ from trex_paxos.runtime.net.fanout import Fanout
 
 def source_of(listener: Listener) -> Source:
     """Where the bytes of ``listener`` come from."""
-    source = listener._follower.source
+    source = listener._replica.source
     assert isinstance(source, Source)
     return source
 

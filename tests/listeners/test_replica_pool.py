@@ -44,7 +44,7 @@ async def test_they_follow_once_and_each_reports(backbone):
     backbone.append(*workload(random.Random(1), 60))
     async with AsyncExitStack() as stack:
         many = [await stack.enter_async_context(following(backbone, f"n{n}")) for n in range(20)]
-        (follower,) = {each._follower for each in many}
+        (follower,) = {each._replica for each in many}
         for each in many:
             await each.wait_ready(DEADLINE_S)
         follows = [each.changes() for each in many]
@@ -68,7 +68,7 @@ async def test_one_that_is_closed_ends_nothing_but_its_own(backbone):
 
     async with following(backbone, "stays") as stays, anyio.create_task_group() as tasks:
         async with following(backbone, "goes") as goes:
-            assert goes._follower is stays._follower
+            assert goes._replica is stays._replica
             mine = goes.changes()
             tasks.start_soon(waits, goes)
             await backbone.until(lambda: any(each.name == "goes" for each in backbone.reports))
@@ -94,7 +94,7 @@ async def test_one_that_is_closed_while_it_reads_disturbs_no_other(backbone):
         async with following(backbone, "goes") as goes:
             tasks.start_soon(partial(read, stays, ends=True))
             tasks.start_soon(partial(read, goes, ends=False))
-            await backbone.until(lambda: "was not applied" in stays._follower.barrier.missing())
+            await backbone.until(lambda: "was not applied" in stays._replica.barrier.missing())
         await stays.wait_applied(backbone.append(put("a", "1")), DEADLINE_S)
 
 
@@ -102,7 +102,7 @@ async def test_the_first_may_leave_before_the_others(backbone):
     async with AsyncExitStack() as later:
         async with following(backbone, "first") as first:
             second = await later.enter_async_context(following(backbone, "second"))
-            assert first._follower is second._follower
+            assert first._replica is second._replica
         await second.wait_applied(backbone.append(put("a", "1")), DEADLINE_S)
         third = await later.enter_async_context(following(backbone, "third"))
         await third.wait_applied(backbone.tip, DEADLINE_S)
@@ -131,7 +131,7 @@ async def test_who_wants_something_else_has_a_follower_of_its_own(backbone, argu
         following(backbone, "a") as twin,
         following(backbone, "c", directory=tmp_path) as stored,
     ):
-        assert len({each._follower for each in (a, b, twin, stored)}) == 4
+        assert len({each._replica for each in (a, b, twin, stored)}) == 4
 
 
 async def test_what_stops_the_follower_stops_each_of_them(backbone):
@@ -152,7 +152,7 @@ async def test_what_stops_the_follower_stops_each_of_them(backbone):
         with anyio.fail_after(DEADLINE_S):
             while len(ended) < 3:
                 await anyio.lowlevel.checkpoint()
-        follower = ended[0]._follower
+        follower = ended[0]._replica
 
         def fail():
             raise OSError("the disk is gone")
@@ -188,7 +188,7 @@ async def test_who_comes_just_after_the_end_follows_anew(backbone):
 
     async def follow():
         async with following(backbone, "a") as listener:
-            followers.append(listener._follower)
+            followers.append(listener._replica)
             followers[0]._listeners.insert(0, First())
             followers[0].source.take = fail
             followers[0].source.wake()

@@ -26,7 +26,6 @@ which is signed with each tip.
 The module is pure: the caller supplies random numbers and reads the key files.
 """
 
-# ruff: noqa: PLC0414  # MOVED
 from __future__ import annotations
 
 import hashlib
@@ -52,11 +51,7 @@ from trex_paxos.core.wire.frames import (
     sealed_prefix,
     unsealed,
 )
-from trex_paxos.core.wire.keys import EPOCH_MAX as EPOCH_MAX  # MOVED
-from trex_paxos.core.wire.keys import KEY_BYTES as KEY_BYTES  # MOVED
-from trex_paxos.core.wire.keys import KEYS_MAX as KEYS_MAX  # MOVED
-from trex_paxos.core.wire.keys import Key as Key  # MOVED
-from trex_paxos.core.wire.keys import KeyRing as KeyRing  # MOVED
+from trex_paxos.core.wire.keys import KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import CHAIN_BYTES, Ballot, SignedTip, SnapshotOffer
 
 STREAM_SALT_BYTES: Final = 4

@@ -63,15 +63,11 @@ NICE: Final = 5
 # --- the process ----------------------------------------------------------------------------
 
 
-async def _take_up(credentials: Credentials, voter_id: int) -> None:
+async def _reload_credentials(credentials: Credentials, voter_id: int) -> None:
     """Read the credentials again whenever they have changed, until cancelled."""
     while True:
         await asyncio.sleep(REFRESH_S)
-        try:
-            if credentials.refresh():
-                log(logging.INFO, "archive.credentials.read", voter=voter_id)
-        except ConfigError as error:
-            log(logging.ERROR, "archive.credentials.refused", voter=voter_id, why=str(error))
+        credentials.reload(LOG, "archive", voter=voter_id)
 
 
 async def _run(
@@ -114,7 +110,7 @@ async def _run(
         await server.listen(entry.bind_host, entry.archive_port)
         say_ready()
         async with asyncio.TaskGroup() as group:
-            beside = (_take_up(credentials, voter_id), server.relay.run())
+            beside = (_reload_credentials(credentials, voter_id), server.relay.run())
             tasks = [group.create_task(each) for each in beside]
             os.nice(NICE)
             await over.wait()
@@ -137,7 +133,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--setup", default="", help="config.Setup as JSON, instead of the other options"
     )
-    parser.add_argument("--pair", type=int, default=-1, help="file descriptor of voters.pair")
+    parser.add_argument(
+        "--pair", type=int, default=-1, help="file descriptor of the channel to the voter"
+    )
     options = parser.parse_args(arguments)
     log_to_stderr(LOG)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the voter does: `systemctl kill -s HUP`

@@ -23,8 +23,9 @@ from typing import Final
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.stream.roster import Roster, sane
 from trex_paxos.core.stream.token_bucket import TokenBucket
-from trex_paxos.core.wire.crypto import KeyRing, StreamOpener
+from trex_paxos.core.wire.crypto import StreamOpener
 from trex_paxos.core.wire.frames import FrameError, Identity, decode_stream
+from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import Fanout, FollowerFeed, open_feed

@@ -42,8 +42,8 @@ from trex_paxos.voters.driver.errors import (
     TrexError,
     Unavailable,
 )
-from trex_paxos.voters.driver.leader_connection import Request
-from trex_paxos.voters.driver.pipeline import Call, Ticket
+from trex_paxos.voters.driver.leader_connection import PendingRequest
+from trex_paxos.voters.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.voters.driver.topology import Topology
 
 
@@ -57,7 +57,7 @@ class Admin:
         contact: Contact,
         credentials: Credentials,
         pacing: Pacing,
-        ask_leader: Callable[[Request, float], Awaitable[ClientReply]],
+        ask_leader: Callable[[PendingRequest, float], Awaitable[ClientReply]],
     ) -> None:
         self._topology = topology
         self._contact = contact
@@ -269,7 +269,7 @@ class Admin:
         """Ask the leader to propose a change of ``kind`` itself. If the outcome is unknown, the
         error contains ``doubt`` (what may still happen) and ``advice`` (how to find out)."""
         since = loop_time()
-        request = Request(make)
+        request = PendingRequest(make)
         try:
             return answer_of(await self._ask_leader(request, deadline_s))
         except (NoQuorum, Unavailable) as error:
@@ -277,7 +277,7 @@ class Admin:
                 raise
             raise OutcomeUnknown(
                 f"no answer in {loop_time() - since:.1f} s ({self._contact.trouble}). {doubt}",
-                Ticket(Call(kind, b""), OneShot(), since),
+                Ticket(PendingCommand(kind, b""), OneShot(), since),
                 advice,
             ) from error
 

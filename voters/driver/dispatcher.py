@@ -28,7 +28,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.connection import NEVER_S, _Link, _linked, _LinkLost
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
-from trex_paxos.voters.driver.leader_connection import LeaderConnection, Request
+from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
 from trex_paxos.voters.driver.topology import Topology
 
@@ -56,7 +56,7 @@ class Dispatcher:
         self._contact = contact
         self._credentials = credentials
         self._pacing = pacing
-        self._queue: deque[Request] = deque()
+        self._queue: deque[PendingRequest] = deque()
         self._connection: LeaderConnection | None = None
         self._wake = anyio.Event()
         self._cut_off = False
@@ -67,12 +67,12 @@ class Dispatcher:
         """Sends what is queued, or starts the search for a leader. While there is a connection,
         this is the connection's own method, which saves a call for each command."""
 
-    def add(self, request: Request) -> None:
+    def add(self, request: PendingRequest) -> None:
         """Send ``request`` until it is answered, or :meth:`withdraw` is called."""
         self._queue.append(request)
         self.schedule_send()
 
-    def withdraw(self, request: Request) -> None:
+    def withdraw(self, request: PendingRequest) -> None:
         """Never send ``request`` again. Afterwards its ``maybe_done`` is final."""
         request.given_up = True
         if self._connection is not None:

@@ -52,9 +52,6 @@ from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id, log_event
 from trex_paxos.voters.driver.admin import Admin
-from trex_paxos.voters.driver.connection import _Link as _Link  # noqa: PLC0414  # MOVED
-from trex_paxos.voters.driver.connection import _linked as _linked  # noqa: PLC0414  # MOVED
-from trex_paxos.voters.driver.connection import _LinkLost as _LinkLost  # noqa: PLC0414  # MOVED
 from trex_paxos.voters.driver.connection import _refused, answer_of
 from trex_paxos.voters.driver.connection_state import ConnectionState, StateRecord, States
 from trex_paxos.voters.driver.contact import Contact, too_late
@@ -70,9 +67,9 @@ from trex_paxos.voters.driver.errors import (
     TrexError,
     Unavailable,
 )
-from trex_paxos.voters.driver.leader_connection import LOG, Request
+from trex_paxos.voters.driver.leader_connection import LOG, PendingRequest
 from trex_paxos.voters.driver.local_reads import LocalReads
-from trex_paxos.voters.driver.pipeline import Call, Pipeline, Ticket
+from trex_paxos.voters.driver.pipeline import PendingCommand, Pipeline, Ticket
 from trex_paxos.voters.driver.topology import Topology
 from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
 
@@ -177,7 +174,7 @@ class Driver:
         self._command_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
         self._request_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
         self._level_lock = anyio.Lock()
-        self._tickets: dict[Call, Ticket] = {}
+        self._tickets: dict[PendingCommand, Ticket] = {}
         """The commands that hold a permit."""
         self._deadlines = Deadlines()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -268,13 +265,13 @@ class Driver:
             self._command_permits.acquire_nowait()
         except anyio.WouldBlock:
             await self._acquire(self._command_permits, deadline_s, since)
-        call = Call(Kind.COMMAND, command, self._ended)
+        call = PendingCommand(Kind.COMMAND, command, self._ended)
         ticket = self._tickets[call] = Ticket(call, OneShot(), since)
         self._pipeline.add(call)
         self._dispatcher.schedule_send()
         return ticket
 
-    def _ended(self, call: Call) -> None:
+    def _ended(self, call: PendingCommand) -> None:
         if (ticket := self._tickets.pop(call, None)) is not None:
             ticket.done.set()
             self._command_permits.release()
@@ -429,7 +426,7 @@ class Driver:
         since = loop_time()
         if table != "claim":  # claims do not exist below this level
             await self._reach_level(AWAIT_LEVEL, min(deadline_s, self.deadline_s))
-        watch = Request(lambda number: Await(number, table, key, version), is_watch=True)
+        watch = PendingRequest(lambda number: Await(number, table, key, version), is_watch=True)
         self._dispatcher.add(watch)
         try:
             await watch.done.wait(self._deadlines, since + deadline_s)
@@ -573,13 +570,13 @@ class Driver:
     # --- deadlines and permits --------------------------------------------------------------
 
     async def _ask(
-        self, request: Request | Callable[[int], ClientRequest], deadline_s: float | None
+        self, request: PendingRequest | Callable[[int], ClientRequest], deadline_s: float | None
     ) -> ClientReply:
         """Send a request to the leader, and retry until the deadline."""
         deadline_s = self._left_s(deadline_s)
         since = loop_time()
         await self._acquire(self._request_permits, deadline_s, since)
-        request = request if isinstance(request, Request) else Request(request)
+        request = request if isinstance(request, PendingRequest) else PendingRequest(request)
         self._dispatcher.add(request)
         try:
             await request.done.wait(self._deadlines, since + deadline_s)

@@ -44,7 +44,7 @@ LEADS_NO_MORE: Final = frozenset(
 
 
 @dataclass(slots=True, eq=False)
-class Request:
+class PendingRequest:
     """A request to the leader that may be sent any number of times, such as a read or a renewal."""
 
     make: Callable[[int], ClientRequest]
@@ -71,7 +71,7 @@ class LeaderConnection:
         link: _Link,
         voter: int,
         pipeline: Pipeline,
-        queue: deque[Request],
+        queue: deque[PendingRequest],
         topology: Topology,
         contact: Contact,
         pacing: Pacing,
@@ -84,9 +84,9 @@ class LeaderConnection:
         self._contact = contact
         self._pacing = pacing
         self._loop = asyncio.get_running_loop()
-        self._requests: dict[int, Request] = {}
+        self._requests: dict[int, PendingRequest] = {}
         """Sent and not answered yet, by id."""
-        self._watches: dict[int, Request] = {}
+        self._watches: dict[int, PendingRequest] = {}
         """The same for watches."""
         self._ended_watches: list[int] = []
         """Ids of withdrawn watches that the voter still has to be notified of."""
@@ -155,11 +155,11 @@ class LeaderConnection:
         self._requests.clear()  # so that a late reply settles none of them
         self._watches.clear()
 
-    def in_flight(self) -> list[Request]:
+    def in_flight(self) -> list[PendingRequest]:
         """The requests that were sent and are not answered yet."""
         return [*self._requests.values(), *self._watches.values()]
 
-    def withdraw(self, request: Request) -> None:
+    def withdraw(self, request: PendingRequest) -> None:
         """Forget ``request`` if it is in flight: its caller has stopped waiting."""
         if self._requests.pop(request.id, None) is not None:
             request.maybe_done = True

@@ -58,17 +58,17 @@ COPIES_MAX: Final = 1 << 20
 """The limit on copies in flight outside slow start: in effect, none."""
 
 
-def _no_callback(call: Call) -> None:
+def _no_callback(call: PendingCommand) -> None:
     """The callback of a call that has no caller."""
 
 
-class Call(msgspec.Struct, eq=False):
+class PendingCommand(msgspec.Struct, eq=False):
     """One command in progress. ``end`` is set once, to the reply that settled it. ``copies`` counts
     the copies that were sent and not definitely refused: above 0, the command may be applied."""
 
     kind: int
     command: bytes
-    on_end: Callable[[Call], None] = _no_callback
+    on_end: Callable[[PendingCommand], None] = _no_callback
     session: int = 0
     sequence: int = 0
     id: int = 0
@@ -85,7 +85,7 @@ class Call(msgspec.Struct, eq=False):
 class Ticket(msgspec.Struct, eq=False):
     """A command in progress. :meth:`Driver.begin` returns it; :meth:`Driver.finish` takes it."""
 
-    call: Call
+    call: PendingCommand
     done: OneShot
     since: float
     closed: bool = False
@@ -102,20 +102,20 @@ class Pipeline:
         self._next = next_sequence
         self._open_id = 0
         self._last_id = 0
-        self._queue: deque[Call] = deque()
-        self._pending: dict[int, Call] = {}
-        self._leftover: list[Call] = []
-        self._ready: deque[Call] = deque()
-        self._copies: dict[int, Call] = {}
+        self._queue: deque[PendingCommand] = deque()
+        self._pending: dict[int, PendingCommand] = {}
+        self._leftover: list[PendingCommand] = []
+        self._ready: deque[PendingCommand] = deque()
+        self._copies: dict[int, PendingCommand] = {}
         self._limit = COPIES_MAX
 
     # --- commands ----------------------------------------------------------------------------
 
-    def add(self, call: Call) -> None:
+    def add(self, call: PendingCommand) -> None:
         """Queue a command behind all earlier ones."""
         self._queue.append(call)
 
-    def give_up(self, call: Call) -> bool:
+    def give_up(self, call: PendingCommand) -> bool:
         """Record that no caller waits for ``call`` any more. Returns whether it surely will never
         be proposed. Otherwise it goes on, and ``call.end`` may still be set."""
         assert call.end is None, "an answered command is not given up"
@@ -229,10 +229,10 @@ class Pipeline:
 
     # --- internals --------------------------------------------------------------------------
 
-    def _waiting(self) -> list[Call]:
+    def _waiting(self) -> list[PendingCommand]:
         return [*self._leftover, *self._pending.values()]
 
-    def _unanswered(self, call: Call) -> int:
+    def _unanswered(self, call: PendingCommand) -> int:
         if call.session == self.session and self._pending:
             return next(iter(self._pending))
         return min(
@@ -240,20 +240,20 @@ class Pipeline:
             default=call.sequence,
         )
 
-    def _copy(self, call: Call) -> Submit:
+    def _copy(self, call: PendingCommand) -> Submit:
         call.id = self.new_id()
         call.copies += 1
         self._copies[call.id] = call
         unanswered = self._unanswered(call)
         return Submit(call.id, call.kind, call.session, call.sequence, unanswered, call.command)
 
-    def _again(self, calls: Iterable[Call]) -> None:
+    def _again(self, calls: Iterable[PendingCommand]) -> None:
         everything = {call.place: call for call in (*self._ready, *calls) if call.end is None}
         for call in everything.values():
             call.id = 0
         self._ready = deque(everything[place] for place in sorted(everything))
 
-    def _bounced(self, call: Call, copy_id: int) -> bool:
+    def _bounced(self, call: PendingCommand, copy_id: int) -> bool:
         """Send ``call`` and all behind it again, if its newest copy was the one that bounced."""
         if call.id != copy_id:
             return False
@@ -265,7 +265,7 @@ class Pipeline:
         )
         return True
 
-    def _refused(self, call: Call, refusal: Refusal) -> bool:
+    def _refused(self, call: PendingCommand, refusal: Refusal) -> bool:
         if refusal.reason in SURELY_NOT_PROPOSED:
             call.copies -= 1
         if refusal.reason in FINAL and call.copies == 0:
@@ -277,9 +277,9 @@ class Pipeline:
             return True
         return not self._bounced(call, refusal.id)
 
-    def _fill(self, call: Call) -> None:
+    def _fill(self, call: PendingCommand) -> None:
         """Use up the sequence of ``call``, which will never be sent again (rule 4)."""
-        skip = Call(Kind.SKIP, b"", session=call.session, sequence=call.sequence)
+        skip = PendingCommand(Kind.SKIP, b"", session=call.session, sequence=call.sequence)
         if self._pending.get(call.sequence) is call:
             self._pending[call.sequence] = skip
         else:
@@ -291,7 +291,7 @@ class Pipeline:
             if other.session == call.session and other.sequence >= call.sequence
         )
 
-    def _expired(self, call: Call, reply: Outcome) -> None:
+    def _expired(self, call: PendingCommand, reply: Outcome) -> None:
         self.expired = max(self.expired, call.session)
         if call.session == self.session and not self.pinned:
             self._leftover.extend(self._pending.values())
@@ -318,17 +318,17 @@ class Pipeline:
                 other.session = other.sequence = other.id = 0
                 self._queue.appendleft(other)
 
-    def _finish(self, call: Call, reply: Outcome) -> None:
+    def _finish(self, call: PendingCommand, reply: Outcome) -> None:
         self._forget(call)
         self._end(call, reply)
 
-    def _forget(self, call: Call) -> None:
+    def _forget(self, call: PendingCommand) -> None:
         if self._pending.get(call.sequence) is call:
             del self._pending[call.sequence]
         else:
             self._leftover = [other for other in self._leftover if other is not call]
 
     @staticmethod
-    def _end(call: Call, reply: Outcome | Refusal) -> None:
+    def _end(call: PendingCommand, reply: Outcome | Refusal) -> None:
         call.end = reply
         call.on_end(call)

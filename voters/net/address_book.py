@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.addresses import PORT_MAX, why_no_host
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
-from trex_paxos.core.wire.crypto import KEY_BYTES
+from trex_paxos.core.wire.keys import KEY_BYTES
 from trex_paxos.core.wire.messages import Era, Eras, Seat
 
 Place = tuple[str, int, int, int]
@@ -52,7 +52,7 @@ class AddressBook:
         self.me: Final = me
         self._file: Final = {entry.id: seat_of(entry) for entry in cluster.voters}
         self._eras: tuple[Era, ...] = ()
-        self._said: dict[tuple[int, int], tuple[Seat, Seat]] = {}
+        self._announced: dict[tuple[int, int], tuple[Seat, Seat]] = {}
         """By voter and incarnation: the first and the latest seat that it announced."""
         self._forwarded: dict[tuple[int, int], Seat] = {}
         """By voter and incarnation: the latest seat that another voter forwarded."""
@@ -65,7 +65,9 @@ class AddressBook:
         """Update the book after the eras in the log have changed."""
         self._eras = () if eras is None else tuple(filter(None, (eras.now, eras.coming)))
         self._disks = frozenset[tuple[int, int]]().union(*(era.disks for era in self._eras))
-        self._said = {disk: announced for disk, announced in self._said.items() if self.has(*disk)}
+        self._announced = {
+            disk: announced for disk, announced in self._announced.items() if self.has(*disk)
+        }
         self._forwarded = {disk: seat for disk, seat in self._forwarded.items() if self.has(*disk)}
 
     def has(self, voter: int, incarnation: int) -> bool:
@@ -95,14 +97,14 @@ class AddressBook:
         disk = (seat.id, seat.incarnation)
         if not self.has(*disk) or why_no_seat(seat):
             return False
-        first, last = self._said.get(disk, (seat, None))
-        self._said[disk] = (first, seat)
+        first, last = self._announced.get(disk, (seat, None))
+        self._announced[disk] = (first, seat)
         return last is None or place_of(last) != place_of(seat)
 
     @property
     def others(self) -> tuple[Seat, ...]:
         """The latest seats that other voters announced, for forwarding."""
-        return tuple([last for _, last in self._said.values()])
+        return tuple([last for _, last in self._announced.values()])
 
     def pass_on(self, seats: Iterable[Seat]) -> None:
         """Record seats that another voter forwarded."""
@@ -114,8 +116,8 @@ class AddressBook:
         """The known addresses of ``voter``, best first; may be empty."""
         held = [seat for era in self._eras for seat in era.seats if seat.id == voter]
         disks = [(seat.id, seat.incarnation) for seat in held]
-        disks = disks or [disk for disk in (*self._said, *self._forwarded) if disk[0] == voter]
-        announced = [self._said[disk][1] for disk in disks if disk in self._said]
+        disks = disks or [disk for disk in (*self._announced, *self._forwarded) if disk[0] == voter]
+        announced = [self._announced[disk][1] for disk in disks if disk in self._announced]
         forwarded = [self._forwarded[disk] for disk in disks if disk in self._forwarded]
         file = [self._file[voter]] if voter in self._file else []
         found: dict[Place, Seat] = {}
@@ -130,7 +132,7 @@ class AddressBook:
         credentials."""
         if seat.id == self.me.id:
             return self.me
-        _, announced = self._said.get((seat.id, seat.incarnation), (None, None))
+        _, announced = self._announced.get((seat.id, seat.incarnation), (None, None))
         key = seat.key or public.get(seat.id, b"")
         if announced is not None and announced.key == public.get(seat.id):
             key = announced.key
@@ -142,5 +144,5 @@ class AddressBook:
         or, if the log has none, from the first one it announced."""
         if seat.id == self.me.id:
             return bool(seat.host) and place_of(seat) != place_of(self.me)
-        first, last = self._said.get((seat.id, seat.incarnation), (seat, seat))
+        first, last = self._announced.get((seat.id, seat.incarnation), (seat, seat))
         return place_of(seat if seat.host else first) != place_of(last)

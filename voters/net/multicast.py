@@ -22,7 +22,7 @@ from typing import Final
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, address_mark
 from trex_paxos.core.stream.roster import sane
 from trex_paxos.core.wire.address_marks import Marks
-from trex_paxos.core.wire.crypto import STREAM_SALT_BYTES, KeyRing, Sealer, StreamOpener
+from trex_paxos.core.wire.crypto import STREAM_SALT_BYTES, Sealer, StreamOpener
 from trex_paxos.core.wire.frames import (
     DATAGRAM_BODY_BYTES_MAX,
     Channel,
@@ -30,6 +30,7 @@ from trex_paxos.core.wire.frames import (
     Identity,
     decode_stream,
 )
+from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
     LISTENER_REPORT_TAG,
     ListenerReport,

@@ -35,7 +35,7 @@ from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.credentials import Keys
 from trex_paxos.core.paxos.state import Receive
 from trex_paxos.core.stream.read_batching import ReadBatching
-from trex_paxos.core.wire.crypto import KEY_BYTES, PeerOpener, Sealer
+from trex_paxos.core.wire.crypto import PeerOpener, Sealer
 from trex_paxos.core.wire.frames import (
     PEER_UDP_BODY_BYTES_MAX,
     Channel,
@@ -48,6 +48,7 @@ from trex_paxos.core.wire.frames import (
     encode_body,
     frame,
 )
+from trex_paxos.core.wire.keys import KEY_BYTES
 from trex_paxos.core.wire.messages import (
     Accept,
     ChainReport,
@@ -69,9 +70,11 @@ from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.archive_channel import ArchiveChannel
 from trex_paxos.voters.net.frame_server import Count, bind_error, listening_socket
 from trex_paxos.voters.net.links import Links
-from trex_paxos.voters.net.multicast import StreamSockets, open_group_if_possible, udp_socket
-from trex_paxos.voters.net.multicast import multicast_receiver as multicast_receiver  # noqa: PLC0414  # MOVED
-from trex_paxos.voters.net.multicast import multicast_sender as multicast_sender  # noqa: PLC0414  # MOVED
+from trex_paxos.voters.net.multicast import (
+    StreamSockets,
+    open_group_if_possible,
+    udp_socket,
+)
 
 TO_ALL: Final = (Accept, Heartbeat, Poll, Prepare, ChainReport)
 """Messages that are the same for every voter. All others are sealed for one receiver, so an
@@ -327,7 +330,7 @@ class Transport:
                     raise FrameError("receiver")
                 body = self._reassembler.add(part)
                 if body is not None:
-                    heard.append(self._received(part, decode_peer(body)))
+                    heard.append(_received(part, decode_peer(body)))
             except FrameError as error:
                 self._count(f"peer_udp.dropped.{error.reason}")
         self._udp_batching.taken(taken)
@@ -350,7 +353,7 @@ class Transport:
                 if error.reason == "replay":
                     # The sender's disk may have been rolled back. The core notifies any sender with
                     # an earlier boot number, so pass it an empty Poll. That is harmless otherwise.
-                    self._inbox.append(self._received(whole, Poll(0, 0)))
+                    self._inbox.append(_received(whole, Poll(0, 0)))
                     self._on_input()
                 raise
             self._seats.levels[who.sender] = message.level_known
@@ -361,13 +364,10 @@ class Transport:
                     self._tls.moved(who.sender)
             self._on_input()
             return ended
-        self._inbox.append(self._received(whole, message))
+        self._inbox.append(_received(whole, message))
         if len(self._inbox) == 1:  # one callback for all frames that arrive meanwhile
             self._loop.call_soon(self._on_messages)
         return False
-
-    def _received(self, part: Frame, message: PeerMessage) -> Receive:
-        return Receive(part.sender, part.incarnation, part.boot, message)
 
     # --- the stream -------------------------------------------------------------------------
 
@@ -389,3 +389,7 @@ class Transport:
         await self._tls.aclose()
         await self._stream.aclose()
         self._opened.close()
+
+
+def _received(part: Frame, message: PeerMessage) -> Receive:
+    return Receive(part.sender, part.incarnation, part.boot, message)

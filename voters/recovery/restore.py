@@ -17,7 +17,8 @@ import msgspec
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.replica import Capture
 from trex_paxos.core.seed import Merged, SeedTail, encode_seed, split_seed
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
@@ -27,7 +28,7 @@ from trex_paxos.core.snapshot import (
     snapshot_digest,
 )
 from trex_paxos.voters.config import VoterPaths
-from trex_paxos.voters.server.replica import Capture, Replica
+from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.snapshots import Snapshots
 

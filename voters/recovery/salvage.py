@@ -20,7 +20,7 @@ import msgspec
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import State, first_state, replay
 from trex_paxos.core.seed import SeedTail, encode_seed
 from trex_paxos.core.snapshot import Snapshot, SnapshotError

@@ -6,12 +6,13 @@ import logging
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from trex_paxos.core.access import REVOKED_KEY, revoked_serials, voter_name
+from trex_paxos.core.access import REVOKED_KEY, revoked_in, voter_name
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.commands import ConfigEntry
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, State, voters_now
 from trex_paxos.core.wire.messages import Genesis
 from trex_paxos.runtime.certificate_expiry import Expiry
@@ -78,11 +79,7 @@ class CredentialCheck:
     def reload(self) -> None:
         """Read the credential files again if they have changed. Unusable files are logged, and the
         old credentials stay in use."""
-        try:
-            if self._credentials.refresh():
-                log(logging.INFO, "voter.credentials.read", voter=self._voter)
-        except ConfigError as error:
-            log(logging.ERROR, "voter.credentials.refused", voter=self._voter, why=str(error))
+        self._credentials.reload(LOG, "voter", voter=self._voter)
 
     def why_unreachable(self) -> str:
         """Why new clients cannot connect to this voter; "" if they can."""
@@ -111,7 +108,7 @@ class RevocationCheck:
         self._voter = voter
         self._credentials = credentials
         self._parts = parts
-        self._text = "[]"
+        self._entry: ConfigEntry | None = None
         self._serials: frozenset[str] = frozenset()
 
     @property
@@ -124,12 +121,11 @@ class RevocationCheck:
         entry = (
             machine.state.config.get(REVOKED_KEY) if isinstance(machine, MetadataMachine) else None
         )
-        text = "[]" if entry is None else entry.value
-        if text == self._text:
+        if entry == self._entry:
             return
-        self._text = text
+        self._entry = entry
         try:
-            serials = revoked_serials(text)
+            serials = revoked_in(entry)
         except ConfigError as error:
             log(logging.ERROR, "voter.revocation.unreadable", voter=self._voter, why=str(error))
             return  # the previous list stays in force

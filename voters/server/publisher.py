@@ -24,6 +24,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
 from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, Piece, RepairCache
 from trex_paxos.core.stream.roster import DIGEST_BYTES, REPORTS_PER_S_MAX, Roster
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Signer
 from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX, HEADER_BYTES, encode_body
@@ -302,7 +303,7 @@ class StreamScheduler:
         self._pump_timer: asyncio.TimerHandle | None = None
         self._next_tip_s = 0.0
         self._last_tip_s = 0.0
-        self._reports_left = 0
+        self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
 
     def publish(self, state: State, leadership: Leadership | None, now_s: float) -> None:
         """Do the stream's part of one turn: read from listeners, send slots and repairs, and send
@@ -331,10 +332,6 @@ class StreamScheduler:
         """Send the next tip early, so that listeners learn of the change soon."""
         self._next_tip_s = min(self._next_tip_s, self._last_tip_s + CHANGE_TIP_MS / 1000)
 
-    def reset_report_limit(self) -> None:
-        """Allow another REPORTS_HEARD_PER_S reports. Call it once a second."""
-        self._reports_left = REPORTS_HEARD_PER_S
-
     def close(self) -> None:
         """Cancel the timer."""
         if self._pump_timer is not None:
@@ -344,14 +341,14 @@ class StreamScheduler:
         """Read the listeners' repair requests and reports."""
         has_followers = isinstance(state.role, Leader) and len(voters_now(self._config, state)) > 1
         requests, reports = self._transport.drain_repairs(
-            REPAIRS_PER_TURN, min(REPORTS_PER_TURN, self._reports_left)
+            REPAIRS_PER_TURN, min(REPORTS_PER_TURN, int(self._reports.refill(now_s)))
         )
         for request in requests:
             if has_followers:  # spare the leader: the listener asks another voter next
                 self._report.count("repair.left_to_others")
             else:
                 self._publisher.request(request, now_s)
-        self._reports_left -= len(reports)
+        self._reports.spend(len(reports))
         for report in reports:
             self._listener_waits.heard(report)
             if not self._roster.heard(report, int(now_s * 1000)):

@@ -14,8 +14,8 @@ import msgspec
 
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.commands import level_of, why_inadmissible
-from trex_paxos.core.metadata.state import MetadataMachine, version_of
-from trex_paxos.core.replica import Capture as Capture  # noqa: PLC0414  # MOVED
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import next_sequence
 from trex_paxos.voters.logs import LOG

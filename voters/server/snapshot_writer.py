@@ -13,7 +13,8 @@ from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
 
 if TYPE_CHECKING:  # the archive process does without them
-    from trex_paxos.voters.server.replica import Capture, Replica
+    from trex_paxos.core.replica import Capture
+    from trex_paxos.voters.server.replica import Replica
     from trex_paxos.voters.server.status import StatusReporter
 from trex_paxos.voters.storage.snapshots import Snapshots
 

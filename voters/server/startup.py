@@ -22,7 +22,7 @@ from trex_paxos.core.access import voter_name, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, State, first_state
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster

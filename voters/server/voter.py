@@ -37,7 +37,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
 from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step, window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation, check_step
@@ -880,7 +880,6 @@ class Voter:
         if disk_changed := self._disk_check.run(self.state, self._report.free_bytes):
             self._events.append(disk_changed)
         self._tasks = [task for task in self._tasks if not task.done()]
-        self._stream.reset_report_limit()
         if self._leadership is not None:
             self._leadership.measure()
             if moved := self._reconfiguration.move(

@@ -82,13 +82,13 @@ class _Command(TyperCommand):
         return super().parse_args(ctx, args)
 
 
-class _Group(Verbs):
+class _LazyGroup(Verbs):
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
         convert_without_pydantic(self.get_params(ctx))
         return super().parse_args(ctx, args)
 
 
-class Trex(_Group):
+class Trex(_LazyGroup):
     """The top-level group: its own commands, then COMMANDS and GROUPS."""
 
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's group
@@ -110,7 +110,7 @@ def _load_group(name: str) -> object:
     empty = copy.copy(app)
     empty.registered_commands = []
     parent = typer.Typer()
-    parent.add_typer(empty, name=name, cls=_Group)
+    parent.add_typer(empty, name=name, cls=_LazyGroup)
     group: Any = get_group(parent).commands[name]
     group.commands = LazyCommands(_builders(app))
     return group

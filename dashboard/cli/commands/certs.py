@@ -166,7 +166,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     """The revoked serials, from the cluster or, if it does not answer, from the authority."""
     import anyio
 
-    from trex_paxos.core.access import REVOKED_KEY, revoked_serials
+    from trex_paxos.core.access import REVOKED_KEY, revoked_in
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.admin.authority import read_authority
     from trex_paxos.voters.client import TrexError, connect
@@ -174,7 +174,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     async def ask() -> frozenset[str]:
         async with connect(cluster, folder, deadline_s=REVOKED_S) as client:
             held = await client.get(REVOKED_KEY)
-            return revoked_serials(held.value) if held is not None else frozenset()
+            return revoked_in(held)
 
     try:
         return anyio.run(ask)
@@ -234,7 +234,7 @@ def cert_revoke(
     A stolen certificate of a listener or an admin comes with the stream key: replace that, too
     (`trex keys rotate`).
     """
-    from trex_paxos.core.access import REVOKED_KEY, revoked_serials, revoked_text
+    from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import (
         AUTHORITY_FOLDER,
@@ -268,7 +268,7 @@ def cert_revoke(
 
     async def work(client: Client) -> None:
         held = await client.get(REVOKED_KEY)
-        before = revoked_serials(held.value) if held is not None else frozenset()
+        before = revoked_in(held)
         slot = held.slot if held is not None else 0
         revoked = before | serials
         done = await client.cas(REVOKED_KEY, slot, revoked_text(revoked))

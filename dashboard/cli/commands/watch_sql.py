@@ -87,7 +87,7 @@ def watch(
 async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
     from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
     from trex_paxos.listeners.listener import open_listener
-    from trex_paxos.listeners.replica import ListenerOptions
+    from trex_paxos.listeners.options import ListenerOptions
 
     cluster, base = call.read_cluster()
     credentials = call.credentials_folder(base)

@@ -7,6 +7,7 @@ keys.
 
 from __future__ import annotations
 
+import logging
 import os
 import ssl
 import time
@@ -27,6 +28,7 @@ from trex_paxos.core.credentials import (
     why_another,
     why_not_good,
 )
+from trex_paxos.runtime.logs import log_event
 
 _FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, KEYS_FILE)
 
@@ -77,6 +79,19 @@ class Credentials:
         for context in (self.server, self.client):
             self._load(context)
         self.holder, self.keys = holder, keys
+        return True
+
+    def reload(self, logger: logging.Logger, process: str, **fields: object) -> bool:
+        """Call :meth:`refresh`, and log ``PROCESS.credentials.read`` or
+        ``PROCESS.credentials.refused``. Returns whether new credentials are in use."""
+        try:
+            if not self.refresh():
+                return False
+        except ConfigError as error:
+            fields["why"] = str(error)
+            log_event(logger, logging.ERROR, f"{process}.credentials.refused", fields)
+            return False
+        log_event(logger, logging.INFO, f"{process}.credentials.read", fields)
         return True
 
     def _file_stamps(self) -> tuple[tuple[int, ...], ...]:

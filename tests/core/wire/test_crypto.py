@@ -16,13 +16,9 @@ from msgspec.structs import replace
 from trex_paxos.core.wire import frames
 from trex_paxos.core.wire.address_marks import Marks
 from trex_paxos.core.wire.crypto import (
-    KEY_BYTES,
-    KEYS_MAX,
     SUB_KEYS_MAX,
     WINDOW_DATAGRAMS,
     WINDOWS_PER_SENDER_MAX,
-    Key,
-    KeyRing,
     PeerOpener,
     ReplayWindow,
     Sealer,
@@ -31,6 +27,7 @@ from trex_paxos.core.wire.crypto import (
     Verifier,
 )
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity
+from trex_paxos.core.wire.keys import KEY_BYTES, KEYS_MAX, Key, KeyRing
 from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX, NO_BALLOT, Ballot, SnapshotOffer
 
 CLUSTER, OTHER_CLUSTER = b"cluster-cluster!", b"cluster-another!"

@@ -10,7 +10,7 @@ import pytest
 from tests.credentials import folder, papers
 from tests.voters.fake_gateway import CLUSTER_ID, FakeCluster
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.seed import decode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import encode_snapshot

@@ -8,7 +8,7 @@ import pytest
 
 from tests.dashboard.cli.test_cli import Ran
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Run
 from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS, Session, sessions_of

@@ -43,7 +43,7 @@ from trex_paxos.dashboard.health.doctor import (
     Reply,
 )
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
-from trex_paxos.listeners.source.receiver import RECEIVE_BUFFER_BYTES
+from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.voters.driver.errors import Unavailable
 
 CLUSTER = parse_cluster(cluster_file("here", ["127.0.0.1"] * 5, tuple(range(20_001, 20_030))))

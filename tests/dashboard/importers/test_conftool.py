@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     encode_command,
 )
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import RefusalReason
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
 from trex_paxos.dashboard.importers.conftool import examine, import_history

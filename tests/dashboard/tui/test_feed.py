@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberUpdate,
 )
-from trex_paxos.core.metadata.state import state_chunks
+from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.wire.frames import Identity, encode_body
 from trex_paxos.core.wire.messages import (
     Ballot,

@@ -492,7 +492,7 @@ async def test_a_running_query_is_told_and_cancelled_at_once(tmp_path):
         await at.pilot.press("escape")
         await at.until(lambda: "cancelled after" in at.status, "cancelled")
         assert time.perf_counter() - begun_s < 5, "by itself it ends after ten seconds"
-        queries = listener._follower.keeper.queries
+        queries = listener._replica.storage.queries
         await at.until(lambda: queries.running == 0, "interrupted in the engine")
         await at.ask("SELECT 1")
         assert at.values() == [1]
@@ -513,7 +513,7 @@ async def test_another_query_takes_the_place_of_the_one_that_runs(tmp_path):
         await at.until(lambda: "running" in at.status, "running")
         await at.ask("SELECT 42")
         assert at.values() == [42]
-        queries = listener._follower.keeper.queries
+        queries = listener._replica.storage.queries
         await at.until(lambda: queries.running == 0, "interrupted in the engine")
 
 
@@ -522,9 +522,9 @@ async def test_leaving_the_screen_interrupts_the_query(tmp_path):
         async with on_screen(listener) as at:
             at.prompt.put(ENDLESS)
             await at.pilot.press("enter")
-            await at.until(lambda: listener._follower.keeper.queries.running == 1, "running")
+            await at.until(lambda: listener._replica.storage.queries.running == 1, "running")
         with anyio.fail_after(DEADLINE_S):
-            while listener._follower.keeper.queries.running:
+            while listener._replica.storage.queries.running:
                 await anyio.sleep(0.01)
 
 

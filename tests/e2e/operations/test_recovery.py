@@ -16,7 +16,7 @@ import anyio
 from tests.e2e.harness import Ledger, config_of, kill_all, missing, write_for_ever
 from tests.listeners.test_real_voters import meanwhile
 from tests.readme import README, blocks, run_block
-from trex_paxos.core.metadata.state import state_from
+from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
 from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.dashboard.local import LocalCluster

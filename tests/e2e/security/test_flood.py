@@ -34,7 +34,7 @@ from tests.e2e.harness import (
 )
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.voters.driver.driver import open_driver
-from trex_paxos.voters.net.peers import multicast_sender
+from trex_paxos.voters.net.multicast import multicast_sender
 
 DATAGRAMS = 3_000
 REPAIR_WINDOW_DATAGRAMS = 24

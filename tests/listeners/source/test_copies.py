@@ -132,7 +132,7 @@ async def test_a_voter_that_runs_an_older_version_again_is_believed_once_it_was_
         cluster.mark = 0
         cluster._signers.clear()
         catchups = listener.counters["catchups"]
-        await cluster.until(lambda: listener._follower.source.trust.marks.given_by(1) == 0)
+        await cluster.until(lambda: listener._replica.source.trust.marks.given_by(1) == 0)
         await listener.wait_applied(grown(cluster, "old"), DEADLINE_S)
         assert listener.counters["catchups"] <= catchups + 1
 

@@ -138,7 +138,7 @@ async def test_what_it_does_not_hold_it_sends_elsewhere(backbone):
 
 
 async def test_its_memory_is_bounded_and_chunks_are_too(backbone, monkeypatch):
-    monkeypatch.setattr("trex_paxos.listeners.source.trust.SHELF_SLOTS_MAX", 1000)
+    monkeypatch.setattr("trex_paxos.listeners.source.trust.REPAIR_CACHE_SLOTS_MAX", 1000)
     backbone.append(*(Value(Kind.NOOP, BALLOT) for _ in range(1999)))
     trust = trusting(backbone, tips=range(100, 2001, 100), delivered=[(1, 2000)])
     assert sum(map(bool, trust.cache._values)) == 1000
@@ -480,7 +480,7 @@ async def test_a_gap_is_repaired_by_a_listener_when_voters_are_silent(backbone):
         await lossy.wait_ready(DEADLINE_S)
         backbone.repairs, backbone.down = False, {1, 2, 3}
         await backbone.until(
-            lambda: bool(lossy._follower._learned.helpers)
+            lambda: bool(lossy._replica._learned.helpers)
         )  # the helper has reported
         with anyio.fail_after(2 * DEADLINE_S):
             while not helper.counters["repairs_told"]:
@@ -548,7 +548,7 @@ async def test_a_voter_whose_certificate_was_revoked_is_not_asked(backbone):
         last = backbone.append(put(REVOKED_KEY, f'["{serial}"]'))
         backbone.stream(last, last)
         await listener.wait_applied(last, DEADLINE_S)
-        archives = listener._follower._archives
+        archives = listener._replica._archives
         assert isinstance(await archives.entries(1, 1), CatchupEntries)
         with pytest.raises(CatchupError, match="'voter-2' was revoked"):
             await archives.entries(2, 1)

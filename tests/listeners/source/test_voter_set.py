@@ -28,7 +28,7 @@ from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.credentials import KEYS_FILE, keys_text, parse_keys
 from trex_paxos.core.eras import era_value
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.messages import (
     CatchupRequest,
@@ -161,7 +161,7 @@ async def test_it_follows_through_the_replacement_of_every_voter(backbone):
         await listener.wait_applied(lost, DEADLINE_S)
         assert listener.state.config["key"].value == "lost"
         assert backbone.asked_from(lost) <= {4, 5, 6}, "those of its files are gone"
-        assert listener._follower._learner.voters == (4, 5, 6)
+        assert listener._replica._learner.voters == (4, 5, 6)
 
 
 @pytest.mark.parametrize("leader", [1, 4], ids=["an old voter is heard", "only a new one is"])
@@ -178,7 +178,7 @@ async def test_a_gap_over_the_change_is_closed_by_the_old_voter_that_lives(backb
         backbone.leader = leader
         await listener.wait_applied(last, DEADLINE_S)
         assert listener.state.config["key"].value == "by 4"
-        assert listener._follower._learner.voters == (1, 4, 5)
+        assert listener._replica._learner.voters == (1, 4, 5)
 
 
 async def test_what_an_unknown_voter_signed_waits_until_another_proves_it(tmp_path):
@@ -226,13 +226,13 @@ async def test_another_listener_leads_it_over_the_change_when_no_old_voter_lives
         await other.wait_applied(last, DEADLINE_S)
         heard[0] = True
         await listener.wait_applied(last, DEADLINE_S)
-        assert listener._follower._learner.voters == (4, 5, 6)
+        assert listener._replica._learner.voters == (4, 5, 6)
 
 
 async def test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key(backbone):
     async with following(backbone) as listener:
         await listener.wait_ready(DEADLINE_S)
-        trust = listener._follower.source.trust
+        trust = listener._replica.source.trust
         old = backbone.signer(3)
 
         def believed(signer) -> bool:
@@ -264,7 +264,7 @@ async def test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key(back
 async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_path):
     async with following(backbone, directory=tmp_path / "one") as listener:
         await listener.wait_ready(DEADLINE_S)
-        voters, eras = listener._follower._voters, listener._follower._eras
+        voters, eras = listener._replica._voters, listener._replica._eras
         value = era_value(EraChange(0, (backbone.seat(6),)), NOOP)
         chain = chain_run(backbone.chains[-1], backbone.tip + 1, (value,))[-1]
         slot = backbone.tip + 1
@@ -275,9 +275,9 @@ async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_pa
             )
             backbone.send(forged, sender=signer)
             await backbone.until(lambda n=signer: listener.counters["dropped_signature"] > (n == 1))
-        assert listener._follower.source.trust.proof.waits(forged)
-        assert (listener._follower._voters, listener._follower._eras) == (voters, eras)
-        assert listener._follower.source.trust.voters == voters
+        assert listener._replica.source.trust.proof.waits(forged)
+        assert (listener._replica._voters, listener._replica._eras) == (voters, eras)
+        assert listener._replica.source.trust.voters == voters
         last = write(backbone, "real")
         await listener.wait_stored(last, DEADLINE_S)
         assert listener.state.config["key"].value == "real"
@@ -311,7 +311,7 @@ async def test_who_begins_with_the_files_of_today_reads_of_times_when_others_vot
     backbone.entries_max = 10
     async with following(backbone, today) as listener:
         await listener.wait_applied(last, DEADLINE_S)
-        assert listener._follower._learner.voters == (4, 5, 6)
+        assert listener._replica._learner.voters == (4, 5, 6)
 
 
 async def test_it_asks_at_the_address_in_its_file_when_the_one_in_the_log_is_wrong(backbone):
@@ -322,7 +322,7 @@ async def test_it_asks_at_the_address_in_its_file_when_the_one_in_the_log_is_wro
         backbone.append(msgspec.msgpack.decode(value, type=Value))
         backbone.stream(backbone.tip, backbone.tip)
         await listener.wait_applied(backbone.tip, DEADLINE_S)
-        assert listener._follower._voters.archives(1)[0] == ("127.0.0.1", 1)
+        assert listener._replica._voters.archives(1)[0] == ("127.0.0.1", 1)
         backbone.repairs = False
         await listener.wait_applied(backbone.append(put("key", "found")), DEADLINE_S)
 
@@ -377,7 +377,7 @@ async def test_a_jump_brings_the_voters_of_then(backbone, tmp_path, behind):
     async with following(backbone, directory=tmp_path / "one") as listener:
         await listener.wait_stored(first + 2, DEADLINE_S)
         assert listener.counters["resets"] == 1
-        assert listener._follower._learner.voters == (4, 5, 6)
+        assert listener._replica._learner.voters == (4, 5, 6)
         assert listener.capture() == captured(backbone)[first + 2]
         found = await listener.sql("SELECT id, first_slot, last_slot FROM voters ORDER BY id")
         earlier = tuple((n, 1, first - 1) for n in (1, 2, 3)) if behind < WINDOW - 1 else ()
@@ -425,12 +425,12 @@ async def test_killed_between_change_and_border_it_finds_the_new_voters_alone(tm
         backbone.fill(first)
         async with following(backbone, directory=tmp_path / "one") as listener:
             assert listener.applied == stopped_at
-            assert listener._follower._learner.voters == (1, 2, 3, 4, 5, 6), (
+            assert listener._replica._learner.voters == (1, 2, 3, 4, 5, 6), (
                 "who votes and who is to vote"
             )
             await listener.wait_stored(first, DEADLINE_S)
             await listener.wait_applied(write(backbone, "by 4"), DEADLINE_S)
-            assert listener._follower._learner.voters == (4, 5, 6)
+            assert listener._replica._learner.voters == (4, 5, 6)
     backbone.close()
 
 
@@ -444,8 +444,8 @@ async def test_who_was_removed_stays_so_after_a_restart(backbone, tmp_path):
         await crossed(backbone, listener, 1, 2, 3)
         await listener.wait_stored(backbone.tip, DEADLINE_S)
     async with following(backbone, wide, directory=tmp_path / "one") as listener:
-        assert listener._follower._learner.voters == (1, 2, 3)
-        assert not listener._follower.source.trust._verifier.knows(4)
+        assert listener._replica._learner.voters == (1, 2, 3)
+        assert not listener._replica.source.trust._verifier.knows(4)
 
 
 # --- the table ------------------------------------------------------------------------------------

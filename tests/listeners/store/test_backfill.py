@@ -14,7 +14,8 @@ import pytest
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.eras import first_eras
-from trex_paxos.core.metadata.state import EMPTY, state_chunks
+from trex_paxos.core.metadata.encoding import state_chunks
+from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, encode_snapshot
 from trex_paxos.core.wire.messages import (

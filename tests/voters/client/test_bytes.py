@@ -9,7 +9,8 @@ import trex_paxos.voters.client.api
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.metadata.commands import BytesEntry, ConfigEntry
-from trex_paxos.core.metadata.state import EMPTY, MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.voters import Rejected, TrexError, connect, do, when
 
 pytestmark = pytest.mark.anyio

@@ -18,7 +18,7 @@ from trex_paxos.core.wire.messages import (
     Submit,
     Value,
 )
-from trex_paxos.voters.driver.pipeline import FINAL, SURELY_NOT_PROPOSED, Call, Pipeline
+from trex_paxos.voters.driver.pipeline import FINAL, SURELY_NOT_PROPOSED, PendingCommand, Pipeline
 
 MUCH = 1 << 30
 
@@ -31,10 +31,10 @@ def refused(submit: Submit, reason: int) -> Refusal:
     return Refusal(submit.id, reason, 0, "")
 
 
-def opened(count: int) -> tuple[Pipeline, list[Call], list[Submit]]:
+def opened(count: int) -> tuple[Pipeline, list[PendingCommand], list[Submit]]:
     """A pipeline with an open session 7 and ``count`` commands just sent."""
     pipeline = Pipeline()
-    calls = [Call(Kind.COMMAND, b"%d" % number) for number in range(1, count + 1)]
+    calls = [PendingCommand(Kind.COMMAND, b"%d" % number) for number in range(1, count + 1)]
     for call in calls:
         pipeline.add(call)
     (open_it,) = pipeline.outgoing(MUCH)
@@ -55,7 +55,7 @@ def test_a_session_is_opened_first_and_commands_follow_in_order():
     assert [s.unanswered for s in sent] == [1, 1, 1]
     pipeline.receive(applied(sent[0]))
     assert calls[0].end == applied(sent[0])
-    late = Call(Kind.COMMAND, b"4")
+    late = PendingCommand(Kind.COMMAND, b"4")
     pipeline.add(late)
     (fourth,) = pipeline.outgoing(MUCH)
     assert (fourth.sequence, fourth.unanswered) == (4, 2)
@@ -92,10 +92,10 @@ def test_after_a_cut_everything_unanswered_goes_again_under_the_same_sequence():
 
 def test_giving_up_what_was_never_sent_uses_no_sequence():
     pipeline, _, sent = opened(1)
-    never = Call(Kind.COMMAND, b"never")
+    never = PendingCommand(Kind.COMMAND, b"never")
     pipeline.add(never)
     assert pipeline.give_up(never)
-    later = Call(Kind.COMMAND, b"later")
+    later = PendingCommand(Kind.COMMAND, b"later")
     pipeline.add(later)
     (only,) = pipeline.outgoing(MUCH)
     assert (only.sequence, only.command) == (2, b"later")
@@ -167,7 +167,7 @@ def test_a_retried_command_ends_as_unknown_when_its_session_expired():
 
 def test_a_pinned_session_never_skips_nor_moves():
     pipeline = Pipeline(session=7, next_sequence=5)
-    call = Call(Kind.COMMAND, b"row 5")
+    call = PendingCommand(Kind.COMMAND, b"row 5")
     pipeline.add(call)
     (sent,) = pipeline.outgoing(MUCH)
     assert (sent.session, sent.sequence) == (7, 5)
@@ -185,7 +185,7 @@ def test_any_weather_each_command_is_applied_once_and_in_order(seed):
     made of each command are compared with what really was applied."""
     rng = random.Random(seed)
     pipeline = Pipeline()
-    calls: list[Call] = []
+    calls: list[PendingCommand] = []
     sure: set[bytes] = set()
     done: list[bytes] = []
     sessions, slot = NO_SESSIONS, 0
@@ -213,7 +213,7 @@ def test_any_weather_each_command_is_applied_once_and_in_order(seed):
         healing = step > 2000
         dice = rng.random()
         if len(calls) < 60 and not healing:
-            call = Call(Kind.COMMAND, b"%d" % len(calls))
+            call = PendingCommand(Kind.COMMAND, b"%d" % len(calls))
             calls.append(call)
             pipeline.add(call)
         if not healing and dice < 0.05:
@@ -265,7 +265,7 @@ def test_any_weather_each_command_is_applied_once_and_in_order(seed):
 
 def test_a_session_refused_for_good_ends_all_that_waits_for_it():
     pipeline = Pipeline()
-    calls = [Call(Kind.COMMAND, b"%d" % n) for n in range(3)]
+    calls = [PendingCommand(Kind.COMMAND, b"%d" % n) for n in range(3)]
     for call in calls:
         pipeline.add(call)
     (opening,) = pipeline.outgoing(MUCH)

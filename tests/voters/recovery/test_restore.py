@@ -9,7 +9,7 @@ from tests.credentials import folder
 from tests.voters.here import Here, some_cluster
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.metadata.commands import ConfigGet, ConfigPut, encode_command, encode_question
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.seed import LIFE_SLOTS, split_seed
 from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.listeners import open_listener

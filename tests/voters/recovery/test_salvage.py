@@ -9,7 +9,7 @@ from tests.voters.here import some_cluster
 from trex_paxos.core.chain import chain_run
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import ConfigPut, LeaseGrant, encode_command
-from trex_paxos.core.metadata.state import state_from
+from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.paxos.state import AcceptRecord, FixedRecord, first_state, replay
 from trex_paxos.core.seed import LIFE_SLOTS, NOT_FORMED, decode_seed, merge, split_seed
 from trex_paxos.core.sessions import deliver

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from trex_paxos.core.access import REVOKED_KEY, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, first_state
 from trex_paxos.core.wire.messages import Genesis
 from trex_paxos.runtime.logs import fields_of

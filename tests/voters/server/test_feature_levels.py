@@ -12,7 +12,7 @@ from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_voter import no_archive
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import LEVEL, ConfigCompare, ConfigPut, Txn
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.stream import roster
 from trex_paxos.core.wire.messages import ListenerReport
 from trex_paxos.voters.client import Failed, Rejected, connect

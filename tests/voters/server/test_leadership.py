@@ -4,7 +4,7 @@ import itertools
 from types import SimpleNamespace
 
 from trex_paxos.core.chain import FixedRun, chain_run
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import Ballot, Kind, RefusalReason, Submit, Value, encode_value
 from trex_paxos.voters.server.leadership import Leadership
 from trex_paxos.voters.server.replica import Replica

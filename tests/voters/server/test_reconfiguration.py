@@ -14,7 +14,7 @@ from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_voter import Asker
 from trex_paxos.core.eras import ERA_SLOTS
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Ack, Config, Leader, Propose, StartHandOver, first_state
 from trex_paxos.core.wire.messages import (
     Answer,
@@ -258,7 +258,7 @@ async def test_a_voter_at_another_address_is_found_and_written_down(five, monkey
     leader = await five.leader()
     if leader.config.voter == 3:
         await leader.hand_over()
-    await five.until(lambda: len(leading(five)._seats._said) == 2 if leading(five) else False)
+    await five.until(lambda: len(leading(five)._seats._announced) == 2 if leading(five) else False)
     await five.until(await move(five, 3, 5))
     eras = leading(five).state.eras
     assert (eras.now.number, eras.now.voters, eras.coming) == (0, (1, 2, 3), None)
@@ -272,7 +272,7 @@ async def test_voters_move_while_another_is_away_and_all_find_each_other(five, m
     leader = await five.leader()
     stays = leader.config.voter
     first, second = {1, 2, 3} - {stays}
-    await five.until(lambda: len(leader._seats._said) == 2)
+    await five.until(lambda: len(leader._seats._announced) == 2)
     await five.stop(second)
     await five.until(await move(five, first, 4))
     await hand_over(five, first)

@@ -7,7 +7,7 @@ import pytest
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.machine import GuardedMachine, QueryFailed
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, OutcomeStatus, Value, encode_value
 from trex_paxos.voters.server.replica import Replica

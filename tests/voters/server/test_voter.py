@@ -88,7 +88,7 @@ from trex_paxos.voters import JournalError, StartError, VoterFailedError
 from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, connect
 from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN
-from trex_paxos.voters.net.peers import multicast_receiver, multicast_sender
+from trex_paxos.voters.net.multicast import multicast_receiver, multicast_sender
 from trex_paxos.voters.server import (
     accept_batching,
     checks,

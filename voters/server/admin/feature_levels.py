@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from trex_paxos.core.metadata.state import MetadataMachine
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Propose, State
 from trex_paxos.core.stream.roster import Roster
