@@ -1,6 +1,6 @@
 """Processor time of the everyday ``trex`` commands, as a multiple of a bare Python start.
 
-    python benchmarks/dashboard/start.py [--runs 15] [--trex PATH] [--terminal] [NAME ...]
+    python -m benchmarks.dashboard.start [--runs 15] [--trex PATH] [--terminal] [NAME ...]
 
 The floor is ``python -c "import asyncio, ssl, msgspec"``. Each command alternates with it, against
 three voters and a listener on this machine. The ratio is the median over these pairs; the goal is

@@ -100,7 +100,7 @@ class Feed(Protocol):
 # --- the queue of events ----------------------------------------------------------------------
 
 
-class Inbox:
+class EventInbox:
     """A listener's observer that queues its callbacks as events, within bounds, until they are
     taken. ``now_ms`` is the feed's clock."""
 
@@ -294,7 +294,7 @@ def _or_none(value: object) -> str:
 
 @asynccontextmanager
 async def following(
-    opened: AbstractAsyncContextManager[Listener], inbox: Inbox
+    opened: AbstractAsyncContextManager[Listener], inbox: EventInbox
 ) -> AsyncIterator[tuple[Listener, anyio.abc.TaskGroup]]:
     """Run a listener in its own task, so that its failure becomes a ``Trouble`` and does not end
     the feed. Yields the listener, and a task group that is cancelled when the feed ends. Raises any
@@ -352,7 +352,7 @@ class _Tap:
     """An observer that records each callback and passes it on to the inbox. Recording starts at
     :meth:`begin`, with a snapshot of everything applied until then."""
 
-    def __init__(self, inbox: Inbox, clock: _WallClock) -> None:
+    def __init__(self, inbox: EventInbox, clock: _WallClock) -> None:
         self._inbox = inbox
         self._clock = clock
         self._recorder: Recorder | None = None
@@ -407,7 +407,7 @@ class _Live:
         self,
         cluster: ClusterConfig,
         listener: Listener,
-        inbox: Inbox,
+        inbox: EventInbox,
         clock: _WallClock,
         recorder: Recorder | None,
     ) -> None:
@@ -495,7 +495,7 @@ async def open_feed(
     failures are reported as ``Trouble`` events.
     """
     clock = _WallClock()
-    inbox = Inbox(clock.now_ms)
+    inbox = EventInbox(clock.now_ms)
     inbox.add(Opened.of(clock.start_ms, cluster, "live"))
     tap = None if record is None else _Tap(inbox, clock)
     opened = open_listener(

@@ -38,7 +38,7 @@ from trex_paxos.dashboard.health.view import (
     Event,
     Opened,
 )
-from trex_paxos.dashboard.tui.feed import Feed, Inbox, following
+from trex_paxos.dashboard.tui.feed import EventInbox, Feed, following
 from trex_paxos.dashboard.tui.recording import (
     EndFrame,
     EventFrame,
@@ -203,7 +203,7 @@ class _Replay:
         frames: Iterator[Frame],
         listener: Listener,
         tape: _Tape,
-        inbox: Inbox,
+        inbox: EventInbox,
     ) -> None:
         self.cluster = recording.header.cluster
         self.source = recording.path.name
@@ -357,7 +357,7 @@ async def open_replay(
         )
     await anyio.to_thread.run_sync(_prepare, read, directory)
     tape: _Tape
-    inbox = Inbox(lambda: tape.now_ms)
+    inbox = EventInbox(lambda: tape.now_ms)
     tape = _Tape(inbox.add, header.started_ms)
     tape.voter = header.cluster.voter_ids[0]
     inbox.add(Opened.of(header.started_ms, header.cluster, recording.name))

@@ -50,7 +50,7 @@ from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
-from trex_paxos.runtime.net.catchup_server import Session, serve_connection
+from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
 from trex_paxos.runtime.net.fanout import Fanout
 from trex_paxos.runtime.net.sockets import ANY_INTERFACE, server_socket, source_towards
 
@@ -135,7 +135,7 @@ class Relay:
         self._fanout = fanout
         self._counters = counters
         self._pace = asyncio.Lock()
-        self._served: set[Session] = set()
+        self._served: set[CatchupPeer] = set()
         """Sessions that count against CONNECTIONS_MAX."""
         self._revoked: Revoked = frozenset
         if interface == ANY_INTERFACE:
@@ -171,7 +171,7 @@ class Relay:
 
     # --- CatchupService ---------------------------------------------------------------------
 
-    async def admit(self, session: Session) -> bool:
+    async def admit(self, session: CatchupPeer) -> bool:
         """Register a session, or send it a refusal if the relay is full. A client that is not
         permitted is refused when it sends a request."""
         if _helped(session.holder, self._revoked):
@@ -182,11 +182,11 @@ class Relay:
                 return False
         return True
 
-    def request_timeout_s(self, session: Session) -> float:
+    def request_timeout_s(self, session: CatchupPeer) -> float:
         """Seconds within which the session's next request must arrive."""
         return IDLE_S if _helped(session.holder, self._revoked) else DENIED_S
 
-    async def answer(self, session: Session, request: CatchupMessage) -> bool:
+    async def answer(self, session: CatchupPeer, request: CatchupMessage) -> bool:
         """Answer a request, or serve a follower until it leaves."""
         writer, holder, revoked = session.writer, session.holder, self._revoked
         if not _helped(holder, revoked):
@@ -206,7 +206,7 @@ class Relay:
         await self._send(writer, answer)
         return True
 
-    def release(self, session: Session) -> None:
+    def release(self, session: CatchupPeer) -> None:
         """Forget a session that has ended."""
         self._served.discard(session)
 

@@ -49,7 +49,7 @@ class Stored(NamedTuple):
         return replica
 
 
-class Cursor(NamedTuple):
+class StoredPosition(NamedTuple):
     """The stored position in the log, from ``internal.cursor``. ``genesis`` is still encoded."""
 
     slot: int
@@ -58,15 +58,15 @@ class Cursor(NamedTuple):
     metadata_slot: int
 
 
-def load_cursor(file: StoreFile) -> Cursor:
+def load_cursor(file: StoreFile) -> StoredPosition:
     """The stored position. Raises :class:`StoreError` if the file has none."""
     rows = file.rows("SELECT slot, chain, genesis, metadata_slot FROM internal.cursor")
     if len(rows) != 1:
         raise StoreError(f"{file.path} is damaged: it does not say its slot. {MOVE_AWAY}")
-    return Cursor(*rows[0])
+    return StoredPosition(*rows[0])
 
 
-def load_state(file: StoreFile, cursor: Cursor) -> Stored:
+def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
     """The whole state at ``cursor``. Requires that at least one slot is stored."""
     members = tuple(
         Member(

@@ -16,7 +16,7 @@ from trex_paxos.core.wire.messages import AskOther, CatchupMessage, CatchupReque
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
-from trex_paxos.runtime.net.catchup_server import Session, serve_connection
+from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.voters.archive.answers import LOG_S, Archive
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
@@ -60,16 +60,16 @@ class ArchiveServer:
         )
         self._credentials = credentials
         self._cluster_id = cluster_id
-        self._open: dict[Session, None] = {}
+        self._open: dict[CatchupPeer, None] = {}
         """Sessions that count against CONNECTIONS_MAX, oldest first."""
-        self._cursors: dict[Session, Cursor] = {}
+        self._cursors: dict[CatchupPeer, Cursor] = {}
         """Cursors of the connections with the most recent requests."""
-        self._resting: dict[Session, float] = {}
+        self._resting: dict[CatchupPeer, float] = {}
         """Idle connections and the time of their last answer, longest idle first."""
-        self._paces: dict[Session, Pace] = {}
+        self._paces: dict[CatchupPeer, Pace] = {}
         """Rate limiters of the sessions that are not voters'."""
         self._tasks: set[asyncio.Task[None] | None] = set()
-        self._sessions: set[Session] = set()
+        self._sessions: set[CatchupPeer] = set()
         """All sessions with a permitted certificate, including followers."""
         self._revoked: frozenset[str] = frozenset()
         self._acceptor: TlsAcceptor | None = None
@@ -137,7 +137,7 @@ class ArchiveServer:
 
     # --- CatchupService ---------------------------------------------------------------------
 
-    async def admit(self, session: Session) -> bool:
+    async def admit(self, session: CatchupPeer) -> bool:
         """Register a session, evicting another if necessary, or send it a refusal."""
         keep_alive(session.writer.transport)
         role = session.holder.grant.role
@@ -156,11 +156,11 @@ class ArchiveServer:
             self._paces[session] = Pace(self._bandwidth)
         return True
 
-    def request_timeout_s(self, session: Session) -> float:
+    def request_timeout_s(self, session: CatchupPeer) -> float:
         """Seconds within which the session's next request must arrive."""
         return IDLE_S if session.has_asked else STRANGER_S
 
-    async def answer(self, session: Session, request: CatchupMessage) -> bool:
+    async def answer(self, session: CatchupPeer, request: CatchupMessage) -> bool:
         """Answer a request, or serve a follower until it leaves."""
         writer, pace = session.writer, self._paces.get(session)
         self._resting.pop(session, None)
@@ -181,7 +181,7 @@ class ArchiveServer:
         self._resting[session] = asyncio.get_running_loop().time()
         return True
 
-    def release(self, session: Session) -> None:
+    def release(self, session: CatchupPeer) -> None:
         """Forget a session that has ended."""
         self._sessions.discard(session)
         for table in (self._open, self._cursors, self._resting, self._paces):
@@ -202,7 +202,7 @@ class ArchiveServer:
         victim.writer.transport.abort()
         return True
 
-    def _choose_victim(self, serial: str) -> tuple[Session | None, str]:
+    def _choose_victim(self, serial: str) -> tuple[CatchupPeer | None, str]:
         """Choose the connection to evict for a new one of certificate ``serial``, and the counter
         name. In this order: the oldest without a request, the one idle for longest, the oldest of
         the certificate with the most connections if that is more than ``serial`` will have.

@@ -7,9 +7,36 @@ from typing import ClassVar
 from textual import on
 from textual.widgets import Input
 
-from trex_paxos.dashboard.tui.widgets.filter_input import Ask
+from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.tui.widgets.pane import Pane
-from trex_paxos.dashboard.tui.widgets.rows import RowTable
+from trex_paxos.dashboard.tui.widgets.rows import RowTable, line_of
+
+
+class FilterInput(Input):
+    """A one-line ``Input`` beside a list, hidden while it is empty and not being edited. Enter
+    returns the focus and keeps the text. Escape, which the pane handles, clears it."""
+
+    def __init__(self, placeholder: str) -> None:
+        super().__init__(placeholder=placeholder, compact=True)
+        self.display = False
+
+    def ask(self) -> None:
+        """Show the line and focus it."""
+        self.display = True
+        self.focus()
+
+    def settle(self) -> None:
+        """Keep the typed text, or hide the line if it is empty."""
+        self.display = bool(self.value)
+
+    def forget(self) -> None:
+        """Clear and hide the line."""
+        self.value = ""
+        self.display = False
+
+    def summary(self, shown: int, one: str, many: str) -> str:
+        """Describe how many entries match: ``3 names begin with 'a'``."""
+        return f"{plural(shown, one, many)} with {line_of(self.value)!r}"
 
 
 class ListPane(Pane):
@@ -25,7 +52,7 @@ class ListPane(Pane):
 
     def __init__(self, placeholder: str, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
-        self._filter = Ask(placeholder)
+        self._filter = FilterInput(placeholder)
         self._order = self.ORDERS[0]
         self._reverse = False
 

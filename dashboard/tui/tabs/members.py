@@ -32,8 +32,7 @@ from trex_paxos.dashboard.tui.placement import (
     share,
     token_text,
 )
-from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
-from trex_paxos.dashboard.tui.widgets.filter_input import Ask
+from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput, ListPane
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, width_of, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import RingPicture, legend
@@ -154,7 +153,7 @@ the band selects its owner.
         self._moves: Final = Lines(classes="moves")
         self._summary: Final = Lines(classes="summary")
         self._detail: Final = Lines(classes="detail")
-        self._key: Final = Ask("a key: who owns it?")
+        self._key: Final = FilterInput("a key: who owns it?")
         self._left: Final = Vertical(
             self._picture, self._legend, self._moves, classes="members-left"
         )

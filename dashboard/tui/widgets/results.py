@@ -16,7 +16,7 @@ from textual.strip import Strip
 from trex_paxos.dashboard.tui.sql_text import one_line
 from trex_paxos.dashboard.tui.widgets.lines import look
 from trex_paxos.dashboard.tui.widgets.rows import fitted
-from trex_paxos.dashboard.tui.widgets.table import Table, cursor_style
+from trex_paxos.dashboard.tui.widgets.table import CursorTable, cursor_style
 from trex_paxos.listeners.sql.queries import QueryResult
 
 CELL_COLUMNS: Final = 40
@@ -27,7 +27,7 @@ WIDTH_ROWS: Final = 400
 """The number of rows, spread over the result, from which the column widths are measured."""
 
 
-class ResultTable(Table):
+class ResultTable(CursorTable):
     """A query result with a cursor on one cell."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

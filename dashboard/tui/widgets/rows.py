@@ -22,7 +22,7 @@ from textual.strip import Strip
 
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.tui.widgets.lines import look
-from trex_paxos.dashboard.tui.widgets.table import Table, cursor_style
+from trex_paxos.dashboard.tui.widgets.table import CursorTable, cursor_style
 
 K = TypeVar("K", bound=Hashable)
 
@@ -77,7 +77,7 @@ def arranged(columns: Sequence[Column], width: int) -> tuple[tuple[int, int], ..
     return tuple(widths)
 
 
-class RowTable(Table, Generic[K]):
+class RowTable(CursorTable, Generic[K]):
     """A table whose rows are identified by keys. When the rows are reordered, the cursor follows
     its key, except that a cursor on the first row stays there."""
 

@@ -19,7 +19,7 @@ def cursor_style(widget: Widget) -> Style:
     return look(widget, "cursor" if widget.has_focus else "strong")
 
 
-class Table(ScrollView, can_focus=True):
+class CursorTable(ScrollView, can_focus=True):
     """A table whose first line is the heading. This class moves the cursor and keeps it in sight.
     A subclass holds the rows and draws them."""
 

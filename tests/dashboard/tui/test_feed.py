@@ -282,7 +282,7 @@ async def test_an_error_of_the_block_leaves_as_it_is(backbone, tmp_path):
 
 def test_what_nobody_takes_is_bounded_and_no_slot_is_lost():
     now = 0
-    inbox = feeds.Inbox(lambda: now)
+    inbox = feeds.EventInbox(lambda: now)
     slot = 0
     for now in range(60_000):
         voter = now % 5 + 1

@@ -9,7 +9,7 @@ from textual.app import App
 
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
 from trex_paxos.dashboard.tui.widgets.rows import Column, RowTable
-from trex_paxos.dashboard.tui.widgets.table import Table
+from trex_paxos.dashboard.tui.widgets.table import CursorTable
 
 
 class Numbers(ListPane):
@@ -33,7 +33,7 @@ class Numbers(ListPane):
     def _focus_list(self):
         self.table.focus()
 
-    @on(Table.Moved)
+    @on(CursorTable.Moved)
     def _moved(self):
         self.moves += 1
 

@@ -21,7 +21,7 @@ from trex_paxos.runtime.net.catchup_requests import read_request
 
 
 @dataclass(eq=False, slots=True)
-class Session:
+class CatchupPeer:
     """One client's connection to a catch-up port."""
 
     reader: asyncio.StreamReader
@@ -34,19 +34,19 @@ class Session:
 class CatchupService(Protocol):
     """The parts in which catch-up servers differ."""
 
-    async def admit(self, session: Session) -> bool:
+    async def admit(self, session: CatchupPeer) -> bool:
         """Register a new session, or send it a refusal and return False."""
         ...
 
-    def request_timeout_s(self, session: Session) -> float:
+    def request_timeout_s(self, session: CatchupPeer) -> float:
         """Seconds within which the session's next request must arrive."""
         ...
 
-    async def answer(self, session: Session, request: CatchupMessage) -> bool:
+    async def answer(self, session: CatchupPeer, request: CatchupMessage) -> bool:
         """Answer a request. Returns False to end the session. May raise :class:`FrameError`."""
         ...
 
-    def release(self, session: Session) -> None:
+    def release(self, session: CatchupPeer) -> None:
         """Forget a session that has ended, whether or not it was admitted."""
         ...
 
@@ -74,7 +74,7 @@ async def serve_connection(
         # With these limits drain() waits until an answer is sent, so answers never pile up.
         # (High is 1 because asyncio's TLS pauses at that size, not above it.)
         writer.transport.set_write_buffer_limits(high=1, low=0)
-        await _answer_requests(service, cluster_id, Session(reader, writer, holder))
+        await _answer_requests(service, cluster_id, CatchupPeer(reader, writer, holder))
     except ConfigError:
         service.count("denied")
     except FrameError as error:
@@ -94,7 +94,9 @@ async def serve_connection(
             await writer.wait_closed()
 
 
-async def _answer_requests(service: CatchupService, cluster_id: bytes, session: Session) -> None:
+async def _answer_requests(
+    service: CatchupService, cluster_id: bytes, session: CatchupPeer
+) -> None:
     try:
         is_open = await service.admit(session)
         while is_open:
