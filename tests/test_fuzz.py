@@ -78,6 +78,7 @@ KNOWN = {
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
     "voters/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
+    "voters/driver/driver.py": None,  # the same
     "listeners/sql/unix_socket.py": "sql.",
     "listeners/store/load.py": None,  # what it wrote itself, in a database with checksums
     "listeners/http/parameters.py": "http.",

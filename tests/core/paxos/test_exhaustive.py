@@ -394,7 +394,8 @@ def test_a_halted_voter_takes_nothing():
         for sender in VOTERS:
             after, effects = product.receive(before, sender, message)
             assert after is before and effects == st.Effects()
-        for event in (st.Tick(), st.Beat(), st.Propose((value("a"),)), st.StartHandOver(0)):
+        events = (st.Tick(), st.Beat(), st.Propose((value("a"),)), st.StartHandOver(0))
+        for event in (*events, *map(st.CatchupFailed, VOTERS)):
             after, effects = product.play(before, event)
             assert after is before and effects == st.Effects()
     product.report("Halted", 1_900, "nothing")

@@ -83,6 +83,8 @@ def test_the_deadline_of_a_change_of_voters_is_that_of_the_client():
 
 
 def test_the_status_is_the_same_with_and_without_rich(fake, monkeypatch):
+    for name in ("COLUMNS", *tables.RICH_VARIABLES):
+        monkeypatch.delenv(name, raising=False)
     show_status, calls = tables.show_status, []
     monkeypatch.setattr(tables, "show_status", lambda *arguments: calls.append(arguments))
     assert Ran("status").code == 0

@@ -11,6 +11,7 @@ from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, first_state
 from trex_paxos.core.wire.messages import Genesis
+from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import fields_of
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 
@@ -27,7 +28,9 @@ def test_unusable_credential_files_are_logged_and_raise_nothing(caplog):
     def refresh():
         raise ConfigError("half written")
 
-    CredentialCheck(1, SimpleNamespace(refresh=refresh), None).reload()
+    credentials = Credentials.__new__(Credentials)
+    credentials.refresh = refresh
+    CredentialCheck(1, credentials, None).reload()
     (record,) = caplog.records
     assert record.message == "voter.credentials.refused"
     assert fields_of(record)["why"] == "half written"
