@@ -87,6 +87,7 @@ client.put("colour", "red")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "child",
     ["client.close()", "del client; gc.collect()", "pass", "client.__exit__(None, None, None)"],
@@ -97,6 +98,7 @@ async def test_a_forked_process_leaves_the_connection_of_its_parent_alone(fake, 
     assert len({submit.session for submit in fake.commands()}) == 1
 
 
+@pytest.mark.slow
 async def test_it_does_so_without_uvloop(fake, tmp_path):
     plain = "from trex_paxos.runtime.aio import loop_thread\n"
     plain += "loop_thread.loop_options = lambda: {'use_uvloop': False}\n"
@@ -117,6 +119,7 @@ async def test_a_forked_process_has_a_connection_and_a_session_of_its_own(fake, 
     assert len(fake.sessions.open) == 0, "each process closed its own"
 
 
+@pytest.mark.slow
 async def test_a_forked_process_does_not_hold_the_lease_of_its_parent(fake, tmp_path):
     code = """
 import os
@@ -244,6 +247,7 @@ connected.wait()
     assert await ran(tmp_path, fake, code) == "over\n"
 
 
+@pytest.mark.slow
 async def test_a_name_service_that_does_not_answer_keeps_no_program_alive(fake, tmp_path):
     code = """
 import socket, threading
@@ -305,6 +309,7 @@ client.put("in time", "")
     assert sorted(fake.machine.state.config) == ["in time"]
 
 
+@pytest.mark.slow
 async def test_ctrl_c_ends_a_waiting_write_and_says_that_it_may_be_applied(fake, tmp_path):
     fake.script = lambda _, submit: Do.APPLY if submit.kind == Kind.OPEN else Do.MUTE
     code = """
@@ -320,6 +325,7 @@ client.put("a", "b")
     assert "KeyboardInterrupt\nThe command was sent and may be applied." in output
 
 
+@pytest.mark.slow
 async def test_ctrl_c_ends_each_kind_of_waiting(fake, tmp_path, monkeypatch):
     """All calls wait in the same way, but what they then leave behind differs."""
     answer, mute = fake._answer, set()
@@ -389,6 +395,7 @@ with BlockingListener(cluster, name="a", directory=os.environ["HERE"]) as listen
 """
 
 
+@pytest.mark.slow
 async def test_in_a_forked_process_a_listener_says_at_once_what_to_do(tmp_path):
     backbone = Backbone(make_cluster())
     listener = folder(backbone.cluster, "listener")
@@ -451,6 +458,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_each_opener_is_closed_in_another_task_and_lets_sys_exit_pass(tmp_path):
     with LocalCluster(tmp_path / "c", voters=1) as cluster:
         environment = {**os.environ, "TREX_CONFIG": str(cluster.config_path)}

@@ -97,6 +97,7 @@ def test_the_older_names_are_the_same_modules(tmp_path, where):
     assert run(folder, "-c", SAME) == "[]"
 
 
+@pytest.mark.slow
 def test_a_program_of_an_older_release_starts_a_voter_by_its_module(tmp_path):
     for module in ("voters", "listeners", "dashboard.cli", "voters.archive"):
         assert "usage" in run(tmp_path, "-m", module, "--help").lower()
@@ -124,6 +125,7 @@ def test_a_program_may_have_modules_of_these_names(tmp_path, package):
     assert run(tmp_path, "main.py") == "on_save mine open_listener"
 
 
+@pytest.mark.slow
 def test_children_do_not_run_what_lies_in_the_current_folder(tmp_path):
     """The standard library imports ``queue``; so would every program that is started here."""
     (tmp_path / "queue.py").write_text("raise SystemExit('the program of the user was run')")

@@ -274,6 +274,7 @@ def verdict(history, model):
     return True
 
 
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(small_histories(), st.booleans())
 def test_any_small_history_is_judged_as_by_the_dumb_twin(history, by_slots):

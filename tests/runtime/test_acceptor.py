@@ -136,6 +136,7 @@ async def until(holds):
             await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("server", [voter_port, archive, relay, http, https, sql])
 async def test_no_connection_outlives_its_server(server, tmp_path_factory, accepted):
     for passes in range(PASSES):

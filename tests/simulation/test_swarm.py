@@ -96,6 +96,7 @@ AT_LEAST = {
 """About half of what the seeds from 0 go through."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", range(SLICES))
 def test_swarm(request, capsys, part):
     runs = (request.config.getoption("--runs") or SEEDS) // SLICES
@@ -118,6 +119,7 @@ def test_swarm(request, capsys, part):
         assert off >= OFF_AT_LEAST * runs // SEEDS, f"one fault masks others: {switch}"
 
 
+@pytest.mark.slow
 def test_swarm_with_accepts_held_for_spare_followers():
     totals, failures = run_seeds(0, 30, EVENTS, drawn=draw_spares)
     assert not failures, failures[0]

@@ -246,6 +246,7 @@ edits = st.one_of(
 DEFAULTS = {"replication_factor": "3", "spread": "zone", "tokens_per_weight": "8"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0, 8])
 @settings(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]

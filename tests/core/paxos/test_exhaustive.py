@@ -364,6 +364,7 @@ EVERY_MESSAGE: tuple[m.PeerMessage, ...] = (
 )
 
 
+@pytest.mark.slow
 def test_admission():
     """Strangers, disks without a seat and older boots: no message of theirs has any effect."""
     assert {type(each) for each in EVERY_MESSAGE} == set(m.PeerMessage.__args__)
@@ -401,6 +402,7 @@ def test_a_halted_voter_takes_nothing():
     product.report("Halted", 1_900, "nothing")
 
 
+@pytest.mark.slow
 def test_fenced():
     product = Product()
     for before, sender, reason, expected, disk in itertools.product(
@@ -422,6 +424,7 @@ def test_poll():
     product.report("Poll", 1_300, "PollAnswer")
 
 
+@pytest.mark.slow
 def test_poll_answer():
     product = Product()
     for quorum in QUORUMS:
@@ -446,6 +449,7 @@ def test_poll_answer():
 # --- phase 1 (R2, R3) -----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_prepare():
     product = Product()
     for before in worlds(promises=(OWN, Ballot(1, 5, 1), THEIRS)):
@@ -533,6 +537,7 @@ STANDING: tuple[RoleCase, ...] = (
 )
 
 
+@pytest.mark.slow
 def test_promise():
     product = Product()
     for quorum in QUORUMS:
@@ -576,6 +581,7 @@ def test_prepare_of_the_first_election():
     product.report("Prepare, first election", 280, "Promise", "Refused", "chase", "nothing")
 
 
+@pytest.mark.slow
 def test_promise_of_the_first_election():
     """E9: slot 1 needs every voter, whatever the quorums are, and records all incarnations."""
     product = Product()
@@ -610,6 +616,7 @@ def test_promise_of_the_first_election():
     product.report("Promise, slot 1", 3_800, "Candidate->Leader", "Fetch", "AcceptRecord")
 
 
+@pytest.mark.slow
 def test_refused():
     product = Product()
     for before in worlds():
@@ -633,6 +640,7 @@ def test_refused():
     )
 
 
+@pytest.mark.slow
 def test_fetch():
     product = Product()
     wants = some(
@@ -659,6 +667,7 @@ def test_fetch():
     product.report("Fetch", 25_000, "Fetched", "Refused", "nothing")
 
 
+@pytest.mark.slow
 def test_fetched():
     product = Product()
     lacking: tuple[RoleCase, ...] = (
@@ -715,6 +724,7 @@ def tips(before: st.State, fixed: int = FIXED) -> tuple[Tip, ...]:
     return tuple(out)
 
 
+@pytest.mark.slow
 def test_accept():
     product = Product()
     for before in worlds():
@@ -809,6 +819,7 @@ COUNTING: tuple[RoleCase, ...] = (
 )
 
 
+@pytest.mark.slow
 def test_accepted():
     product = Product()
     for quorum in QUORUMS:
@@ -836,6 +847,7 @@ def many_runs(count: int) -> st.State:
     return state(("many runs", leader(*flights, quorum_tick=95), {}, held))
 
 
+@pytest.mark.slow
 def test_propose():
     product = Product()
     a = value("a")
@@ -869,6 +881,7 @@ def test_propose():
 # --- leader and followers (R7, R9) ----------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_heartbeat():
     product = Product()
     for before in worlds():
@@ -900,6 +913,7 @@ def test_heartbeat():
     )
 
 
+@pytest.mark.slow
 def test_heartbeat_ack():
     product = Product()
     for quorum in QUORUMS:
@@ -1007,6 +1021,7 @@ LEARNERS: tuple[RoleCase, ...] = (
 )
 
 
+@pytest.mark.slow
 def test_learn():
     product = Product()
     own = {name: value(name) for name in "abc"}
@@ -1041,6 +1056,7 @@ def test_learn():
     )
 
 
+@pytest.mark.slow
 def test_install():
     product = Product()
     eras = (
@@ -1081,6 +1097,7 @@ def test_catch_up_failed():
 # --- chain check ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_chain_report():
     product = Product()
     mine, other, third = b"\1" * 32, b"\2" * 32, b"\3" * 32
@@ -1145,6 +1162,7 @@ def test_the_chain_is_told_at_its_marks():
 # --- time (R9) ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_tick():
     product = Product()
     waiting: list[RoleCase] = [

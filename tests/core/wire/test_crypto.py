@@ -150,6 +150,7 @@ def test_plain_frames_do_not_pass_as_sealed_nor_sealed_ones_as_plain():
         frames.unframe(data, CLUSTER, Channel.STREAM)
 
 
+@pytest.mark.slow
 @given(some.binary(max_size=200), some.integers(0, 99))
 @settings(max_examples=500, deadline=None)
 def test_random_bytes_raise_nothing_but_frame_error(tail, seed):
@@ -316,6 +317,7 @@ class Twin:
         return number >= self.floor and not old and number not in self.taken
 
 
+@pytest.mark.slow
 @given(
     some.integers(1, 10_000),
     some.lists(
@@ -442,6 +444,7 @@ def test_keys_are_never_shown():
 # --- strangers --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_strangers_push_out_nothing_and_cost_no_memory():
     sealer, opener = stream_pair()
     opener.open(sealer.datagrams(b"a")[0])

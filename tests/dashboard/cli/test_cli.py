@@ -258,6 +258,7 @@ def patient(*words: str, until) -> Ran:
     return ran
 
 
+@pytest.mark.slow
 def test_exit_codes(fake, portal, monkeypatch, tmp_path):
     assert Ran("config", "put", "a", "1").code == 0
     assert Ran("config", "put", "a").code == 2
@@ -742,6 +743,7 @@ def test_an_answer_that_cannot_be_written_is_one_line_and_says_that_the_work_is_
     assert fake.machine.state.config["a"].value == "b"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
 def test_what_an_encoding_lacks_is_escaped_and_the_exit_code_tells_of_the_work(fake, encoding):
     value = "é ✓ 🦖"
@@ -785,6 +787,7 @@ def test_ctrl_c_before_a_voter_was_asked_says_that_nothing_was_written(fake, mon
     assert (ran.code, ran.err) == (130, "trex: interrupted. Nothing was written\n")
 
 
+@pytest.mark.slow
 def test_closed_streams_are_no_error(fake):
     shell = '"$0" -m trex_paxos.dashboard.cli config put a "$1" >&- 2>&- <&-'
     assert subprocess.run(["sh", "-c", shell, sys.executable, "b"], timeout=120).returncode == 0

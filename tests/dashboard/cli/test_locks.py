@@ -124,6 +124,7 @@ def test_a_signal_ends_the_wait_and_the_claim(client, beside):
         assert len(client.locks()) == 1
 
 
+@pytest.mark.slow
 def test_a_command_ends_when_whoever_holds_its_lock_is_killed(client, said):
     script = (
         f'trap "echo ended > {said}; exit" TERM; echo ready > {said}; while :; do sleep 0.05; done'

@@ -70,6 +70,7 @@ def test_verify_refuses_what_is_damaged_and_what_is_not_there(write, tmp_path):
     assert (ran.code, str(tmp_path / "none") in ran.err) == (3, True)
 
 
+@pytest.mark.slow
 def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monkeypatch):
     assert Ran("init", str(tmp_path), "--voters", "1").code == 0
     monkeypatch.setenv("TREX_CONFIG", str(tmp_path / "cluster.toml"))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.dashboard.cli.test_cli import Ran, patient
 from tests.dashboard.cli.test_locks import client  # noqa: F401 - a fixture
 
@@ -11,6 +13,7 @@ def step(*arguments):
     return row["change"], row["step"], row["fetching"]
 
 
+@pytest.mark.slow
 def test_a_plan_is_taken_step_by_step(client):  # noqa: F811 - the fixture
     for number in range(4):
         client.join(f"n{number}", tokens=(number * 100,))

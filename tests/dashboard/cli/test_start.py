@@ -103,6 +103,7 @@ def parameters(command):
         yield from parameters(inner)
 
 
+@pytest.mark.slow
 def test_every_parameter_takes_and_refuses_what_it_does_in_typer(tmp_path):
     (tmp_path / "closed").touch(0)
     texts = [

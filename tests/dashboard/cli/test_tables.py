@@ -55,6 +55,7 @@ def shown(rows, columns: int, encoding: str, *, terminal: bool, with_rich: bool)
     return stream.read()
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.fixed_dictionaries({"key": VALUES, "long_name": VALUES}), min_size=1, max_size=3),
     st.integers(10, 80),

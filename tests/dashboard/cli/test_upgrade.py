@@ -66,6 +66,7 @@ def fake(tmp_path, monkeypatch):
             yield cluster
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake")
 def test_it_is_raised_once_all_know_the_level():
     assert "All voters know feature level 2. To use it, see `trex upgrade`." in Ran("status").out

@@ -117,6 +117,7 @@ def test_no_voter_answers(fake):
 # --- changes ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_add_replace_and_remove(fake):
     ran = Ran("voters", "add", at(fake, 4))
     assert ran.err == "Voter 4 is new. Copied 10,000 of 10,000 slots.\n"
@@ -161,6 +162,7 @@ def test_what_is_wrong_is_said(fake, arguments, code, said):
     assert not fake.changes
 
 
+@pytest.mark.slow
 def test_what_a_voter_says_is_text_in_every_terminal(fake):
     why = "Voter 2 [red]doesn't[/] answer\x1b]0;title\x07. Start it first."
     fake.change = lambda request: Refusal(request.id, RefusalReason.MALFORMED, 1, why)
@@ -169,6 +171,7 @@ def test_what_a_voter_says_is_text_in_every_terminal(fake):
     assert (ran.code, ran.err) == (1, f"trex: {said}\n")
 
 
+@pytest.mark.slow
 def test_an_answer_that_does_not_come_leaves_the_outcome_open(fake):
     fake.change = lambda _: None
     ran = Ran("voters", "remove", "3", "--deadline", "2")
@@ -186,6 +189,7 @@ def test_for_whom_it_waits_is_said_before_the_deadline(fake, monkeypatch):
     assert ran.code == 4 and end.startswith("trex: unavailable: the new voter")
 
 
+@pytest.mark.slow
 def test_interrupted_while_a_voter_copies_nothing_has_changed(fake):
     fake.fixed[4] = 100
     command = [sys.executable, "-m", "trex_paxos.dashboard.cli", "voters", "add", at(fake, 4)]

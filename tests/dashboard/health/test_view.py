@@ -681,6 +681,7 @@ def mend(world: World, round_: int = 90) -> View:
     return world.run(6_000)
 
 
+@pytest.mark.slow
 @SLOW
 @given(seed=st.integers(0, 10**6), mix=st.integers(0, 10**6))
 def test_lost_late_and_repeated_events_never_break_a_view_and_it_heals(seed, mix):

@@ -137,6 +137,7 @@ def test_a_malformed_row_is_refused_with_the_reason(line, why):
         row_command(line)
 
 
+@pytest.mark.slow
 def test_the_recorded_trace_is_read_whole(google_trace, tmp_path):
     source = examine(google_trace)
     assert source.rows == 37_780
@@ -185,6 +186,7 @@ def test_an_unreadable_file_is_refused_by_name(what, tmp_path):
 # --- importing ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_each_row_once_and_in_order(few):
     async with FakeCluster() as fake:
         imported, told = await run_import(fake, few)
@@ -202,6 +204,7 @@ async def test_each_row_once_and_in_order(few):
         assert members_only(fake) == expected(few)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", [*range(1, 14), 40, 100, 300, 700, 752, 753, 754, 756, 757])
 async def test_interrupted_at_any_point_it_goes_on_where_it_was(few, point):
     """What was in flight may arrive before the next import begins."""
@@ -211,6 +214,7 @@ async def test_interrupted_at_any_point_it_goes_on_where_it_was(few, point):
         assert members_only(fake) == expected(few)
 
 
+@pytest.mark.slow
 async def test_in_bad_weather_it_still_does_each_row_once(few):
     async with FakeCluster() as fake:
 
@@ -343,6 +347,7 @@ async def test_a_change_by_somebody_else_during_an_import_is_named(tmp_path):
         assert (await run_import(fake, path))[0].first_row == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", range(1, 7))
 @pytest.mark.parametrize("change", ["corrected", "grown", "saved again", "done"])
 async def test_a_changed_file_goes_on_where_the_earlier_one_stopped(rows, change, tmp_path):
@@ -437,6 +442,7 @@ async def test_nothing_is_ever_skipped_in_an_import(few):
         assert not [submit for submit in fake.log if submit.kind == Kind.SKIP]
 
 
+@pytest.mark.slow
 async def test_killed_with_9_again_and_again_it_ends_right(few, tmp_path):
     """The real command, killed at a few real moments."""
     async with FakeCluster() as fake:

@@ -174,6 +174,7 @@ def test_an_export_applied_changes_nothing(fake, format_):
     assert stored(fake) == values | RING | NOTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format_", ["toml", "json", "yaml"])
 def test_bytes_survive_an_export(fake, latest, format_):
     values = {"a": RAW, "a/value": "x", "b": RAW * 9999, "c": "text"}
@@ -317,6 +318,7 @@ def test_import_keeps_bytes(fake, latest):
     assert ran.code == REFUSED and "'trex/x' means something to the cluster itself" in ran.err
 
 
+@pytest.mark.slow
 def test_delete_by_prefix(fake):
     put(fake, **{"app/a": "1", "app/b": "2", "apple": "3"}, **RING, **NOTES)
     assert [row["key"] for row in config("delete", "--prefix", "app/", "--json").rows] == [

@@ -69,6 +69,7 @@ async def settled(stage, pilot):
 # --- opening and leaving --------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_while_the_feed_opens_it_says_so():
     gate = anyio.Event()
     stage, test = staged(gate=gate)
@@ -106,6 +107,7 @@ LEAVE_S = 5
 """Far longer than ``QUIT_S``, for a busy machine; a feed that will not close keeps it for ever."""
 
 
+@pytest.mark.slow
 async def test_leaving_closes_the_feed():
     stage, test = staged()
     async with test as pilot:
@@ -115,6 +117,7 @@ async def test_leaving_closes_the_feed():
     assert stage.app.return_code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [(), ("e",), ("question_mark",), ("h",), ("g",), ("ctrl+p",)])
 async def test_leaving_is_quick_in_any_state(keys):
     stage, test = staged(admin=True)
@@ -127,6 +130,7 @@ async def test_leaving_is_quick_in_any_state(keys):
     assert stage.feed.closed
 
 
+@pytest.mark.slow
 async def test_leaving_while_the_feed_opens_or_will_not_close_is_quick():
     _, test = staged(gate=anyio.Event())
     async with test as pilot:
@@ -139,6 +143,7 @@ async def test_leaving_while_the_feed_opens_or_will_not_close_is_quick():
 # --- the frame ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_the_verdict_is_the_first_line_with_its_sign():
     for view in (samples.healthy(), samples.election(), samples.two_down(), samples.no_quorum()):
         stage, test = staged(view=view, size=(120, 30))
@@ -163,6 +168,7 @@ async def test_a_long_verdict_takes_more_lines(monkeypatch):
         assert stage.app.query_one(Top).size.height == 3
 
 
+@pytest.mark.slow
 async def test_keys_and_clicks_change_the_tab():
     stage, test = staged()
     async with test as pilot:
@@ -251,6 +257,7 @@ async def test_a_name_from_outside_steers_nothing():
         assert "[red]o\\x1b[31m" in stage.text()
 
 
+@pytest.mark.slow
 async def test_below_the_least_size_it_says_what_to_do_and_comes_back():
     stage, test = staged(size=(79, 24))
     async with test as pilot:
@@ -268,6 +275,7 @@ async def test_below_the_least_size_it_says_what_to_do_and_comes_back():
         assert "make it at least 80 × 24" in stage.text()
 
 
+@pytest.mark.slow
 async def test_without_colour_the_same_words_are_there(monkeypatch):
     texts = []
     for variable in (None, "1"):
@@ -294,6 +302,7 @@ def _colours(svg):
 # --- a replay -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_replay_says_where_it_is_and_is_paused_and_sped_up():
     feed = FakeFeed(source="night.trexrec.gz", whole_ms=31_000)
     feed.played_ms = 12_400
@@ -334,6 +343,7 @@ async def test_live_has_no_pause():
 # --- help, explain, go to, commands ---------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_help_tells_keys_signs_and_the_tab():
     stage, test = staged(size=(120, 50))
     async with test as pilot:
@@ -351,6 +361,7 @@ async def test_help_tells_keys_signs_and_the_tab():
             assert not isinstance(stage.app.screen, Words)
 
 
+@pytest.mark.slow
 async def test_explain_what_is_selected_and_keep_it_true():
     stage, test = staged()
     async with test as pilot:
@@ -372,6 +383,7 @@ async def test_explain_what_is_selected_and_keep_it_true():
             assert len(stage.app.screen_stack) == 1
 
 
+@pytest.mark.slow
 async def test_explain_scrolls():
     stage, test = staged()
     async with test as pilot:
@@ -385,6 +397,7 @@ async def test_explain_scrolls():
         assert box.scroll_offset.y == 0
 
 
+@pytest.mark.slow
 async def test_go_to_asks_again_until_it_understands():
     stage, test = staged()
     async with test as pilot:
@@ -427,6 +440,7 @@ def test_text_from_outside_is_no_markdown():
     assert plain("**b** [x](y) \x1b#") == r"\*\*b\*\* \[x\]\(y\) \\x1b\#"
 
 
+@pytest.mark.slow
 async def test_every_command_is_in_the_palette_and_can_be_called():
     stage, test = staged(admin=True)
     async with test as pilot:
@@ -459,6 +473,7 @@ async def test_every_command_is_in_the_palette_and_can_be_called():
         assert "Search" in stage.text()
 
 
+@pytest.mark.slow
 async def test_a_screenshot_is_saved(tmp_path, monkeypatch):
     stage, test = staged()
     async with test as pilot:
@@ -495,6 +510,7 @@ async def test_nothing_can_be_done_to_a_recording(key):
         assert not isinstance(stage.app.screen, Choice)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [("enter",), ("escape",), ("right", "left", "enter")])
 async def test_pressed_in_haste_nothing_happens(keys):
     stage, test = staged(admin=True)
@@ -508,6 +524,7 @@ async def test_pressed_in_haste_nothing_happens(keys):
         assert stage.asked == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "action", "words"),
     [
@@ -538,6 +555,7 @@ async def test_what_is_confirmed_is_done_and_told(keys, action, words):
         assert "it is done: [b]voter 2[/b]" in told.words
 
 
+@pytest.mark.slow
 async def test_a_choice_can_be_made_with_the_mouse():
     stage, test = staged(admin=True)
     async with test as pilot:
@@ -550,6 +568,7 @@ async def test_a_choice_can_be_made_with_the_mouse():
         assert stage.asked == [HandOverAction(3)]
 
 
+@pytest.mark.slow
 async def test_what_failed_is_told_in_words():
     for error in (NoQuorum("only 2 of 5 voters answer"), OSError(111, "Connection refused")):
         stage, test = staged(admin=True, answer=error)
@@ -563,6 +582,7 @@ async def test_what_failed_is_told_in_words():
             assert words in stage.app.view.log[-1].words
 
 
+@pytest.mark.slow
 async def test_the_screen_lives_while_something_is_done():
     stage, test = staged(admin=True)
     gate = anyio.Event()
@@ -617,6 +637,7 @@ def test_every_binding_of_the_frame_is_told_in_the_help():
         assert key in KEYS
 
 
+@pytest.mark.slow
 async def test_every_style_is_known_to_every_theme():
     stage, test = staged()
     async with test:

@@ -193,6 +193,7 @@ async def test_kind_and_key_of_a_slot_are_those_of_commits(backbone, tmp_path):
     assert told == list(rows.rows)
 
 
+@pytest.mark.slow
 async def test_of_many_slots_only_the_newest_are_told_in_detail(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         feed.take()
@@ -274,6 +275,7 @@ async def test_a_group_that_cannot_be_joined_is_a_clear_error(tmp_path):
     assert not (tmp_path / "r").exists()
 
 
+@pytest.mark.slow
 async def test_an_error_of_the_block_leaves_as_it_is(backbone, tmp_path):
     with pytest.raises(KeyError, match="mine"):
         async with following(backbone, tmp_path):
@@ -331,6 +333,7 @@ async def recorded(backbone: Backbone, tmp_path: Path, name: str = "live") -> tu
     return path, told
 
 
+@pytest.mark.slow
 async def test_a_replay_is_as_it_was(backbone, tmp_path):
     path, told = await recorded(backbone, tmp_path)
     async with open_replay(path, directory=tmp_path / "again", speed=0, at_ms=10**9) as feed:
@@ -352,6 +355,7 @@ async def test_a_replay_is_as_it_was(backbone, tmp_path):
     assert times == sorted(times)
 
 
+@pytest.mark.slow
 async def test_events_are_in_order_though_time_passes_while_they_are_made(
     backbone, tmp_path, monkeypatch
 ):
@@ -386,6 +390,7 @@ async def test_an_event_that_was_written_late_is_told_when_it_was_written(tmp_pa
     assert times == sorted(times)
 
 
+@pytest.mark.slow
 async def test_the_same_moment_gives_the_same_events(backbone, tmp_path):
     path, _ = await recorded(backbone, tmp_path)
     for at_ms in (0, 700, 1234):
@@ -400,6 +405,7 @@ async def test_the_same_moment_gives_the_same_events(backbone, tmp_path):
         assert seen[0][0][-1].at_ms == seen[0][0][0].at_ms + at_ms
 
 
+@pytest.mark.slow
 async def test_a_replay_can_be_paused_hurried_and_ends_by_itself(backbone, tmp_path):
     path, _ = await recorded(backbone, tmp_path)
     async with open_replay(path, directory=tmp_path / "again", speed=0) as feed:
@@ -419,6 +425,7 @@ async def test_a_replay_can_be_paused_hurried_and_ends_by_itself(backbone, tmp_p
         assert feed.speed == 0  # nothing is left to play
 
 
+@pytest.mark.slow
 async def test_a_jump_is_replayed_whole(backbone, tmp_path):
     path = tmp_path / "r"
     async with following(backbone, tmp_path / "a", path) as feed:
@@ -437,6 +444,7 @@ async def test_a_jump_is_replayed_whole(backbone, tmp_path):
         assert await tables(feed) == told
 
 
+@pytest.mark.slow
 async def test_a_recording_begins_with_what_its_listener_had_stored(backbone, tmp_path):
     place, path = tmp_path / "kept", tmp_path / "r"
     first = stream(backbone, *workload(random.Random(9), 40))
@@ -456,6 +464,7 @@ async def test_a_recording_begins_with_what_its_listener_had_stored(backbone, tm
         assert again.rows == held.rows
 
 
+@pytest.mark.slow
 async def test_a_replay_wants_a_directory_of_its_own(backbone, tmp_path):
     path, _ = await recorded(backbone, tmp_path)
     with pytest.raises(ConfigError, match="a directory of its own"):
@@ -463,6 +472,7 @@ async def test_a_replay_wants_a_directory_of_its_own(backbone, tmp_path):
             pytest.fail("it opened")
 
 
+@pytest.mark.slow
 async def test_runs_that_do_not_follow_from_each_other_are_said_so(backbone, tmp_path):
     path = tmp_path / "r"
     recorder = Recorder(path, Header("0", backbone.cluster, "dash", 1000))
@@ -514,6 +524,7 @@ async def test_a_file_cut_off_anywhere_plays_up_to_there(tmp_path):
     assert counts == sorted(counts) and set(counts) == {0, 1, 2, 3, 4}
 
 
+@pytest.mark.slow
 async def test_any_changed_byte_is_found_and_named(tmp_path):
     whole = await small_recording(tmp_path / "whole")
     path, found = tmp_path / "changed", []
@@ -577,6 +588,7 @@ async def test_a_file_that_is_there_is_not_overwritten(backbone, tmp_path):
     assert (tmp_path / "r").read_text() == "precious"
 
 
+@pytest.mark.slow
 async def test_a_full_disk_ends_the_recording_only(backbone, tmp_path, monkeypatch):
     opened = os.open
 
@@ -605,6 +617,7 @@ async def test_a_disk_that_does_not_keep_up_ends_the_recording_only(tmp_path, mo
     await recorder.run()
 
 
+@pytest.mark.slow
 async def test_killed_while_recording(backbone, tmp_path):
     """What was written within the last second may be missing, nothing else."""
     path, copied = tmp_path / "r", tmp_path / "copied"

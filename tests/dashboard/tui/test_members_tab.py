@@ -77,6 +77,7 @@ def recorded(google_trace):
 # --- the picture
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_an_empty_ring_is_said_to_be_empty(size):
     async with on_stage(MembersPane(), size=size) as (stage, _):
@@ -85,6 +86,7 @@ async def test_an_empty_ring_is_said_to_be_empty(size):
         assert stage.pane.subject() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_one_member_owns_the_whole_circle(size):
     async with on_stage(MembersPane(), state=joined(1), size=size) as (stage, _):
@@ -94,6 +96,7 @@ async def test_one_member_owns_the_whole_circle(size):
         assert "100 %" in stage.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_three_members_are_told_apart_by_letters_and_zones_by_digits(size):
     async with on_stage(MembersPane(), state=joined(3), size=size) as (stage, _):
@@ -104,6 +107,7 @@ async def test_three_members_are_told_apart_by_letters_and_zones_by_digits(size)
         assert letters == {"A", "B", "C"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "by_ranges"), [((80, 24), False), ((160, 50), True)], ids=["narrow", "wide"]
 )
@@ -162,6 +166,7 @@ def test_no_size_breaks_the_picture(size, count):
     assert all(len(letter) == 1 for line in drawn for letter, _ in line)
 
 
+@pytest.mark.slow
 async def test_shares_without_zones_are_of_the_largest_owners():
     async with on_stage(MembersPane(), state=joined(60, zones=0)) as (stage, _):
         assert "no zones" in picture(stage) and "shares" in picture(stage)
@@ -171,6 +176,7 @@ async def test_shares_without_zones_are_of_the_largest_owners():
         assert "▸A ● up" in rows[0], "the letter of the table is that of the picture"
 
 
+@pytest.mark.slow
 async def test_p_hides_the_picture_and_shows_it_again():
     async with on_stage(MembersPane(), state=joined(3)) as (stage, pilot):
         assert "address" not in stage.text()
@@ -182,6 +188,7 @@ async def test_p_hides_the_picture_and_shows_it_again():
         assert "3 members" in picture(stage)
 
 
+@pytest.mark.slow
 async def test_a_click_on_the_band_selects_its_owner():
     state = joined(3)
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
@@ -198,6 +205,7 @@ async def test_a_click_on_the_band_selects_its_owner():
 # --- the table
 
 
+@pytest.mark.slow
 async def test_members_are_sorted_by_share_id_and_state():
     state = after(
         joined(5),
@@ -218,6 +226,7 @@ async def test_members_are_sorted_by_share_id_and_state():
         assert "6 members  ✗ 1  ◐ 1  ◌ 1  ● 3" in stage.text()
 
 
+@pytest.mark.slow
 async def test_every_state_has_a_sign_and_a_word():
     state = after(
         joined(2), MemberUpdate("node-000", state="down"), MemberJoin("new", state="joining")
@@ -227,6 +236,7 @@ async def test_every_state_has_a_sign_and_a_word():
         assert "✗ down" in text and "● up" in text and "◌ joining" in text
 
 
+@pytest.mark.slow
 async def test_a_click_on_a_heading_sorts():
     async with on_stage(MembersPane(), state=joined(4), size=(160, 50)) as (stage, pilot):
         heading = next(line for line in stage.lines() if "share▾" in line)
@@ -237,6 +247,7 @@ async def test_a_click_on_a_heading_sorts():
         assert ids(stage) == sorted(ids(stage), reverse=True)
 
 
+@pytest.mark.slow
 async def test_slash_filters_and_escape_shows_all():
     state = after(joined(12), MemberJoin("other"))
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
@@ -251,6 +262,7 @@ async def test_slash_filters_and_escape_shows_all():
         assert len(ids(stage)) == 13
 
 
+@pytest.mark.slow
 async def test_the_one_selected_is_told():
     state = after(
         joined(3),
@@ -268,6 +280,7 @@ async def test_the_one_selected_is_told():
         assert "last: joined in slot 4" in words(stage, "detail")
 
 
+@pytest.mark.slow
 async def test_k_says_who_owns_a_key():
     state = joined(6)
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
@@ -284,12 +297,14 @@ async def test_k_says_who_owns_a_key():
         assert stage.query_one(RowTable).has_focus
 
 
+@pytest.mark.slow
 async def test_k_on_an_empty_ring():
     async with on_stage(MembersPane()) as (stage, pilot):
         await pilot.press("k", "x")
         assert "nobody: the ring is empty" in words(stage, "detail")
 
 
+@pytest.mark.slow
 async def test_a_member_is_explained_from_the_state():
     state = after(joined(3), MemberUpdate("node-001", state="draining"))
     async with on_stage(MembersPane(), state=state) as (stage, _):
@@ -299,6 +314,7 @@ async def test_a_member_is_explained_from_the_state():
         assert stage.pane.explain(Subject("voter", "1"), stage.view, stage.feed) is None
 
 
+@pytest.mark.slow
 async def test_ids_from_outside_are_shown_as_they_are():
     state = after(EMPTY, MemberJoin("[b]x[/b]\x1b[31m", zone="a\nb"))
     async with on_stage(MembersPane(), state=state, size=(160, 50)) as (stage, _):
@@ -306,6 +322,7 @@ async def test_ids_from_outside_are_shown_as_they_are():
         assert "a\\nb" in words(stage, "legend")
 
 
+@pytest.mark.slow
 async def test_another_theme_is_drawn_at_once():
     async with on_stage(MembersPane(), state=joined(3)) as (stage, pilot):
         table = stage.query_one(RowTable)
@@ -322,6 +339,7 @@ async def test_another_theme_is_drawn_at_once():
 # --- what moves
 
 
+@pytest.mark.slow
 async def test_moves_in_progress_are_told():
     async with on_stage(MembersPane(), state=joined(5)) as (stage, pilot):
         assert words(stage, "moves") == "moves in progress: none"
@@ -337,6 +355,7 @@ async def test_moves_in_progress_are_told():
         assert "node-002 → " in told and "→ new" in told
 
 
+@pytest.mark.slow
 async def test_the_last_change_is_told_with_its_slot():
     async with on_stage(MembersPane(), state=joined(5), size=(160, 50)) as (stage, pilot):
         stage.listener.state = after(joined(5), MemberJoin("new", zone="zone-2"))
@@ -348,6 +367,7 @@ async def test_the_last_change_is_told_with_its_slot():
         assert "→ new" in told
 
 
+@pytest.mark.slow
 async def test_a_setting_changes_the_ring_too():
     async with on_stage(MembersPane(), state=joined(5), size=(160, 50)) as (stage, pilot):
         stage.listener.state = after(joined(5), ConfigPut("ring/replication_factor", "2"))
@@ -372,6 +392,7 @@ async def test_nothing_is_worked_out_while_neither_members_nor_ring_settings_cha
         assert stage.pane.placement is placement
 
 
+@pytest.mark.slow
 async def test_changes_in_quick_succession_are_worked_out_together():
     async with on_stage(MembersPane(), state=joined(50)) as (stage, pilot):
         state = stage.listener.state
@@ -390,6 +411,7 @@ async def test_changes_in_quick_succession_are_worked_out_together():
         assert stage.pane.placement.newest.members == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 async def test_the_recorded_cluster_is_shown(recorded, size):
     async with on_stage(MembersPane(), state=recorded, size=size) as (stage, pilot):
@@ -404,6 +426,7 @@ async def test_the_recorded_cluster_is_shown(recorded, size):
         assert stage.query_one(RowTable).scroll_offset.y == 0
 
 
+@pytest.mark.slow
 async def test_the_recorded_cluster_never_holds_up_the_screen(recorded, monkeypatch):
     """The ring is worked out in a thread, in steps: a sort of all tokens would keep the GIL."""
     steps, with_changes = [], Ring.with_changes

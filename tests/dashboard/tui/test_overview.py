@@ -161,6 +161,7 @@ def test_a_span_is_told_in_words():
     assert "asked whether others hear a leader" in span_words(polls, NOW_MS)
 
 
+@pytest.mark.slow
 async def test_the_keys_of_the_timeline():
     async with on_stage(Overview(), samples.election(), focus="Timeline") as (stage, pilot):
         part = stage.query_one(Timeline)
@@ -223,6 +224,7 @@ async def test_a_click_chooses_lane_and_moment():
         assert part.span.voter == 3
 
 
+@pytest.mark.slow
 async def test_without_spans_it_says_so():
     view = View(now_ms=NOW_MS, since_ms=NOW_MS, voters=(VoterView(1), VoterView(2), VoterView(3)))
     async with on_stage(Overview(), view, focus="Timeline") as (stage, pilot):
@@ -274,6 +276,7 @@ def test_silence_is_told_at_the_slots():
     assert words(slot_lane(view, 120, None)[0][1]).endswith("; nothing new for 42 s")
 
 
+@pytest.mark.slow
 async def test_the_keys_of_the_slots():
     async with on_stage(Overview(), samples.healthy(), focus="SlotLane") as (stage, pilot):
         part = stage.query_one(SlotLane)
@@ -465,6 +468,7 @@ async def test_at_80_columns_the_least_telling_go_and_none_is_cut():
             assert column in stage.lines()[0]
 
 
+@pytest.mark.slow
 async def test_the_keys_of_the_voters_go_on_to_the_next_part():
     async with on_stage(Overview(), samples.healthy(), focus="VotersTable") as (stage, pilot):
         pane = stage.pane
@@ -513,6 +517,7 @@ async def test_nothing_is_drawn_again_if_nothing_changed():
         assert refreshed == []
 
 
+@pytest.mark.slow
 async def test_what_a_view_costs():
     world = samples.healthy_world()
     async with on_stage(Overview(), world.view, size=(120, 40)) as (stage, pilot):

@@ -26,7 +26,6 @@ def run_readme(example, folder):
     return run_block(block, folder)
 
 
-@pytest.mark.slow
 def test_a_rolling_upgrade_of_the_user_service_fails_no_request(tmp_path):
     output = run_readme("user_service", tmp_path)
     (shown,) = blocks("text", EXAMPLES / "user_service" / "README.md")

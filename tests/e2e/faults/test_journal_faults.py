@@ -53,6 +53,7 @@ def strace() -> str:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("call", "fault", "when"), FAULTS)
 async def test_a_failed_call_ends_the_voter_in_one_line_and_loses_nothing(
     tmp_path, strace, call, fault, when

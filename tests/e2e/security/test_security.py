@@ -164,6 +164,7 @@ def test_an_expired_certificate_is_a_clear_error(three, monkeypatch):
     assert "expired on" in done.stderr and "trex cert issue --role admin late" in done.stderr
 
 
+@pytest.mark.slow
 async def test_credentials_of_another_cluster_are_refused_on_both_sides(three, tmp_path):
     with LocalCluster(tmp_path, 3) as other:
         pass
@@ -378,6 +379,7 @@ class Marks:
         return found
 
 
+@pytest.mark.slow
 async def test_no_payload_is_in_any_log_status_or_error_of_another(tmp_path):
     journal = {"snapshot_slots": 20, "retain_bytes": 0, "segment_bytes": 1 << 16}
     with LocalCluster(tmp_path, 3, timing={"tick_ms": 10}, journal=journal) as cluster:

@@ -94,6 +94,7 @@ async def here(backbone, tmp_path):
 # --- what there is ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_any_key_is_read_by_its_percent_encoded_name(here):
     keys = (
         "a",
@@ -119,6 +120,7 @@ async def test_any_key_is_read_by_its_percent_encoded_name(here):
         assert listed["entries"][0] == {"key": key, "value": f"of {key}", "slot": slot - 1}
 
 
+@pytest.mark.slow
 async def test_a_value_that_is_no_text_is_there_in_base64_as_the_command_line_shows_it(here):
     slot = await here.add(engine(BytesPut("raw", b"\x89\xff")))
     shown = {"key": "raw", "value": None, "slot": slot, "value_base64": "if8="}
@@ -126,6 +128,7 @@ async def test_a_value_that_is_no_text_is_there_in_base64_as_the_command_line_sh
     assert base64.b64decode("if8=") == b"\x89\xff"
 
 
+@pytest.mark.slow
 async def test_a_prefix_lists_its_keys_in_order_and_no_other(here):
     names = [f"b/{number:04}" for number in range(300)]
     await here.add(put("a", "1"), *(put(name, "v" * 500) for name in names), put("c", "1"))
@@ -236,6 +239,7 @@ async def test_what_has_not_changed_since_the_slot_of_its_tag_is_not_sent_again(
         assert (await here.web.ask(path, if_none_match=tag)).status == 200, path
 
 
+@pytest.mark.slow
 async def test_a_blocking_query_is_answered_as_soon_as_something_of_it_changes(here):
     await here.add(put("a", "1"), *(engine(MemberJoin(f"m{number}")) for number in range(5)))
     for path, value, status in (
@@ -263,6 +267,7 @@ async def test_a_blocking_query_is_answered_as_soon_as_something_of_it_changes(h
     assert (await waiting).json["as_of"] == slot
 
 
+@pytest.mark.slow
 async def test_a_blocking_query_ends_unchanged_at_its_deadline(here):
     slot = await here.add(put("a", "1"))
     answer = await here.web.ask(f"/v1/config/a?after={slot}&wait=50ms")
@@ -380,6 +385,7 @@ async def test_when_changes_are_no_longer_kept_a_client_gets_the_whole_state(bac
             assert await stream.changes() == [(slot + 1, "a", "next")]
 
 
+@pytest.mark.slow
 async def test_a_client_goes_on_without_a_gap_after_a_restart_from_a_snapshot(backbone, tmp_path):
     seen = backbone.append(put("a", "1"), put("b", "1"))
     async with (
@@ -424,6 +430,7 @@ async def test_a_change_of_many_keys_is_one_event(here):
 # --- SQL ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_sql_is_answered_by_the_listeners_socket(backbone, tmp_path):
     backbone.append(put("a", "1"))
     credentials = folder(backbone.cluster, "listener")

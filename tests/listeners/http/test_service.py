@@ -166,6 +166,7 @@ async def test_elsewhere_a_certificate_of_the_cluster_is_needed(
             await stream.reader.read()  # it ends
 
 
+@pytest.mark.slow
 async def test_elsewhere_a_token_does_too_and_a_certificate_can_be_ones_own(
     backbone, serving, tmp_path
 ):
@@ -298,6 +299,7 @@ async def test_for_one_connection_too_many_the_longest_idle_one_goes(serving, mo
 # --- its process --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, tmp_path):
     path = tmp_path / "http"
     web = Web(path)
@@ -370,6 +372,7 @@ class Bound:
         return self.address, 8270
 
 
+@pytest.mark.slow
 async def test_a_port_that_is_taken_is_one_line(backbone, tmp_path):
     file = _cluster_file(backbone, tmp_path)
     with listening() as taken:

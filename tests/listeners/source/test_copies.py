@@ -113,6 +113,7 @@ async def test_who_holds_the_stream_key_cannot_pass_a_copy_off_for_the_cluster(
         assert listener.state.config["key"].value == "real again"
 
 
+@pytest.mark.slow
 async def test_voters_that_have_moved_are_believed_once_one_says_so_at_its_old_address(cluster):
     moved = replace(cluster.cluster, voters=make_cluster().voters)
     cluster.mark = address_mark(moved)  # the listener's file has the addresses of before

@@ -73,6 +73,7 @@ async def test_what_a_listener_guarantees_holds_by_unicast(backbone, tmp_path, t
     await test(*(given[name] for name in inspect.signature(test).parameters))
 
 
+@pytest.mark.slow
 async def test_it_says_who_carries_the_stream_and_voters_hear_its_reports_to_the_last(backbone):
     async with following(backbone) as listener:
         assert listener.status.stream == "catch-up only: looking for somebody to follow"
@@ -141,6 +142,7 @@ async def test_who_gets_the_stream_through_this_listener_is_left_for_another(bac
 # --- auto -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_multicast_that_stops_is_replaced_and_used_again_when_it_is_back(monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.mode, "STEADY_S", 0.3)
     async with carrying(mode="auto") as backbone, following(backbone) as listener:
@@ -211,6 +213,7 @@ async def tree(monkeypatch):
         yield made
 
 
+@pytest.mark.slow
 async def test_who_finds_no_room_at_a_voter_follows_a_listener_and_a_dead_relay_is_replaced(tree):
     changes = {name: each.changes(since=0, progress=True) for name, each in tree.listeners.items()}
     relays = {source_of(each).instance: name for name, each in tree.listeners.items()}
@@ -231,6 +234,7 @@ async def test_who_finds_no_room_at_a_voter_follows_a_listener_and_a_dead_relay_
         assert slots == list(range(2, last + 1)), name
 
 
+@pytest.mark.slow
 async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.receiver, "CARRIED_MAX", 10)
     relays = {source_of(each).instance: name for name, each in tree.listeners.items()}

@@ -203,6 +203,7 @@ async def test_what_an_unknown_voter_signed_waits_until_another_proves_it(tmp_pa
     backbone.close()
 
 
+@pytest.mark.slow
 async def test_another_listener_leads_it_over_the_change_when_no_old_voter_lives(
     backbone, monkeypatch
 ):
@@ -261,6 +262,7 @@ async def test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key(back
         assert (believed(old), believed(new)) == (False, False)
 
 
+@pytest.mark.slow
 async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_path):
     async with following(backbone, directory=tmp_path / "one") as listener:
         await listener.wait_ready(DEADLINE_S)
@@ -285,6 +287,7 @@ async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_pa
         assert answer.rows == ((1,), (2,), (3,))
 
 
+@pytest.mark.slow
 async def test_a_new_voter_with_another_cluster_file_is_no_copy(backbone):
     async with following(backbone) as listener:
         await listener.wait_ready(DEADLINE_S)
@@ -365,6 +368,7 @@ async def test_a_capture_is_a_voters_snapshot_before_in_and_after_a_change(backb
         assert listener.capture() == voters[first + 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behind", [-1, 0, WINDOW - 1, WINDOW, WINDOW + 1])
 async def test_a_jump_brings_the_voters_of_then(backbone, tmp_path, behind):
     """To a snapshot so many slots behind the change."""
@@ -401,6 +405,7 @@ anyio.run(main)
 """
 
 
+@pytest.mark.slow
 async def test_killed_between_change_and_border_it_finds_the_new_voters_alone(tmp_path):
     backbone = Changing(tmp_path)
     async with backbone.serving(heartbeat_s=0.03):

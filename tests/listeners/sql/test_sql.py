@@ -100,6 +100,7 @@ with Store.open(Path(sys.argv[1]), CLUSTER_ID, "one").connect() as connection:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York"])
 def test_now_and_today_are_utc_on_any_machine(tmp_path, zone):
     """As the times in the tables are: nothing of the last hour is missed, or too much."""
@@ -143,6 +144,7 @@ WRITES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", WRITES)
 def test_nothing_is_written(store, sql):
     before = contents(store)
@@ -183,6 +185,7 @@ def outside(tmp_path) -> tuple[str, ...]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(23))
 def test_nothing_outside_is_reached(store, tmp_path, number):
     sql = outside(tmp_path)[number]
@@ -251,6 +254,7 @@ def test_a_query_text_over_the_limit(store):
         run(store, "SELECT '" + "x" * SQL_BYTES_MAX + "'")
 
 
+@pytest.mark.slow
 def test_a_huge_result_is_cut_off_while_it_is_made(store):
     with pytest.raises(SqlTooLargeError, match="more than 1000 rows; add a LIMIT"):
         run(store, "FROM range(1e9::BIGINT)", rows_max=1000)
@@ -331,6 +335,7 @@ def test_one_vast_value_fails_alone_in_a_contained_process(tmp_path):
     assert (told, rows) == (["SqlMemoryError"] * 2, "((3,),)")
 
 
+@pytest.mark.slow
 def test_queries_that_wanted_much_leave_address_space_to_others(tmp_path):
     """What DuckDB's allocator once mapped it keeps, unless told otherwise: after a few such queries
     none was left to start a thread with."""
@@ -380,6 +385,7 @@ def test_a_query_sees_one_stored_slot_whole_while_the_store_goes_on(store):
 # --- queries beside the store -------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_endless_query_ends_at_its_deadline_and_holds_up_nobody(store):
     queries = Queries(store.connect)
     feed = Feed()
@@ -481,6 +487,7 @@ async def test_a_store_that_lacks_memory_interrupts_queries_and_goes_on(store, m
     assert store.slot == 7
 
 
+@pytest.mark.slow
 async def test_the_store_goes_on_beside_queries_that_take_all_memory(tmp_path):
     store = Store.open(tmp_path / "small.duckdb", CLUSTER_ID, "one", memory_bytes=48 << 20)
     queries = Queries(store.connect)
@@ -592,6 +599,7 @@ async def test_the_lag_is_told_from_the_newest_tip(store):
     assert (await Queries(store.connect, tip=lambda: 16).run("SELECT 1")).lag == 10
 
 
+@pytest.mark.slow
 def test_a_program_ends_while_a_query_runs(tmp_path):
     code = (
         "import sys, anyio\nfrom pathlib import Path\n"
@@ -673,6 +681,7 @@ async def test_a_client_gets_columns_rows_slot_and_lag(service):
     assert service.counters == Counter(sql_requests=2)
 
 
+@pytest.mark.slow
 async def test_errors_come_back_as_what_they_are(service):
     for sql, error in (
         ("DELETE FROM members", SqlRefusedError),
@@ -688,6 +697,7 @@ async def test_errors_come_back_as_what_they_are(service):
     assert service.counters == Counter(sql_requests=4, sql_failures=4)
 
 
+@pytest.mark.slow
 async def test_a_large_result_arrives_whole(service):
     result = await query_socket_async(
         service.path, "SELECT range, repeat('x', 90) FROM range(150_000)"
@@ -754,6 +764,7 @@ async def test_the_file_goes_with_the_service(tmp_path):
             await query_socket_async(again.path, "hello")
 
 
+@pytest.mark.slow
 async def test_a_socket_that_disappears_is_made_again(service, monkeypatch):
     monkeypatch.setattr("trex_paxos.listeners.sql.unix_socket.SOCKET_AGAIN_S", 0.01)
     service.path.unlink()

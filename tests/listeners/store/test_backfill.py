@@ -168,6 +168,7 @@ async def filling(store: Store, log: Log, **options):
         storing.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_jump_leaves_nothing_out_in_the_end(tmp_path):
     log = Log()
     store = open_store(tmp_path / "a", fills=True)
@@ -185,6 +186,7 @@ async def test_a_jump_leaves_nothing_out_in_the_end(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
     """Ended again and again while it fills, jumps and new slots in between, its file lost at times:
@@ -222,6 +224,7 @@ async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
     store.close()
 
 
+@pytest.mark.slow
 async def test_where_no_log_reaches_back_history_begins_at_the_oldest_snapshot(tmp_path):
     """And what was there before the gap goes, so that there is no hole."""
     log = Log()
@@ -289,6 +292,7 @@ async def test_archives_that_cannot_help_are_asked_again(tmp_path, monkeypatch):
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("snapshot", "asked"), [(100, [1, 101]), (400, [1, 1])])
 async def test_only_as_many_slots_as_wanted_are_kept(tmp_path, monkeypatch, snapshot, asked):
     """A snapshot before them saves the way there, a later one does not help."""
@@ -406,6 +410,7 @@ def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, m
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waited", [True, False])
 async def test_only_for_a_query_that_waits_it_fetches_while_it_stores(
     tmp_path, monkeypatch, waited

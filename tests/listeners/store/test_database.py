@@ -372,6 +372,7 @@ def test_what_a_failed_transaction_left_in_memory_is_not_believed(path, monkeypa
     assert_holds(store, feed)
 
 
+@pytest.mark.slow
 def test_what_does_not_fit_the_memory_limit_fails_clearly_and_changes_nothing(path):
     feed = Feed()
     store = Store.open(path, CLUSTER_ID, "one", memory_bytes=24 << 20)
@@ -388,6 +389,7 @@ def test_what_does_not_fit_the_memory_limit_fails_clearly_and_changes_nothing(pa
     assert_holds(again, feed)
 
 
+@pytest.mark.slow
 def test_history_far_larger_than_the_memory_limit_is_no_trouble(path):
     feed = Feed(1)
     store = Store.open(path, CLUSTER_ID, "one", memory_bytes=96 << 20)
@@ -447,6 +449,7 @@ def test_a_commit_whose_checkpoint_found_no_room_is_stored_and_reported(path, mo
     assert_holds(store, feed)
 
 
+@pytest.mark.slow
 async def test_a_writer_whose_checkpoint_found_no_room_waits_for_room(path, monkeypatch, caplog):
     """It does not open the file again with each transaction: that would interrupt every query."""
     caplog.set_level("INFO", "trex.listener")
@@ -507,6 +510,7 @@ async def stored_again(writer: StoreWriter, slot: int) -> None:
         await writer.wait_stored(slot)
 
 
+@pytest.mark.slow
 async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monkeypatch, caplog):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "RETRY_S", 0.01)
     caplog.set_level("INFO", "trex.listener")
@@ -534,6 +538,7 @@ async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monke
     assert_holds(store, feed)
 
 
+@pytest.mark.slow
 async def test_a_backlog_over_its_limit_becomes_one_snapshot(path, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "RETRY_S", 0.01)
     monkeypatch.setattr(trex_paxos.listeners.store.writer, "PENDING_SLOTS_MAX", 50)
@@ -738,6 +743,7 @@ def test_a_log_left_by_a_file_that_was_moved_away_is_not_replayed(path):
     assert open_store(path).slot == 0
 
 
+@pytest.mark.slow
 def test_a_store_in_use_is_refused(path):
     store = open_store(path)
     with pytest.raises(StoreError, match="in use by this process"):
@@ -773,6 +779,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_kill_9_at_any_moment_keeps_whole_transactions(path):
     stored = 0
@@ -976,6 +983,7 @@ def test_slots_are_contiguous_in_commits_over_many_batches(path):
     assert all(a + 1 == b for a, b in pairwise(slots))
 
 
+@pytest.mark.slow
 def test_awkward_texts_survive(path):
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
@@ -999,6 +1007,7 @@ def test_an_empty_state_can_be_reset_to(path):
     assert (loaded.slot, loaded.chain, dict(loaded.metadata.members)) == (7, bytes(32), {})
 
 
+@pytest.mark.slow
 def test_the_benchmark_runs():
     done = subprocess.run(
         [sys.executable, "-m", "benchmarks.listeners.store", "--members", "40", "--batches", "1"],

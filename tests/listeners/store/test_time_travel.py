@@ -172,6 +172,7 @@ def assert_tells_the_past(store: Store, past: Past, first: int, *, pairs: int = 
         assert diff(store, a, b) == difference(past.states[a], past.states[b]), f"{a} to {b}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_every_slot_is_told_as_it_was_also_after_a_restart_and_a_reset(path, seed):
     past, store = Past(seed), open_store(path)
@@ -275,6 +276,7 @@ def test_what_was_changed_back_is_no_difference(path):
     store.close()
 
 
+@pytest.mark.slow
 def test_a_slot_that_is_not_there_is_an_error_also_where_all_is_empty(path):
     past, store = Past(), open_store(path)
     for filled in (False, True):
@@ -341,6 +343,7 @@ def test_a_store_of_before_gets_them_when_it_is_opened(path):
     store.close()
 
 
+@pytest.mark.slow
 def test_a_recorded_cluster_is_told_as_it_was(path, google_trace):
     """An eighth of the machines, with everything that happened to them."""
     past, store = Past(), open_store(path)

@@ -320,6 +320,7 @@ def test_chunks_are_bounded_and_hold_at_least_one(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_seeks_anywhere_across_segments(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -337,6 +338,7 @@ def test_seeks_anywhere_across_segments(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_values_accepted_long_before_they_are_fixed(tmp_path: Path) -> None:
     """The accepts of a slot stand one or more segments before the record that it is fixed."""
 
@@ -711,6 +713,7 @@ def test_damage_is_told_and_never_served(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_damage_is_logged_now_and_then_however_often_it_is_asked_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -764,6 +767,7 @@ def test_garbage_closes_its_connection_and_is_counted(
     play(story())
 
 
+@pytest.mark.slow
 def test_random_bytes_never_hurt(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -892,6 +896,7 @@ def test_followers_have_places_of_their_own_as_long_as_their_certificate_is_good
     pair.close()
 
 
+@pytest.mark.slow
 def test_a_slow_reader_is_dropped_and_holds_one_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -976,6 +981,7 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_port_in_use(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -1030,6 +1036,7 @@ def start_process(config: Path) -> subprocess.Popen[bytes]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_serves_and_ends_with_its_parent(tmp_path: Path) -> None:
     voter = Voter(tmp_path)
@@ -1061,6 +1068,7 @@ def test_the_process_serves_and_ends_with_its_parent(tmp_path: Path) -> None:
         voter.close()
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_takes_up_a_renewed_certificate(tmp_path: Path) -> None:
     voter = Voter(tmp_path)
@@ -1097,6 +1105,7 @@ def test_the_process_takes_up_a_renewed_certificate(tmp_path: Path) -> None:
         voter.close()
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_ends_quietly_when_its_voter_was_killed_before_it_was_ready(
     tmp_path: Path,
@@ -1148,6 +1157,7 @@ def test_ctrl_c_at_the_voter_does_not_interrupt_the_process(
     voter.close()
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_process_says_why_it_cannot_start(tmp_path: Path) -> None:
     voter = Voter(tmp_path)

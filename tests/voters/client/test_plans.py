@@ -32,11 +32,13 @@ ANYIO = pytest.mark.anyio
 WITH_LISTENERS = pytest.mark.parametrize("here", ["archives"], indirect=True)
 
 
+@pytest.mark.slow
 def test_each_range_is_held_by_all_its_owners_whatever_happens():
     counts = sum((chaos.play(seed) for seed in range(8)), Counter())
     assert min(counts[each] for each in ("join", "move", "run", "cancel", "deaths")) > 0
 
 
+@pytest.mark.slow
 def test_a_large_cluster_looks_at_the_members_near_by_only(monkeypatch):
     monkeypatch.setattr(plan_steps, "ALL_MAX", 0)
     for seed in (20060, 20115, 20116):
@@ -75,6 +77,7 @@ async def store(cluster, name, held, client):
             assert await client.plans.fetched(plan, name)
 
 
+@pytest.mark.slow
 @ANYIO
 @WITH_LISTENERS
 async def test_a_node_joins_once_it_has_its_data_and_one_leaves_once_others_have(here):
@@ -105,6 +108,7 @@ async def test_a_node_joins_once_it_has_its_data_and_one_leaves_once_others_have
         group.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @ANYIO
 @WITH_LISTENERS
 async def test_who_waits_hears_who_is_behind(here, monkeypatch):
@@ -129,6 +133,7 @@ async def test_who_waits_hears_who_is_behind(here, monkeypatch):
             await client.leave("a")  # it is not waited for any more
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_a_plan_goes_on_when_a_leader_dies(here, monkeypatch):
     async def applied(*_, **__):
@@ -160,6 +165,7 @@ def waits_at(voter):
     return len(voter._applied_waits)
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_each_step_says_what_has_to_come_first(here):
     async with client_of(here) as client:
@@ -226,6 +232,7 @@ async def test_a_plan_goes_with_the_lease_of_its_member(here):
         assert not await client.list("ring-")
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_who_dies_while_it_leaves_has_not_left_by_its_plan(here, monkeypatch):
     monkeypatch.setattr(plans_module, "LOOK_S", 0.1)
@@ -249,6 +256,7 @@ async def test_who_dies_while_it_leaves_has_not_left_by_its_plan(here, monkeypat
         assert said == ["Waiting for n1, n2 and n3 to fetch ranges"]
 
 
+@pytest.mark.slow
 @ANYIO
 @pytest.mark.parametrize(
     "by_hand",
@@ -280,6 +288,7 @@ async def test_what_changes_the_ring_at_the_last_moment_is_noticed(here, monkeyp
         assert (await client.member("n4")).state == "joining"
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, monkeypatch):
     async with client_of(here) as client, anyio.create_task_group() as group:
@@ -313,6 +322,7 @@ async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, m
             await client.plans.move("m1", weight=2, deadline_s=3)
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_a_voter_of_an_older_version_is_named(here, monkeypatch):
     def older(body):

@@ -169,6 +169,7 @@ async def test_nobody_answers(fake):
             await ours.get("a", read="local", deadline_s=0.3)
 
 
+@pytest.mark.slow
 async def test_the_connection_ends_when_nothing_is_read(fake, monkeypatch):
     monkeypatch.setattr(trex_paxos.voters.driver.local_reads, "KEEP_S", 0.01)
     async with client(fake) as ours:

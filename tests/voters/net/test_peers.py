@@ -261,6 +261,7 @@ async def test_the_link_is_made_again_when_the_peer_is_back(peers):
     assert again.heard[0].message == accept(30_000)
 
 
+@pytest.mark.slow
 async def test_a_peer_that_has_ended_is_told_of_once_and_a_lost_connection_is_no_end(peers):
     one, two = await peers(1), await peers(2)
     await met(one, two)
@@ -428,6 +429,7 @@ async def test_a_later_boot_closes_the_links_of_the_earlier_one_and_it_is_not_he
         writer.close()
 
 
+@pytest.mark.slow
 async def test_a_revoked_voter_is_neither_heard_nor_told_anything(peers):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
@@ -800,6 +802,7 @@ class OtherMachine:
         subprocess.run(["nsenter", "-n", "-t", self.name, "ip", *command.split()], check=True)
 
 
+@pytest.mark.slow
 async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_back(peers):
     """Voter 1 is on this machine, voter 2 on another, with a cable between them."""
     with own_network(), ExitStack() as there:

@@ -110,6 +110,7 @@ def test_a_running_voter_is_refused(cluster, tmp_path):
     disk.salvaged()
 
 
+@pytest.mark.slow
 def test_an_old_copy_of_a_disk_counts_in_no_majority(cluster, tmp_path):
     disks = [Disk(cluster, tmp_path / str(n), n).holds((ONE, 1, LOG), fixed=5) for n in (1, 2)]
     assert merge([disk.salvaged()[1] for disk in disks]).is_whole

@@ -104,6 +104,7 @@ async def test_a_new_cluster_raises_itself_before_the_first_write(here):
     await here.until(lambda: levels(here) == [LEVEL] * 3)
 
 
+@pytest.mark.slow
 async def test_whoever_leads_raises_a_new_cluster_if_the_first_leader_died_before(
     here, monkeypatch
 ):
@@ -128,6 +129,7 @@ def running(here):
     return list(here.running.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
 async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(here):
     await here.start()
@@ -172,6 +174,7 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
         assert (await client.execute(Txn())).held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machines", [[MetadataMachine, MetadataMachine, Older, MetadataMachine]])
 async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
     monkeypatch.setattr("trex_paxos.voters.server.admin.feature_levels.SILENT_MS", 1000 * SOON_S)

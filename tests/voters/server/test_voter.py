@@ -218,6 +218,7 @@ async def whole(tmp_path):
             yield voters
 
 
+@pytest.mark.slow
 async def test_a_driver_whose_idle_connection_made_room_comes_back(here):
     await here.start()
     leader = await here.leader()
@@ -235,6 +236,7 @@ async def test_a_driver_whose_idle_connection_made_room_comes_back(here):
             assert (await client.get("a")).value == "2"
 
 
+@pytest.mark.slow
 async def test_a_revoked_voter_votes_no_more_until_its_certificate_is_renewed(here):
     await here.start()
     leader = (await here.leader()).config.voter
@@ -253,6 +255,7 @@ async def test_a_revoked_voter_votes_no_more_until_its_certificate_is_renewed(he
         await client.put("a", "3")
 
 
+@pytest.mark.slow
 async def test_a_leader_is_elected_and_all_fix_and_apply_the_same(here):
     await here.start()
     leader = await here.leader()
@@ -322,6 +325,7 @@ async def test_who_does_not_lead_says_who_does_and_where(here):
         assert isinstance(anywhere, Answer)
 
 
+@pytest.mark.slow
 async def test_pipelined_commands_and_reads_are_answered_in_their_order(here):
     await here.start()
     leader = await here.leader()
@@ -336,6 +340,7 @@ async def test_pipelined_commands_and_reads_are_answered_in_their_order(here):
         assert entry == ConfigEntry("k", "300", slots[-1])
 
 
+@pytest.mark.slow
 async def test_a_read_sees_every_write_acknowledged_before_it(here):
     await here.start()
     leader = await here.leader()
@@ -348,6 +353,7 @@ async def test_a_read_sees_every_write_acknowledged_before_it(here):
             assert entry == ConfigEntry("k", str(sequence), outcome.slot)
 
 
+@pytest.mark.slow
 async def test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write(here):
     await here.start()
     leader = await here.leader()
@@ -377,6 +383,7 @@ async def test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write(here):
         assert refused.leader == 0
 
 
+@pytest.mark.slow
 async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(here, monkeypatch):
     """The leader before may have told its client that this was written. Here the new leader's
     heartbeats are answered, but not yet its Accepts of what it recovered."""
@@ -424,6 +431,7 @@ async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(her
         assert decode_reply(reply.body).value == "recovered"
 
 
+@pytest.mark.slow
 async def test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election(
     tmp_path, monkeypatch
 ):
@@ -480,6 +488,7 @@ async def test_who_waits_for_a_slot_is_answered_for_its_own_value_only(here):
     assert told[0].reason == RefusalReason.LEADERSHIP_LOST
 
 
+@pytest.mark.slow
 async def test_who_waits_for_a_slot_is_told_when_leadership_is_lost(tmp_path):
     # Where nobody takes over in an election timeout the leader goes on: it is long here.
     patient = {"election_ticks_min": 150, "election_ticks_max": 160}
@@ -552,6 +561,7 @@ async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(her
     assert write(9 * held) == ()
 
 
+@pytest.mark.slow
 async def test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up(whole):
     here = whole
     await here.start()
@@ -568,6 +578,7 @@ async def test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up
     assert held_by(here.running[other]) == held_by(leader)
 
 
+@pytest.mark.slow
 async def test_a_follower_votes_before_it_applies_and_applies_soon_after(here, monkeypatch):
     """Its votes are waited for. What it applies is not, but no late tick leaves any of it."""
     await here.start()
@@ -623,6 +634,7 @@ async def test_a_follower_under_load_puts_off_little_and_not_for_long(here):
     assert not puts_off(1, 0, held=()), "nothing is under way"
 
 
+@pytest.mark.slow
 async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, monkeypatch):
     monkeypatch.setattr(accept_batching, "BUSY_S", SOON_S)
     await here.start()
@@ -637,6 +649,7 @@ async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, m
     await here.until(lambda: all(held_by(each) == held_by(leader) for each in voters))
 
 
+@pytest.mark.slow
 async def test_a_follower_answers_with_all_that_it_knows_to_be_fixed(here):
     await here.start()
     leader = await here.leader()
@@ -703,6 +716,7 @@ async def test_votes_wait_for_the_disk_and_nothing_else_does(here, monkeypatch):
             gate.set()
 
 
+@pytest.mark.slow
 async def test_everything_is_there_after_all_stopped_and_started(here):
     await here.start()
     leader = await here.leader()
@@ -722,6 +736,7 @@ async def test_everything_is_there_after_all_stopped_and_started(here):
     assert leader.replica.machine.state.config == before.config
 
 
+@pytest.mark.slow
 async def test_snapshots_are_cut_alike_and_a_voter_returns_through_one(tmp_path, caplog):
     caplog.set_level(logging.INFO, "trex.voter")
     limits = {
@@ -776,6 +791,7 @@ async def test_a_snapshot_now_is_durable_when_answered(here):
         assert int(slot) == leader.status().snapshot_slot
 
 
+@pytest.mark.slow
 async def test_a_snapshot_now_holds_what_a_follower_put_off(here, monkeypatch):
     """Asked for in the turn that fixes slot 1, it would be of slot 0: a file that never is."""
     await here.start()
@@ -843,6 +859,7 @@ def end_certificate(voter):
     voter._credentials.holder = msgspec.structs.replace(holder, not_after_s=int(time.time()) - 1)
 
 
+@pytest.mark.slow
 async def test_a_leader_whose_certificate_ended_says_so_and_hands_over(here, caplog):
     await here.start()
     leader = await here.leader()
@@ -860,6 +877,7 @@ async def test_a_leader_whose_certificate_ended_says_so_and_hands_over(here, cap
         await client.put("a", "1")
 
 
+@pytest.mark.slow
 async def test_when_no_voter_can_serve_leadership_goes_round_once_and_stays(here):
     await here.start()
     first = await here.leader()
@@ -877,6 +895,7 @@ async def test_when_no_voter_can_serve_leadership_goes_round_once_and_stays(here
     assert here.leading() is last and last.state.leader == ballot
 
 
+@pytest.mark.slow
 async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkeypatch):
     await here.start()
     leader = await here.leader()
@@ -897,6 +916,7 @@ async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkey
     assert here.leading() is leader
 
 
+@pytest.mark.slow
 async def test_a_leader_that_heard_nobody_for_a_moment_still_resigns(here, monkeypatch):
     await here.start()
     leader = await here.leader()
@@ -907,6 +927,7 @@ async def test_a_leader_that_heard_nobody_for_a_moment_still_resigns(here, monke
     await here.until(lambda: (led := here.leading()) is not None and led is not leader)
 
 
+@pytest.mark.slow
 async def test_a_handover_to_a_dead_voter_is_refused_and_the_old_leader_goes_on(here):
     await here.start()
     old = await here.leader()
@@ -973,6 +994,7 @@ async def test_any_machine_is_replicated_and_its_exceptions_are_results(tmp_path
             assert voter.replica.machine.total == 10
 
 
+@pytest.mark.slow
 async def test_a_lease_lives_while_it_is_renewed_and_ends_when_it_is_not(here):
     await here.start()
     leader = await here.leader()
@@ -996,6 +1018,7 @@ async def test_a_lease_lives_while_it_is_renewed_and_ends_when_it_is_not(here):
         await leader.until(lambda: kept not in machine.state.leases, SOON_S)
 
 
+@pytest.mark.slow
 async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(here, monkeypatch):
     """Small requests for pages of a megabyte, one behind the other, from one who does not read."""
     held, flush = [], ClientConnection.flush
@@ -1089,6 +1112,7 @@ async def test_a_renewal_tells_what_is_alive_when_it_is_answered(here, monkeypat
         assert msgspec.msgpack.decode(reply.body) == ([] if ends else [lease])
 
 
+@pytest.mark.slow
 async def test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease(here, monkeypatch):
     """Nobody but the first leader has what it proposed last, the expiry of a lease. The second
     renews the lease; the third recovers the expiry, and must not follow it."""
@@ -1206,6 +1230,7 @@ async def test_a_leader_whose_session_was_not_fixed_after_all_opens_another(here
         assert ours == [leader._leadership.lease_session]
 
 
+@pytest.mark.slow
 async def test_the_largest_command_commits_and_a_larger_one_is_refused_in_words(here):
     await here.start()
     leader = await here.leader()
@@ -1323,6 +1348,7 @@ def report(name, instance=1, *, leaving=False):
     )
 
 
+@pytest.mark.slow
 async def test_tips_tell_how_each_voter_is(here):
     with Overheard(here.cluster) as stream:
         await here.start()
@@ -1446,6 +1472,7 @@ async def test_a_changed_role_is_told_at_once_and_seldom(here, monkeypatch):
         )
 
 
+@pytest.mark.slow
 async def test_each_voter_tells_of_the_listeners_it_hears(here):
     with Overheard(here.cluster) as stream:
         await here.start()
@@ -1466,6 +1493,7 @@ async def test_each_voter_tells_of_the_listeners_it_hears(here):
         await stream.until(lambda tips: all(t.digest.listeners.known == 1 for t in tips.values()))
 
 
+@pytest.mark.slow
 async def test_a_flood_of_reports_is_heard_in_part_and_stops_no_write(here):
     await here.start()
     leader = await here.leader()
@@ -1489,6 +1517,7 @@ def test_percentiles_weigh_each_sample():
     assert percentiles_us([(1, 1), (9, 3)]) == (9, 9)
 
 
+@pytest.mark.slow
 async def test_full_disks_refuse_proposals_and_room_lets_them_pass(here, monkeypatch):
     """A leader whose disk is full hands over to one that has room, so it may move meanwhile."""
     free = {"bytes": 0}
@@ -1532,6 +1561,7 @@ async def test_full_disks_refuse_proposals_and_room_lets_them_pass(here, monkeyp
         assert (await put_somewhere(None)).status == 0
 
 
+@pytest.mark.slow
 async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, monkeypatch):
     await here.start()
     leader = await here.leader()
@@ -1553,6 +1583,7 @@ async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, mo
         await here.stop(leader.config.voter)
 
 
+@pytest.mark.slow
 async def test_a_rolled_back_disk_stops_with_the_reason(here):
     """The journal is put back to what it was two boots ago: peers know a higher boot number."""
     await here.start()
@@ -1576,6 +1607,7 @@ async def test_a_rolled_back_disk_stops_with_the_reason(here):
             await here.start(other)
 
 
+@pytest.mark.slow
 async def test_a_voter_formatted_again_goes_on_and_asks_for_what_it_lacks(here):
     await here.start()
     leader = await here.leader()
@@ -1606,6 +1638,7 @@ async def test_a_missing_journal_and_one_in_use_are_refused(here):
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["peer_port", "client_port", "archive_port"])
 async def test_a_port_in_use_is_named_with_its_key(here, key):
     port = getattr(here.cluster.voter(1), key)

@@ -50,6 +50,7 @@ def journals(tmp_path_factory: pytest.TempPathFactory) -> tuple[list[Image], lis
     return images(scratch), foreigners(scratch)
 
 
+@pytest.mark.slow
 def test_every_byte_of_a_journal_hurt_is_the_durable_prefix_or_refused(
     journals: tuple[list[Image], list[Image]], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -159,6 +160,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         yield local
 
 
+@pytest.mark.slow
 def test_verify_and_inspect_say_what_recovery_does(cluster: LocalCluster) -> None:
     """The commands that people use before they decide: code 3 and one line with file and offset
     where the voter would be refused, and otherwise each cut is told."""
