@@ -107,6 +107,7 @@ async def test_it_does_so_without_uvloop(fake, tmp_path):
     assert fake.connections == 1
 
 
+@pytest.mark.slow
 async def test_a_forked_process_has_a_connection_and_a_session_of_its_own(fake, tmp_path):
     child = """
     work = [threading.Thread(target=client.put, args=(str(n), "")) for n in range(4)]
@@ -164,6 +165,7 @@ async def main():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", ["asyncio.run(main())", "import uvloop; uvloop.run(main())"])
 async def test_an_asynchronous_client_is_left_to_the_process_that_opened_it(fake, tmp_path, run):
     output = await ran(tmp_path, fake, ASYNC_FORK.format(run=run))
@@ -172,6 +174,7 @@ async def test_an_asynchronous_client_is_left_to_the_process_that_opened_it(fake
     assert fake.connections == 1
 
 
+@pytest.mark.slow
 async def test_it_works_in_a_program_whose_event_loop_runs(fake, tmp_path):
     """As in a notebook."""
     code = """
@@ -210,6 +213,7 @@ async def test_a_program_without_real_threads_learns_at_once_what_to_do(
 # --- the end --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_program_ends_that_never_closed_its_client(fake, tmp_path):
     code = """
 import threading, time
@@ -228,6 +232,7 @@ threading.Thread(target=work).start()
     assert fake.log[-1].kind == Kind.CLOSE, "it was closed in order"
 
 
+@pytest.mark.slow
 async def test_a_thread_that_reads_the_states_keeps_no_program_alive(fake, tmp_path):
     code = """
 import threading
@@ -286,6 +291,7 @@ def test_what_a_thread_has_not_left_is_left_when_the_loop_ends():
     assert left == ["lease", "over"]
 
 
+@pytest.mark.slow
 async def test_a_call_after_the_end_fails_at_once(fake, tmp_path):
     code = """
 import atexit

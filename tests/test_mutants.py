@@ -77,6 +77,7 @@ def test_only_a_claim_kills(capsys):
     assert lines[-1] == "3 mutants, 1 killed, 2 survived"
 
 
+@pytest.mark.slow
 def test_a_test_that_fails_or_is_missing_without_a_mutant_proves_nothing(capsys):
     missing = replace(KILLED, test="tests/core/test_quorum.py::test_that_nobody_wrote")
     assert play([missing], 1) == 1

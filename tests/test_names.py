@@ -60,6 +60,7 @@ def test_each_name_of_a_package_is_there_and_is_known_to_type_checkers(package):
         _ = module.nonsense
 
 
+@pytest.mark.slow
 def test_a_program_loads_what_it_uses_and_no_more():
     code = (
         "import sys\n"
@@ -91,6 +92,7 @@ print([file for file, found in copies.items() if len(found) > 1])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["installed", "in the checkout"])
 def test_the_older_names_are_the_same_modules(tmp_path, where):
     folder = tmp_path if where == "installed" else ROOT
@@ -109,6 +111,7 @@ def test_each_name_that_released_documents_use_is_there(name):
     assert getattr(import_module(module), thing)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["with __init__.py", "without __init__.py"])
 def test_a_program_may_have_modules_of_these_names(tmp_path, package):
     (tmp_path / "dashboard").mkdir()

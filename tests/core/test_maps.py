@@ -31,6 +31,7 @@ def map_in_python():
 both = pytest.mark.parametrize("make", [maps.Map, map_in_python()], ids=["installed", "python"])
 
 
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize(
     "keys",

@@ -204,6 +204,7 @@ def test_each_planted_bug_is_caught(bug, model):
     assert caught > SEEDS // 4
 
 
+@pytest.mark.slow
 def test_thousands_of_operations_of_a_key_take_few_steps():
     history = with_slots_met(simulate(7, ops_max=3000, clients=6, lost=0.01))
     assert len(history) > 2500

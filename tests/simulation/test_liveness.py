@@ -69,6 +69,7 @@ def test_listeners_catch_up_from_each_other_when_no_archive_answers():
     assert helped > 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 3, 5, 7])
 def test_calm_cluster_elects_once(voters):
     """Without faults there is one election and nobody ever steps down."""

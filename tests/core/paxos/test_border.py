@@ -211,6 +211,7 @@ def test_other_events_where_voters_change():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promised_at", [BEFORE, OLDER])
 def test_a_plan_longer_than_the_window(promised_at):
     """What is recovered above it is left alone, and nothing is proposed over it."""

@@ -946,6 +946,7 @@ def test_beat():
 # --- handover -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_hand_over():
     product = Product()
     for before in worlds(promises=(OWN, Ballot(1, 5, 1), THEIRS)):
@@ -962,6 +963,7 @@ def test_hand_over():
     )
 
 
+@pytest.mark.slow
 def test_start_hand_over():
     product = Product()
     acks = [
@@ -983,6 +985,7 @@ def test_start_hand_over():
     product.report("StartHandOver, DiskRoom", 3_000, "HandOver", "Heartbeat", "nothing")
 
 
+@pytest.mark.slow
 def test_ended():
     product = Product()
     for before, voter, heard, deadline in itertools.product(

@@ -457,6 +457,7 @@ def test_strangers_push_out_nothing_and_cost_no_memory():
     assert len(opener._ciphers) == 1
 
 
+@pytest.mark.slow
 def test_more_holders_of_the_key_than_are_remembered_are_all_heard():
     _, opener = stream_pair()
     for number in range(SUB_KEYS_MAX + 50):

@@ -79,6 +79,7 @@ def test_the_one_elected_is_shown_and_a_signal_is_passed_on(client, beside, said
     assert len(client.elections()) == 0
 
 
+@pytest.mark.slow
 def test_a_command_hears_that_its_lock_was_lost(client, beside, said):
     def lose():
         said.read_text()
@@ -90,6 +91,7 @@ def test_a_command_hears_that_its_lock_was_lost(client, beside, said):
     assert ran.code == LOST and "'l' was lost. The command gets SIGTERM" in ran.err
 
 
+@pytest.mark.slow
 def test_what_the_command_started_hears_it_too(client, beside, said, monkeypatch):
     monkeypatch.setattr(locks, "_has_terminal", lambda: False)
     child = f'trap "echo ended > {said}; exit" TERM; echo > {said}; while :; do sleep 0.05; done'
@@ -110,6 +112,7 @@ def test_a_lease_that_is_too_short_is_refused_in_words():
     assert ran.code == common.USAGE and "a lease of 300 ms is too short" in ran.err
 
 
+@pytest.mark.slow
 def test_a_signal_ends_the_wait_and_the_claim(client, beside):
     def stop():
         while len(client.locks()) < 2:

@@ -43,6 +43,7 @@ def loaded(*words: str) -> set[str]:
     return set(ran.stderr.split())
 
 
+@pytest.mark.slow
 def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert Ran("config", "put", "a", "b").code == 0
     modules = loaded("config", "get", "a")

@@ -131,6 +131,7 @@ def test_add_replace_and_remove(fake):
     assert [row["voter"] for row in rows] == [1, 2]
 
 
+@pytest.mark.slow
 def test_replacing_a_disk_twice_removes_nobody(fake):
     fake.seats[3] = fake.seat(3, incarnation=7)
     ran = Ran("voters", "replace", "3")
@@ -178,6 +179,7 @@ def test_an_answer_that_does_not_come_leaves_the_outcome_open(fake):
     assert ran.code == 5 and "You may give the same command again" in ran.err
 
 
+@pytest.mark.slow
 def test_for_whom_it_waits_is_said_before_the_deadline(fake, monkeypatch):
     monkeypatch.setattr(change_voters, "SAY_S", 0)
     monkeypatch.setattr(voters, "LEADER_S", 0)

@@ -610,6 +610,7 @@ def test_a_bad_cluster_file_is_told_in_words_and_as_json(tmp_path, text, words):
     assert "Traceback" not in ran.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", ["0", "-1", "nan", "soon"])
 def test_bad_usage_exits_2(seconds):
     ran, _ = run_doctor("--seconds", seconds)

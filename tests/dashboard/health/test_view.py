@@ -632,6 +632,7 @@ ANYTHING = st.one_of(
 )
 
 
+@pytest.mark.slow
 @SLOW
 @given(events=st.lists(ANYTHING, max_size=40), opened_first=st.booleans())
 def test_whatever_comes_nothing_raises_and_every_view_is_whole(events, opened_first):

@@ -234,6 +234,7 @@ async def test_in_bad_weather_it_still_does_each_row_once(few):
         assert members_only(fake) == expected(few)
 
 
+@pytest.mark.slow
 async def test_two_imports_at_once_are_one(few):
     async with FakeCluster() as fake:
         async with anyio.create_task_group() as group:
@@ -379,6 +380,7 @@ async def test_a_changed_file_goes_on_where_the_earlier_one_stopped(rows, change
         assert (await run_import(fake, path))[0].first_row == imported.rows + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [MemberList, ConfigList])
 async def test_rows_on_their_way_may_still_come_when_a_changed_file_begins(after, tmp_path):
     path = tmp_path / "x.csv"
@@ -401,6 +403,7 @@ async def test_rows_on_their_way_may_still_come_when_a_changed_file_begins(after
         assert not late and members_only(fake) == expected(path)
 
 
+@pytest.mark.slow
 async def test_an_import_of_other_machines_is_no_earlier_one(tmp_path):
     one, two = tmp_path / "one.csv", tmp_path / "two.csv"
     one.write_bytes(ROWS)
@@ -417,6 +420,7 @@ async def test_an_import_of_other_machines_is_no_earlier_one(tmp_path):
         assert len(members_only(fake)) == 12
 
 
+@pytest.mark.slow
 async def test_an_expired_session_is_told_not_guessed(few):
     async with FakeCluster() as fake:
         source = examine(few)
@@ -431,6 +435,7 @@ async def test_an_expired_session_is_told_not_guessed(few):
                 await run_import(fake, few)
 
 
+@pytest.mark.slow
 async def test_nothing_is_ever_skipped_in_an_import(few):
     """A driver fills the sequence of a command it gave up; an import must not: a row is a row."""
     async with FakeCluster() as fake:

@@ -81,6 +81,7 @@ async def test_while_the_feed_opens_it_says_so():
         assert advice.verdict(stage.app.view).words.split(",")[0] in stage.text()
 
 
+@pytest.mark.slow
 async def test_a_feed_that_cannot_be_opened_ends_it_with_the_error():
     error = OSError(19, "No such device")
     stage, test = staged(error=error)
@@ -156,6 +157,7 @@ async def test_the_verdict_is_the_first_line_with_its_sign():
             assert verdict.words in shown, "the verdict is never cut"
 
 
+@pytest.mark.slow
 async def test_a_long_verdict_takes_more_lines(monkeypatch):
     words = "no quorum: " + "voter 3 was not heard for 12 min, " * 4 + "look at it"
     told = advice.Verdict("bad", "no quorum", words, 0, 0)
@@ -187,6 +189,7 @@ async def test_keys_and_clicks_change_the_tab():
         assert stage.app.pane in stage.app.focused.ancestors
 
 
+@pytest.mark.slow
 async def test_only_the_visible_tab_is_drawn(monkeypatch):
     stage, test = staged()
     async with test as pilot:
@@ -204,6 +207,7 @@ async def test_only_the_visible_tab_is_drawn(monkeypatch):
         assert set(drawn) == {"Listeners"}
 
 
+@pytest.mark.slow
 async def test_what_is_old_says_how_old_and_what_is_stale_is_dim():
     stage, test = staged()
     async with test as pilot:
@@ -223,6 +227,7 @@ async def test_what_is_old_says_how_old_and_what_is_stale_is_dim():
             assert (stage.app.pane.opacity < 1) is stale
 
 
+@pytest.mark.slow
 async def test_nothing_heard_yet():
     feed = FakeFeed([[Opened(1_000, "orion", (1, 2, 3), 1_000, "live"), Clock(1_250)]])
     stage, test = staged(feed=feed)
@@ -235,6 +240,7 @@ async def test_nothing_heard_yet():
         assert "healthy" not in stage.app.query_one(Top).text()
 
 
+@pytest.mark.slow
 async def test_trouble_of_the_feed_is_shown_as_it_is_and_goes():
     stage, test = staged()
     async with test as pilot:
@@ -249,6 +255,7 @@ async def test_trouble_of_the_feed_is_shown_as_it_is_and_goes():
         assert "here: cannot join" not in stage.text()
 
 
+@pytest.mark.slow
 async def test_a_name_from_outside_steers_nothing():
     view = msgspec.structs.replace(samples.healthy(), cluster="[red]o\x1b[31m\nrion")
     stage, test = staged(view=view)
@@ -331,6 +338,7 @@ async def test_a_replay_says_where_it_is_and_is_paused_and_sped_up():
         assert "REPLAY 00:12/00:31 ×64" in stage.text()
 
 
+@pytest.mark.slow
 async def test_live_has_no_pause():
     stage, test = staged()
     async with test as pilot:
@@ -489,6 +497,7 @@ async def test_a_screenshot_is_saved(tmp_path, monkeypatch):
 # --- what is done to the cluster ------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["h", "s"])
 async def test_without_admin_nothing_can_be_done(key):
     stage, test = staged()
@@ -500,6 +509,7 @@ async def test_without_admin_nothing_can_be_done(key):
         assert "Hand over" not in stage.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["h", "s"])
 async def test_nothing_can_be_done_to_a_recording(key):
     stage, test = staged(feed=FakeFeed(whole_ms=1_000), admin=True)

@@ -137,6 +137,7 @@ async def tables(feed: Feed) -> dict[str, list[str]]:
 # --- live -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_it_opens_at_once_though_nobody_is_heard(tmp_path):
     cluster = make_cluster()
     async with open_feed(cluster, folder(cluster), name="dash", directory=tmp_path) as feed:
@@ -152,6 +153,7 @@ async def test_it_opens_at_once_though_nobody_is_heard(tmp_path):
         assert feed.speed == 1.0
 
 
+@pytest.mark.slow
 async def test_tips_slots_and_reports_become_events_in_order(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         say(backbone, REPORT)
@@ -179,6 +181,7 @@ async def test_tips_slots_and_reports_become_events_in_order(backbone, tmp_path)
     assert [event.tip for event in of(events, Followed)][:1] == [0] or of(events, Followed)
 
 
+@pytest.mark.slow
 async def test_kind_and_key_of_a_slot_are_those_of_commits(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         last = stream(backbone, *workload(random.Random(3), 60))
@@ -206,6 +209,7 @@ async def test_of_many_slots_only_the_newest_are_told_in_detail(backbone, tmp_pa
     ]
 
 
+@pytest.mark.slow
 async def test_members_come_change_and_go_in_words(backbone, tmp_path):
     stream(backbone, engine(MemberJoin("old")))
     async with following(backbone, tmp_path) as feed:
@@ -228,6 +232,7 @@ async def test_members_come_change_and_go_in_words(backbone, tmp_path):
         assert (many.member, many.slot, many.words) == ("", last, "127 members changed")
 
 
+@pytest.mark.slow
 async def test_who_led_before_is_told_once(backbone, tmp_path):
     earlier = Ballot(0, 1, 2)
     stream(backbone, Value(Kind.ENGINE, earlier, 1_600_000_000_000, command=put("a", "1").command))
@@ -242,6 +247,7 @@ async def test_who_led_before_is_told_once(backbone, tmp_path):
     assert (led[1].from_ms, led[1].to_ms) == (1_600_000_000_000,) * 2
 
 
+@pytest.mark.slow
 async def test_a_jump_is_told(backbone, tmp_path):
     last = stream(backbone, *(put(f"k{n}", "v") for n in range(20)))
     cut_snapshot(backbone)
@@ -251,6 +257,7 @@ async def test_a_jump_is_told(backbone, tmp_path):
         assert len(feed.listener.state.config) == 20
 
 
+@pytest.mark.slow
 async def test_a_listener_that_fails_leaves_what_it_knew(backbone, tmp_path):
     async with following(backbone, tmp_path) as feed:
         good = stream(backbone, put("a", "1"))
@@ -282,6 +289,7 @@ async def test_an_error_of_the_block_leaves_as_it_is(backbone, tmp_path):
             raise KeyError("mine")
 
 
+@pytest.mark.slow
 def test_what_nobody_takes_is_bounded_and_no_slot_is_lost():
     now = 0
     inbox = feeds.EventInbox(lambda: now)
@@ -506,6 +514,7 @@ async def small_recording(path: Path) -> bytes:
     return path.read_bytes()  # noqa: ASYNC240
 
 
+@pytest.mark.slow
 async def test_a_file_cut_off_anywhere_plays_up_to_there(tmp_path):
     whole = await small_recording(tmp_path / "whole")
     path, counts, words = tmp_path / "cut", [], set()
@@ -538,6 +547,7 @@ async def test_any_changed_byte_is_found_and_named(tmp_path):
     assert len(named) == 6 and min(named) == 8  # the header, four frames and the end
 
 
+@pytest.mark.slow
 async def test_a_packed_file_is_read_all_the_same(tmp_path):
     whole = await small_recording(tmp_path / "whole")
     frames = list(Recording(tmp_path / "whole").frames())
@@ -575,6 +585,7 @@ def test_what_is_no_recording_is_refused_in_words(tmp_path):
         Recording(tmp_path / "nothing")
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_there_is_not_overwritten(backbone, tmp_path):
     (tmp_path / "r").write_text("precious")
     for path, words in (
@@ -643,6 +654,7 @@ def test_a_kept_store_can_be_opened_again_under_the_default_name(monkeypatch):
 # --- recorded real runs -----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["failover", "quorum", "lagging"])
 async def test_recorded_real_runs_play_whole(name, tmp_path):
     path = RUNS / f"{name}.trexrec.gz"

@@ -265,6 +265,7 @@ async def test_mixed_versions_and_a_name_used_twice_are_told():
         assert "another process uses this name too" in text
 
 
+@pytest.mark.slow
 async def test_what_voters_know_beyond_what_was_heard_is_told():
     digest = VoterDigest(
         "leader", NO_BALLOT, 0, 0, 0, 0, 0, 0, "", listeners=ListenerDigest(500, 3, 2, 70)
@@ -277,6 +278,7 @@ async def test_what_voters_know_beyond_what_was_heard_is_told():
         assert "voters know 500, 3 behind, 2 silent" in stage.lines()[0]
 
 
+@pytest.mark.slow
 async def test_names_from_outside_are_shown_as_they_are():
     name = "[red]x[/] \x1b[2J\n"
     async with on_stage(ListenersPane(), seen([report(name, 1)])) as (stage, _):

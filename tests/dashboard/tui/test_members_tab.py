@@ -381,6 +381,7 @@ async def test_a_setting_changes_the_ring_too():
 # --- what it costs
 
 
+@pytest.mark.slow
 async def test_nothing_is_worked_out_while_neither_members_nor_ring_settings_change():
     async with on_stage(MembersPane(), state=joined(5)) as (stage, _):
         placement = stage.pane.placement

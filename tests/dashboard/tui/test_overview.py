@@ -201,6 +201,7 @@ async def test_the_keys_of_the_timeline():
         assert part._cursor is None, "nothing comes after now"
 
 
+@pytest.mark.slow
 async def test_what_is_looked_at_does_not_run_away():
     async with on_stage(Overview(), samples.election(), focus="Timeline") as (stage, pilot):
         part = stage.query_one(Timeline)
@@ -215,6 +216,7 @@ async def test_what_is_looked_at_does_not_run_away():
         assert part.text().splitlines()[:5] != lines
 
 
+@pytest.mark.slow
 async def test_a_click_chooses_lane_and_moment():
     async with on_stage(Overview(), samples.election(), focus="") as (stage, pilot):
         part = stage.query_one(Timeline)
@@ -365,6 +367,7 @@ def test_the_newest_event_is_at_the_bottom():
     assert "nothing happened yet" in words(log_picture([], -1, 80, 3, chosen=False)[0])
 
 
+@pytest.mark.slow
 async def test_the_keys_of_the_log():
     log = tuple(line(at, f"event {at}", subject=f"voter {at % 5 + 1}") for at in range(50))
     view = msgspec.structs.replace(samples.healthy(), log=log)
@@ -444,6 +447,7 @@ def test_a_full_disk_is_said():
     assert cells(seen(voter(1, has_room=False)), 1)["free"][0].startswith("FULL")
 
 
+@pytest.mark.slow
 async def test_at_80_columns_the_least_telling_go_and_none_is_cut():
     async with on_stage(Overview(), samples.two_down()) as (stage, pilot):
         heading, *rows = stage.lines()[:6]
@@ -489,6 +493,7 @@ async def test_the_keys_of_the_voters_go_on_to_the_next_part():
 # --- all of it ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 3, 5, 7])
 @pytest.mark.parametrize("size", [(80, 24), (100, 30), (160, 50), (300, 80)])
 async def test_every_part_is_on_the_screen_at_every_size(voters, size):

@@ -438,6 +438,7 @@ async def test_an_error_says_what_is_wrong_and_what_to_do(tmp_path):
         assert at.words == ""
 
 
+@pytest.mark.slow
 async def test_the_place_of_a_mistake_is_marked(tmp_path):
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask("SELECT key, valeu FROM config")
@@ -473,6 +474,7 @@ async def test_each_error_has_advice():
             assert advice_on(error) in " ".join(at.words.split())
 
 
+@pytest.mark.slow
 async def test_nothing_stored_yet_and_no_store_at_all_are_said():
     async def answer(_: str):
         return QueryResult((), (), (), 0, 0)
@@ -710,6 +712,7 @@ async def test_only_a_query_that_used_the_slot_is_asked_again(tmp_path):
         assert at.rows._result is shown
 
 
+@pytest.mark.slow
 async def test_history_that_begins_late_bounds_the_slider():
     async def answer(text: str):
         rows = ((100,),) if "history_from_slot" in text else ()

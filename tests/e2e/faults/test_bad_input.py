@@ -84,6 +84,7 @@ def test_a_journal_of_another_cluster(idle):
     assert "cluster" in words
 
 
+@pytest.mark.slow
 def test_format_never_overwrites(idle):
     before = segment(idle, 1).read_bytes()
     code, words = told([sys.executable, "-m", "trex_paxos.voters", "format", "--id", 1], idle)
@@ -107,6 +108,7 @@ def test_a_port_in_use(idle, port):
         assert str(number) in words
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", ["voter", "listener", "client"])
 def test_an_unknown_configuration_key(idle, program, tmp_path):
     text = idle.config_path.read_text()
@@ -132,6 +134,7 @@ def test_an_unknown_configuration_key(idle, program, tmp_path):
     assert "cluster.toml" in words
 
 
+@pytest.mark.slow
 def test_a_voter_that_is_not_in_the_file(idle):
     code, words = run_voter(idle, 9)
     assert code == REFUSED
@@ -145,6 +148,7 @@ def test_a_cluster_that_is_down(idle):
     assert "voter" in words
 
 
+@pytest.mark.slow
 def test_a_verb_that_does_not_exist(idle):
     code, words = told([TREX, "confg", "put"], idle)
     assert code == USAGE

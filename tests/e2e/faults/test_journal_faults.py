@@ -187,6 +187,7 @@ def thin_disk(tmp_path):
         disk.remove()
 
 
+@pytest.mark.slow
 def test_what_a_failed_sync_left_in_memory_is_on_the_disk_before_a_vote_rests_on_it(thin_disk):
     directory = thin_disk.files / "journal"
     format_journal(directory, CLUSTER, VOTER)

@@ -110,6 +110,7 @@ async def test_each_role_may_do_what_it_is_for_and_is_told_what_it_lacks(three):
         await driver.submit(encode_command(ConfigPut("app/billing/x", "y")))
 
 
+@pytest.mark.slow
 def test_the_command_says_what_is_missing_and_exits_1(three):
     three.authority.issue(Grant("looker", "reader"), three.credentials("looker"), 1)
     done = trex(three, "config", "put", "a", "b", "--deadline", "20", name="looker")
@@ -120,6 +121,7 @@ def test_the_command_says_what_is_missing_and_exits_1(three):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "says"),
     [
@@ -148,6 +150,7 @@ def test_credentials_that_cannot_be_used_are_one_clear_line(three, harm, says):
     shutil.rmtree(place)
 
 
+@pytest.mark.slow
 def test_an_expired_certificate_is_a_clear_error(three, monkeypatch):
     import datetime as dt
 

@@ -144,6 +144,7 @@ def test_a_token_file_that_protects_nothing_is_refused(tmp_path, tokens, mode, s
         Tokens(tmp_path / "none")
 
 
+@pytest.mark.slow
 async def test_elsewhere_a_certificate_of_the_cluster_is_needed(
     backbone, listener, serving, monkeypatch
 ):
@@ -256,6 +257,7 @@ async def test_clients_that_go_or_talk_nonsense_are_no_errors(serving, caplog):
     assert [each for each in caplog.records if each.levelno >= logging.ERROR] == []
 
 
+@pytest.mark.slow
 async def test_who_is_too_slow_is_hung_up_on(backbone, listener, serving, monkeypatch):
     await fixed(backbone, listener, put("large", "x" * 900_000))
     monkeypatch.setattr(connection, "IDLE_S", 0.1)

@@ -74,6 +74,7 @@ def warnings(caplog):
     return [each for each in caplog.records if each.message == "listener.copy.ignored"]
 
 
+@pytest.mark.slow
 async def test_nothing_of_a_copy_reaches_a_listener_and_it_is_named_in_the_log(
     cluster, copy, caplog
 ):

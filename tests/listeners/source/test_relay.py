@@ -222,6 +222,7 @@ async def test_a_few_forgeries_cost_nothing_genuine(backbone, monkeypatch):
     assert trust.may_verify()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forged", [24, 240, 800])
 async def test_a_burst_before_each_heartbeat_leaves_it_its_chance(backbone, monkeypatch, forged):
     """When a heartbeat comes is no secret. To forge just before each, rather than evenly, hides not

@@ -54,6 +54,7 @@ def write(backbone: Carrier, text: str = "") -> int:
 # --- guarantees -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "test",
     [
@@ -85,6 +86,7 @@ async def test_it_says_who_carries_the_stream_and_voters_hear_its_reports_to_the
     await until(backbone, lambda: not backbone.followers)
 
 
+@pytest.mark.slow
 async def test_with_voters_that_carry_nothing_it_lives_by_catch_up(backbone, monkeypatch):
     """As those of an older version, which hang up at a message that they do not know."""
 
@@ -101,6 +103,7 @@ async def test_with_voters_that_carry_nothing_it_lives_by_catch_up(backbone, mon
         assert listener.counters["carried"] == 0
 
 
+@pytest.mark.slow
 async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "SLOW_S", 0.05)
     ask, asked = UnicastSubscriber._ask, []
@@ -118,6 +121,7 @@ async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypa
         await listener.wait_applied(write(backbone), DEADLINE_S)
 
 
+@pytest.mark.slow
 async def test_who_brings_nothing_that_voters_say_is_left_for_another(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "UNFED_S", 0.3)
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "PAUSE_S", 0.05)

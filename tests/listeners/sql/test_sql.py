@@ -75,6 +75,7 @@ def contents(store: Store) -> list:
 # --- one query ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_select_says_which_slot_it_is_at(store):
     result = run(store, "SELECT id, attributes FROM members ORDER BY id LIMIT 1;")
     assert result == QueryResult(
@@ -224,6 +225,7 @@ def test_settings_stay(store, sql):
         connection.execute("SET enable_external_access = true")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql", ["", " ", ";", "-- nothing", "SELECT 1; SELECT 2", "EXPLAIN SELECT 1"]
 )
@@ -265,6 +267,7 @@ def test_a_huge_result_is_cut_off_while_it_is_made(store):
     assert len(run(store, "FROM range(1000)", rows_max=1000).rows) == 1000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -329,6 +332,7 @@ def contained(tmp_path, margin_mb: int, bombs: tuple[str, ...]) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_one_vast_value_fails_alone_in_a_contained_process(tmp_path):
     bombs = ("SELECT repeat('x', 4_000_000_000)", "SELECT len(range(1_000_000_000))")
     *told, rows, _ = contained(tmp_path, 512, bombs)
@@ -351,6 +355,7 @@ def test_queries_that_wanted_much_leave_address_space_to_others(tmp_path):
     assert int(kept.split()[1]) < 512
 
 
+@pytest.mark.slow
 def test_a_query_sees_one_stored_slot_whole_while_the_store_goes_on(store):
     feed = Feed()
     feed.start()
@@ -424,6 +429,7 @@ async def drained(queries: Queries) -> None:
     assert queries.running == 0
 
 
+@pytest.mark.slow
 async def test_a_query_in_one_long_call_is_given_up_at_its_deadline(store):
     queries = Queries(store.connect)
     with anyio.fail_after(NAP_S):
@@ -454,6 +460,7 @@ async def test_places_are_limited_and_given_back(store):
     assert (await queries.run("SELECT 1")).rows == ((1,),)
 
 
+@pytest.mark.slow
 async def test_a_store_that_lacks_memory_interrupts_queries_and_goes_on(store, monkeypatch):
     queries = Queries(store.connect)
     store.relieve = queries.relieve
@@ -518,6 +525,7 @@ async def test_the_store_goes_on_beside_queries_that_take_all_memory(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 async def test_no_query_begins_where_one_more_could_take_what_the_loop_needs(store, monkeypatch):
     queries = Queries(store.connect, queries_max=2)
     bound = (
@@ -550,6 +558,7 @@ async def test_no_query_begins_where_one_more_could_take_what_the_loop_needs(sto
     await queries.close()
 
 
+@pytest.mark.slow
 async def test_a_query_that_cannot_even_say_why_is_told_of_memory(store, monkeypatch):
     def run(running):
         trex_paxos.listeners.sql.queries.tell(
@@ -577,6 +586,7 @@ async def test_a_lack_of_memory_is_an_answer_and_the_next_one_may_have_it(tmp_pa
         assert (await query_socket_async(service.path, "little")).rows == ((1,),)
 
 
+@pytest.mark.slow
 async def test_closing_interrupts_and_refuses(store):
     queries = Queries(store.connect)
 
@@ -594,6 +604,7 @@ async def test_closing_interrupts_and_refuses(store):
         await queries.run("SELECT 1")
 
 
+@pytest.mark.slow
 async def test_the_lag_is_told_from_the_newest_tip(store):
     assert (await Queries(store.connect).run("SELECT 1")).lag == 2
     assert (await Queries(store.connect, tip=lambda: 16).run("SELECT 1")).lag == 10
@@ -659,6 +670,7 @@ async def service(store, tmp_path):
     await queries.close()
 
 
+@pytest.mark.slow
 async def test_a_client_gets_columns_rows_slot_and_lag(service):
     sql = (
         "SELECT id, updated_slot, attributes, [1, NULL], {'a': 1.5}, DATE '2024-02-29',"
@@ -706,6 +718,7 @@ async def test_a_large_result_arrives_whole(service):
     assert result.rows[-1] == (149_999, "x" * 90)
 
 
+@pytest.mark.slow
 async def test_the_socket_is_its_owners_only(service):
     assert service.path.stat().st_mode & 0o777 == 0o600
     assert service.path.parent.stat().st_mode & 0o777 == 0o700
@@ -826,6 +839,7 @@ async def test_garbage_is_counted_and_harmless(service):
     assert (await query_socket_async(service.path, "SELECT 1")).rows == ((1,),)
 
 
+@pytest.mark.slow
 async def test_half_open_clients_time_out_and_are_counted(service, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.sql.unix_socket, "REQUEST_S", 0.05)
     monkeypatch.setattr(trex_paxos.listeners.sql.unix_socket, "IDLE_S", 0.05)
@@ -839,6 +853,7 @@ async def test_half_open_clients_time_out_and_are_counted(service, monkeypatch):
             assert service.counters == Counter(counted)
 
 
+@pytest.mark.slow
 async def test_connections_are_limited(service):
     streams = [await anyio.connect_unix(service.path) for _ in range(CONNECTIONS_MAX)]
     try:

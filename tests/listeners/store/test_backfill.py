@@ -270,6 +270,7 @@ async def test_another_voters_log_may_reach_back_further(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 async def test_archives_that_cannot_help_are_asked_again(tmp_path, monkeypatch):
     monkeypatch.setattr(backfill, "PAUSE_S", 0.001)
     log = Log()
@@ -321,6 +322,7 @@ async def test_only_as_many_slots_as_wanted_are_kept(tmp_path, monkeypatch, snap
     store.close()
 
 
+@pytest.mark.slow
 def test_none_of_them_are_kept_if_none_are_wanted(tmp_path):
     log = Log()
     store = open_store(tmp_path)
@@ -338,6 +340,7 @@ def test_none_of_them_are_kept_if_none_are_wanted(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 def test_who_does_not_fill_begins_after_what_is_missing(tmp_path):
     """As versions of before did; those refuse the file meanwhile."""
     log = Log()
@@ -358,6 +361,7 @@ def test_who_does_not_fill_begins_after_what_is_missing(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 async def test_a_file_of_a_later_slot_is_of_no_use(tmp_path):
     """As after the store was put back from a copy: nothing may be left out between the two."""
     log = Log()
@@ -373,6 +377,7 @@ async def test_a_file_of_a_later_slot_is_of_no_use(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kept", "filled"), [(20, None), (5, 100)])
 def test_what_was_stored_meanwhile_is_added_if_it_is_still_at_hand(
     tmp_path, monkeypatch, kept, filled
@@ -393,6 +398,7 @@ def test_what_was_stored_meanwhile_is_added_if_it_is_still_at_hand(
     store.close()
 
 
+@pytest.mark.slow
 def test_history_never_looks_complete_to_another_thread_before_it_is(tmp_path, monkeypatch):
     log = Log()
     store = open_store(tmp_path, fills=True)
@@ -431,6 +437,7 @@ async def test_only_for_a_query_that_waits_it_fetches_while_it_stores(
     store.close()
 
 
+@pytest.mark.slow
 async def test_nothing_is_fetched_beyond_the_part_that_completes_history(tmp_path, monkeypatch):
     """An answer might come after the next jump, and be a snapshot that discards what is there."""
     monkeypatch.setattr(backfill, "FILL_SLOTS", 10)

@@ -297,6 +297,7 @@ def test_only_what_is_fixed_is_served(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_chunks_are_bounded_and_hold_at_least_one(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -373,6 +374,7 @@ def test_values_accepted_long_before_they_are_fixed(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_half_written_entry_is_not_there_yet(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -411,6 +413,7 @@ async def fetch(follower: Follower, offer: SnapshotOffer) -> bytes:
     return data
 
 
+@pytest.mark.slow
 def test_a_snapshot_where_the_log_does_not_reach_back(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path) as stage:
@@ -443,6 +446,7 @@ def test_a_snapshot_where_the_log_does_not_reach_back(tmp_path: Path) -> None:
     play(story())
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_read_once_however_many_ask_for_it_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -481,6 +485,7 @@ def test_a_snapshot_is_read_once_however_many_ask_for_it_first(
     play(story())
 
 
+@pytest.mark.slow
 def test_followers_converge_while_segments_come_and_go(tmp_path: Path) -> None:
     """Four followers, one of them cold at each round, while the voter fixes, cuts and deletes."""
 

@@ -57,6 +57,7 @@ async def test_the_leader_of_a_new_cluster_is_found_once_it_knows_who_votes(monk
             assert (await client.driver.find_leader()).eras == fake.eras is not None
 
 
+@pytest.mark.slow
 async def test_one_old_voter_that_lives_leads_to_all_of_today():
     async with FakeCluster(6) as fake:
         fake.vote(4, 5, 6, number=3)

@@ -219,6 +219,7 @@ async def test_the_dead_leader_is_left_for_the_next():
         assert driver.leader == 3
 
 
+@pytest.mark.slow
 async def test_a_silent_leader_is_left_for_the_next():
     async with FakeCluster() as fake, open_driver(fake.config, folder(fake.config)) as driver:
         await driver.submit(put("a"))
@@ -242,6 +243,7 @@ async def test_a_slow_leader_is_asked_and_kept():
         assert (await driver.resolve(caught.value)).slot == 3
 
 
+@pytest.mark.slow
 async def test_nobody_there_is_unavailable():
     async with FakeCluster() as fake:
         config = fake.config

@@ -102,6 +102,7 @@ async def test_who_gives_up_leaves_the_queue_at_once(here):
         assert isinstance(refused.value, TimeoutError) and refused.value.retry_safe
 
 
+@pytest.mark.slow
 async def test_who_stood_still_before_its_claim_left_asks_again(here, monkeypatch):
     async with client_of(here) as client, client_of(here) as other:
         execute, late = client.execute, []
@@ -197,6 +198,7 @@ async def test_a_holder_that_stood_still_writes_nothing_past_the_token_check(her
     assert written == ["first", "second"]
 
 
+@pytest.mark.slow
 async def test_readers_share_and_a_writer_waits_for_all_of_them(here):
     async with client_of(here) as client:
         async with client.read_lock("l"), client.read_lock("l"):
@@ -217,6 +219,7 @@ async def test_readers_share_and_a_writer_waits_for_all_of_them(here):
         assert claims(here) == () and len(await client.leases()) == 0
 
 
+@pytest.mark.slow
 async def test_a_writer_with_prefixes_releases_what_it_holds(here):
     papers = issue(here.cluster, Grant("bob", "writer", ("app/",)))
     async with client_of(here) as client, connect(here.cluster, papers) as bob:
@@ -230,6 +233,7 @@ async def test_a_writer_with_prefixes_releases_what_it_holds(here):
                 pytest.fail("it may not")
 
 
+@pytest.mark.slow
 async def test_an_election_has_one_leader_whom_all_can_see(here):
     won = anyio.Event()
     async with client_of(here) as client, client_of(here) as other:

@@ -221,6 +221,7 @@ async def test_each_step_says_what_has_to_come_first(here):
         await refused(plans.list(), "'ring-plans/n0' holds no plan")
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_a_plan_goes_with_the_lease_of_its_member(here):
     async with client_of(here) as client:
@@ -337,6 +338,7 @@ async def test_a_voter_of_an_older_version_is_named(here, monkeypatch):
             await client.wait_applied(1)
 
 
+@pytest.mark.slow
 @ANYIO
 async def test_a_silent_voter_does_not_put_off_the_deadline(here, monkeypatch):
     given = []

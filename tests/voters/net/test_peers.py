@@ -196,6 +196,7 @@ async def test_frames_that_come_together_ask_for_one_turn_after_the_last(peers):
     assert turns == [3, 1]
 
 
+@pytest.mark.slow
 async def test_one_message_to_several_is_encoded_once(peers, monkeypatch):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
@@ -209,6 +210,7 @@ async def test_one_message_to_several_is_encoded_once(peers, monkeypatch):
     assert len(encoded) == 1
 
 
+@pytest.mark.slow
 async def test_interleaved_senders_are_put_together_each_for_itself(peers):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
@@ -720,6 +722,7 @@ async def test_the_stream_goes_on_when_its_interface_got_another_address(peers, 
                     two.transport.publish(b"sent")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interface", ["eth99", "10.9.0.0/24"])
 async def test_a_machine_without_multicast_begins_without_and_joins_later(
     peers, monkeypatch, caplog, interface

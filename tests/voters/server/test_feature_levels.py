@@ -93,6 +93,7 @@ def levels(here):
     return [each.replica.level for each in here.running.values()]
 
 
+@pytest.mark.slow
 async def test_a_new_cluster_raises_itself_before_the_first_write(here):
     await here.start()
     async with client_of(here) as client:
@@ -190,6 +191,7 @@ async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
         assert await raising == LEVEL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("machines", "level"), [([Counter], 1), ([Leveled], 3)])
 async def test_a_machine_of_a_user_is_raised_only_if_it_has_levels(here, level):
     await here.start()
@@ -203,6 +205,7 @@ async def test_a_machine_of_a_user_is_raised_only_if_it_has_levels(here, level):
             assert await driver.raise_level() == level
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machines", [[Leveled]])
 async def test_no_client_can_stop_the_voters_by_a_level_that_nobody_knows(here):
     """It sends what the leader would send, to raise a machine of the user's."""

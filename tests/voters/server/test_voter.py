@@ -273,6 +273,7 @@ async def test_a_leader_is_elected_and_all_fix_and_apply_the_same(here):
     assert len({held_by(v) for v in voters}) == 1
 
 
+@pytest.mark.slow
 async def test_a_leadership_begins_in_the_turn_that_only_brought_a_vote(here, monkeypatch):
     """The vote that decides may be the voter's own, synced last: no write waits for a tick."""
     await here.start()
@@ -289,6 +290,7 @@ async def test_a_leadership_begins_in_the_turn_that_only_brought_a_vote(here, mo
     assert leader._leadership is not None
 
 
+@pytest.mark.slow
 async def test_each_retry_gets_the_first_result_and_gaps_are_told(here):
     await here.start()
     leader = await here.leader()
@@ -304,6 +306,7 @@ async def test_each_retry_gets_the_first_result_and_gaps_are_told(here):
         assert (await client.put(999_999, 1)).status == OutcomeStatus.SESSION_EXPIRED
 
 
+@pytest.mark.slow
 async def test_who_does_not_lead_says_who_does_and_where(here):
     await here.start()
     leader = (await here.leader()).config.voter
@@ -466,6 +469,7 @@ async def test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election(
                     assert isinstance(await write, Outcome) and isinstance(await read, Answer)
 
 
+@pytest.mark.slow
 async def test_who_waits_for_a_slot_is_answered_for_its_own_value_only(here):
     """Another leader may have fixed another command where one's own was proposed."""
     await here.start()
@@ -503,6 +507,7 @@ async def test_who_waits_for_a_slot_is_told_when_leadership_is_lost(tmp_path):
     assert [(reply.id, reply.reason) for reply in told] == [(7, RefusalReason.LEADERSHIP_LOST)]
 
 
+@pytest.mark.slow
 async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
     """Several batches are on their way: the sync of one lets its votes go, and no later ones."""
     await here.start()
@@ -520,6 +525,7 @@ async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
         assert sent == votes[:gone]
 
 
+@pytest.mark.slow
 async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(here, monkeypatch):
     """Nothing else is: a voter that catches up writes what it learned at its next tick."""
     await here.start()
@@ -614,6 +620,7 @@ async def test_a_follower_votes_before_it_applies_and_applies_soon_after(here, m
     assert held_by(follower) == held_by(leader)
 
 
+@pytest.mark.slow
 async def test_a_follower_under_load_puts_off_little_and_not_for_long(here):
     await here.start()
     leader = await here.leader()
@@ -665,6 +672,7 @@ async def test_a_follower_answers_with_all_that_it_knows_to_be_fixed(here):
         await writing
 
 
+@pytest.mark.slow
 async def test_votes_wait_for_the_disk_and_nothing_else_does(here, monkeypatch):
     """With its own disk standing still a leader commits through the others' disks; with theirs
     standing still it commits nothing, however long it waits for it."""
@@ -778,6 +786,7 @@ async def test_snapshots_are_cut_alike_and_a_voter_returns_through_one(tmp_path,
             assert here.running[other].replica.applied >= applied
 
 
+@pytest.mark.slow
 async def test_a_snapshot_now_is_durable_when_answered(here):
     await here.start()
     leader = await here.leader()
@@ -820,6 +829,7 @@ async def test_a_snapshot_now_holds_what_a_follower_put_off(here, monkeypatch):
     assert (here.path(me) / "snapshots" / f"{int(slot):016d}.snapshot").exists()
 
 
+@pytest.mark.slow
 async def test_a_handover_moves_the_leader_and_fails_no_write(here):
     await here.start()
     old = await here.leader()
@@ -843,6 +853,7 @@ async def test_a_handover_moves_the_leader_and_fails_no_write(here):
     assert (await here.leader()).config.voter == to
 
 
+@pytest.mark.slow
 async def test_a_stopping_leader_hands_over_first(here):
     await here.start()
     old = await here.leader()
@@ -964,6 +975,7 @@ class Fragile:
         self.total = int(data)
 
 
+@pytest.mark.slow
 async def test_any_machine_is_replicated_and_its_exceptions_are_results(tmp_path):
     with some_cluster(voters=1) as cluster:
         async with Here(cluster, tmp_path, Fragile) as here:
@@ -1050,6 +1062,7 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
     assert max(held) < most, "replies of one turn, in bytes"
 
 
+@pytest.mark.slow
 async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatch):
     monkeypatch.setattr(leadership, "READS_BYTES_MAX", 1000)
     await here.start()
@@ -1064,6 +1077,7 @@ async def test_reads_that_wait_for_a_round_are_bounded_in_bytes(here, monkeypatc
         assert not isinstance(reply, Refusal)
 
 
+@pytest.mark.slow
 async def test_a_turn_that_took_its_time_leaves_the_rest_to_the_next(here, monkeypatch):
     monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 0.0)
     await here.start()
@@ -1075,6 +1089,7 @@ async def test_a_turn_that_took_its_time_leaves_the_rest_to_the_next(here, monke
             assert len(await asyncio.wait_for(asyncio.gather(*asked), SOON_S)) == 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends", [True, False])
 async def test_a_renewal_tells_what_is_alive_when_it_is_answered(here, monkeypatch, ends):
     """A new leader applies what it recovered after the renewal came: the grant of a lease that is
@@ -1164,6 +1179,7 @@ async def test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease(here,
     assert lease in led_by(*rest).replica.machine.state.leases
 
 
+@pytest.mark.slow
 async def test_a_renewal_waits_until_the_expiries_of_earlier_leaders_are_void(here, monkeypatch):
     """The leader's session does not get fixed: renewals wait for it, other reads do not."""
     await here.start()
@@ -1194,6 +1210,7 @@ async def test_a_renewal_waits_until_the_expiries_of_earlier_leaders_are_void(he
         assert msgspec.msgpack.decode(reply.body) == [lease]
 
 
+@pytest.mark.slow
 async def test_a_leader_whose_session_was_not_fixed_after_all_opens_another(here, monkeypatch):
     """What it learns there is another leader's: what earlier ones proposed is not void yet."""
     await here.start()
@@ -1247,6 +1264,7 @@ async def test_the_largest_command_commits_and_a_larger_one_is_refused_in_words(
     await here.until(lambda: all(v.replica.applied >= applied for v in here.running.values()))
 
 
+@pytest.mark.slow
 async def test_a_command_of_a_newer_level_is_refused_and_never_proposed(here):
     await here.start()
     leader = await here.leader()
@@ -1264,6 +1282,7 @@ async def test_a_command_of_a_newer_level_is_refused_and_never_proposed(here):
         assert (await client.put(session, 1)).status == OutcomeStatus.APPLIED
 
 
+@pytest.mark.slow
 async def test_a_kind_that_no_client_may_submit_is_refused(here):
     await here.start()
     leader = await here.leader()
@@ -1273,6 +1292,7 @@ async def test_a_kind_that_no_client_may_submit_is_refused(here):
             assert (reply.reason, str(kind) in reply.detail) == (RefusalReason.MALFORMED, True)
 
 
+@pytest.mark.slow
 async def test_status_tells_what_the_voter_thinks(here):
     await here.start()
     leader = await here.leader()
@@ -1398,6 +1418,7 @@ async def test_who_follows_nobody_knows_no_quorum(here):
     ]
 
 
+@pytest.mark.slow
 async def test_a_voter_that_comes_to_lead_tells_how(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     with some_cluster(1) as cluster, Overheard(cluster) as stream:
@@ -1422,6 +1443,7 @@ async def test_a_voter_that_comes_to_lead_tells_how(tmp_path, caplog):
     assert logged == [(t.role, t.why) for t in told[1:]], "the log says the same"
 
 
+@pytest.mark.slow
 async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_are_told(here):
     with Overheard(here.cluster) as stream:
         await here.start(1)
@@ -1446,6 +1468,7 @@ async def test_no_change_is_lost_though_several_come_in_one_turn_and_the_newest_
     assert len({t.age_ms for t in followed}) == 1
 
 
+@pytest.mark.slow
 async def test_a_changed_role_is_told_at_once_and_seldom(here, monkeypatch):
     """All other tips are put off for ever: what is heard is told because of the change."""
     monkeypatch.setattr(publisher, "VOTER_TIP_MS", 10**9)

@@ -91,6 +91,7 @@ def test_the_oracle_is_not_content_with_anything(journals: tuple[list[Image], li
     assert owed(killed, killed.last, data) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "without"),
     [
@@ -116,6 +117,7 @@ def test_a_rule_taken_away_is_noticed(
         assert [judge(stopped, case) for case in cases]
 
 
+@pytest.mark.slow
 def test_a_restart_from_files_has_the_state_of_the_prefix(
     journals: tuple[list[Image], list[Image]], tmp_path: Path
 ) -> None:
