@@ -542,6 +542,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``certificate_until_s``: when its certificate expires, in seconds since 1970; 0: not reported.
     - ``greets``: it sends every other voter a message each second. A voter that has not heard from
       it for longer is therefore disconnected from it.
+    - ``used``: how much its state uses of each of ``metadata.quotas.QUOTAS``. Empty: not reported.
     """
 
     role: str
@@ -572,6 +573,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     certificate_until_s: int = 0
     greets: bool = False
     voters: tuple[int, ...] = ()
+    used: tuple[Number, ...] = ()
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -964,7 +966,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     fixed the first slot, or is too old to support changes of voters. ``seat`` is its own seat, and
     ``others`` are the seats that other voters announced to it. ``level`` is the feature level of
     its state, and ``level_known`` the highest that it supports (0: an older version, which supports
-    level 1).
+    level 1). ``used`` is as in :class:`VoterDigest`.
     """
 
     id: int
@@ -999,6 +1001,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     level: Number = 1
     level_known: Number = 0
     others: tuple[Seat, ...] = ()
+    used: tuple[Number, ...] = ()
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status
