@@ -414,6 +414,14 @@ def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=())
             ),
         ),
         (
+            replace(leads(heard=(2,)), tick=1010),
+            {"remove": (3,), "speaks": (2,)},
+            (
+                "Voter 2 has missed the leader's last two heartbeats. Without voter 3, voters 1 "
+                "and 2 must both run. Wait, and try again"
+            ),
+        ),
+        (
             leads(heard=(2,)),
             {"add": (seat(3, 99),), "remove": (2,), "learned": (900,)},
             (

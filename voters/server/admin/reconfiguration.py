@@ -192,7 +192,7 @@ class Reconfiguration:
                 f"{_voters(old).capitalize()} {_are(old, 'runs', 'run')} an older version, which "
                 f"would stop at this change. Upgrade {_it(old)} first"
             )
-        return self._why_too_few(state, fresh, change, request)
+        return self._why_too_few(state, role, fresh, change, request)
 
     def _why_not_together(self, seats: tuple[Seat, ...]) -> str:
         """Why these seats would not make a valid cluster file; "" if they would."""
@@ -203,7 +203,12 @@ class Reconfiguration:
         return ""
 
     def _why_too_few(
-        self, state: State, fresh: dict[int, Ack], change: EraChange, request: VoterRequest
+        self,
+        state: State,
+        role: Leader,
+        fresh: dict[int, Ack],
+        change: EraChange,
+        request: VoterRequest,
     ) -> str:
         """The refusal if no majority of the new set is reachable and up to date; otherwise ""."""
         fixed = {voter: ack.fixed for voter, ack in fresh.items()}
@@ -217,11 +222,16 @@ class Reconfiguration:
         if len(able) >= needed:
             return ""
         # A voter without a seat answers no heartbeats, but it does send other messages.
-        behind = [v for v in seats if v not in able and (v in fixed or self._is_heard(v))]
-        silent = [v for v in seats if v not in able and v not in behind]
+        running = [v for v in seats if v not in able and (v in fixed or self._is_heard(v))]
+        late = [v for v in running if v not in fixed and any(v == ack.voter for ack in role.acks)]
+        behind = [v for v in running if v not in late]
+        silent = [v for v in seats if v not in able and v not in running]
         why = ""
         if silent:
             why = f"{_voters(silent).capitalize()} {_are(silent, 'does', 'do')}n't answer. "
+        if late:
+            why += f"{_voters(late).capitalize()} {_are(late, 'has', 'have')} missed the leader's "
+            why += "last two heartbeats. "
         if behind:
             still = f"{_are(behind, 'is', 'are')} still copying the log"
             why += f"{_voters(behind).capitalize()} {still}. "
