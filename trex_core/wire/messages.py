@@ -470,7 +470,8 @@ class ListenerReport(
     ``stored`` is -1 without a store. ``behind_ms`` is how long it has been behind its tip (0: up to
     date). ``gaps``, ``repairs`` (requests sent), ``catchups`` and ``resets`` count since its start.
     ``leaving`` marks the last report before a clean shutdown. ``level_known`` is the highest
-    feature level that it supports (1 for older versions).
+    feature level that it supports (1 for older versions). ``lost``: it can follow no voter, so
+    its ``tip`` may be old. ``lacks_keys``: the cause is that it lacks a voter's public key.
     """
 
     name: str
@@ -490,6 +491,8 @@ class ListenerReport(
     helps: str = ""
     level_known: Number = 1
     helps_ipv6: str = ""
+    lost: bool = False
+    lacks_keys: bool = False
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
