@@ -45,6 +45,8 @@ class Marks:
         """The mark that each voter reported over TLS."""
         self._signing: set[int] = set()
         """Voters known to sign with a mark."""
+        self._ignored: dict[int, tuple[int, int]] = {}
+        """Sender -> the mark and the incarnation in its latest datagram that was ignored."""
         self.spoken = own
         """The mark to send. 0 once other marks are known, as some voters may not know this one."""
 
@@ -52,9 +54,20 @@ class Marks:
         """Whether ``mark`` belongs to this cluster."""
         return mark != 0 and (mark == self._own or mark in self._given.values())
 
-    def hears(self, sender: int, mark: int) -> bool:
-        """Whether to accept a datagram with ``sender`` and ``mark`` (0: none) in its header."""
-        return mark == 0 or self._known(sender, mark)
+    def hears(self, sender: int, mark: int, incarnation: int = 0) -> bool:
+        """Whether to accept a datagram with ``sender``, ``mark`` (0: none) and ``incarnation`` in
+        its header."""
+        if mark == 0 or self._known(sender, mark):
+            return True
+        self._ignored[sender] = (mark, incarnation)
+        return False
+
+    def stranger(self, voter: int) -> int | None:
+        """The incarnation of the disk that last sent as ``voter`` under a mark that is still
+        unknown; None if there is none. A copy has the incarnation of the disk that votes. A new
+        disk, which is to replace that one, has another."""
+        mark, incarnation = self._ignored.get(voter, (self._own, 0))
+        return None if self.knows(mark) else incarnation
 
     def counts(self, voter: int, mark: int) -> bool:
         """Whether to accept a tip that ``voter`` signed with ``mark`` (0: none)."""

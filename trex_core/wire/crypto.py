@@ -169,7 +169,8 @@ class StreamOpener:
     def open(self, data: bytes) -> Frame:
         """Decrypt and authenticate ``data``. Raises only :class:`FrameError`."""
         frame = self._open(data)
-        if self._marks is not None and not self._marks.hears(frame.sender, frame.mark):
+        marks = self._marks
+        if marks is not None and not marks.hears(frame.sender, frame.mark, frame.incarnation):
             raise FrameError("copy")
         return frame
 

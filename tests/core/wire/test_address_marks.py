@@ -75,3 +75,12 @@ def test_no_mark_is_never_a_known_one():
     marks.given(2, 0)
     marks.given(1, OWN)
     assert not marks.knows(0) and not marks.counts(1, 0)
+
+
+def test_a_disk_is_a_stranger_until_its_mark_is_known():
+    marks = Marks(OWN)
+    assert marks.hears(1, OWN, 7) and marks.stranger(1) is None
+    assert not marks.hears(1, MOVED, 7) and not marks.counts(2, MOVED)
+    assert (marks.stranger(1), marks.stranger(2)) == (7, None)
+    marks.given(3, MOVED)
+    assert marks.stranger(1) is None
