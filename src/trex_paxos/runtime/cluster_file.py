@@ -6,11 +6,19 @@ A byte-order mark and Windows line ends are accepted: editors put them there.
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Final, TypeAlias
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, parse_cluster
 from trex_paxos.core.credentials import FOLDER
+from trex_paxos.runtime.files import (
+    SETTINGS_BYTES_MAX,
+    check_depth,
+    input_name,
+    is_stream,
+    read_file,
+)
 
 ADMIN: Final = "admin"
 """The name of a client's default credentials."""
@@ -18,26 +26,39 @@ ADMIN: Final = "admin"
 ClusterSource: TypeAlias = ClusterConfig | tuple[ClusterConfig, Path] | Path | str | None
 """The ways in which a program can name a cluster: see :func:`find_cluster`."""
 
+_piped: Final[dict[Path, tuple[ClusterConfig, Path]]] = {}
+"""Cluster files that came from a pipe, which cannot be read again."""
+
 
 def read_cluster(
     path: tuple[ClusterConfig, Path] | Path | str | None = None,
 ) -> tuple[ClusterConfig, Path]:
     """Read the cluster file at ``path``, or else at ``TREX_CONFIG``, or else ``cluster.toml`` in
     the current folder. Returns the configuration and the file's folder. Such a pair is also
-    accepted as ``path``, and returned unchanged. Raises :class:`ConfigError`."""
+    accepted as ``path``, and returned unchanged. The folder of a pipe or of ``-`` is the current
+    one. Raises :class:`ConfigError`."""
     if isinstance(path, tuple):
         return path
     file = Path(path or os.environ.get("TREX_CONFIG") or "cluster.toml")
+    if file in _piped:
+        return _piped[file]
+    name = input_name(file)
     try:
-        text = file.read_text(encoding="utf-8-sig")
+        text = re.sub("\r\n?", "\n", read_file(file, SETTINGS_BYTES_MAX).decode("utf-8-sig"))
+        check_depth(text)
     except OSError as error:
         raise ConfigError(
-            f"cannot read the cluster file {file}: {error.strerror}. Name it with --config or "
+            f"cannot read the cluster file {name}: {error.strerror}. Name it with --config or "
             "TREX_CONFIG, or make one with `trex init`"
         ) from error
     except UnicodeDecodeError as error:
-        raise ConfigError(f"{file} is not UTF-8 text. Save it again as UTF-8") from error
-    return parse_cluster(text, str(file)), file.resolve().parent
+        raise ConfigError(f"{name} is not UTF-8 text. Save it again as UTF-8") from error
+    except ValueError as error:
+        raise ConfigError(f"{name}: {error}") from error
+    if is_stream(file):
+        _piped[file] = parse_cluster(text, name), Path.cwd()
+        return _piped[file]
+    return parse_cluster(text, name), file.resolve().parent
 
 
 def credentials_folder(base: Path, given: Path | str | None, name: str) -> Path:

@@ -28,6 +28,7 @@ from trex_paxos.core.credentials import (
     why_another,
     why_not_good,
 )
+from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.logs import log_event
 
 _FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, KEYS_FILE)
@@ -107,9 +108,8 @@ class Credentials:
 
     def _read(self) -> tuple[Holder, Keys]:
         def read(name: str) -> tuple[bytes, int, int]:
-            with (self.folder / name).open("rb") as file:
-                stat = os.fstat(file.fileno())
-                return file.read(), stat.st_mode, stat.st_uid
+            data, stat = read_regular(self.folder / name)
+            return data, stat.st_mode, stat.st_uid
 
         return assembled(str(self.folder), read, os.getuid(), self._cluster_id)
 

@@ -65,7 +65,7 @@ class TextLines(logging.Formatter):
         """Format one record."""
         words = [record.getMessage()]
         words += [f"{key}={value}" for key, value in fields_of(record).items()]
-        text = " ".join(words)
+        text = " ".join(each if each.isprintable() else repr(each)[1:-1] for each in words)
         if record.exc_info:
             text += "\n" + self.formatException(record.exc_info)
         return text

@@ -37,6 +37,7 @@ import anyio
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.files import drop_output
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.sockets import AddressError, address_of, stream_address
 from trex_paxos.runtime.systemd import feed_watchdog, notify
@@ -271,6 +272,10 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
         code: str | int | None = 0
     except SystemExit as end:
         code = end.code
+    except OSError as error:  # such as a full disk under the output
+        drop_output()
+        sys.stderr.write(f"{program}: I/O error: {error}\n")
+        code = BROKEN
     except Exception:  # noqa: BLE001 - the traceback is printed
         traceback.print_exc()
         code = CRASHED

@@ -1,0 +1,251 @@
+"""Files that a user names: reading them within limits, and writing to pipes and devices.
+
+``-`` is standard input or standard output. A pipe or a device is read or written in place, once. A
+file that breaks a rule of this module raises ``OSError`` like one that cannot be opened, with the
+reason in ``strerror``.
+"""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+import re
+import stat
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+STANDARD: Final = "-"
+SETTINGS_BYTES_MAX: Final = 4 << 20
+"""Maximum size of a cluster file, and of a file of certificates, keys or tokens."""
+COPY_BYTES_MAX: Final = 1 << 30
+"""Maximum size of the temporary copy of a pipe."""
+DEPTH_MAX: Final = 100
+"""Maximum nesting of tables and lists."""
+TOO_DEEP: Final = f"it is nested too deeply. The limit is {DEPTH_MAX} levels"
+
+_PIECE_BYTES: Final = 1 << 20
+_LINKS_MAX: Final = 40
+_STORED: Final = (stat.S_IFREG, stat.S_IFDIR)
+_STRINGS_AND_COMMENTS: Final = (
+    r'"""[^"\\]*(?:(?:\\[\s\S]|"(?!""))[^"\\]*)*"{0,5}'
+    r"|'''[^']*(?:'(?!'')[^']*)*'{0,5}"
+    r'|"[^"\\\n]*(?:\\.[^"\\\n]*)*"?'
+    r"|'[^'\n]*'?"
+    r"|#.*"
+)
+"""Of TOML, and so of JSON. The closing quotes are optional, so that nothing is scanned twice."""
+
+_used_input: object = None
+"""The standard input that was read already."""
+
+
+def is_standard(path: Path) -> bool:
+    """Whether ``path`` stands for standard input or standard output."""
+    return str(path) == STANDARD
+
+
+def is_stream(path: Path) -> bool:
+    """Whether ``path`` is ``-``, a pipe or a device, and so can be read only once."""
+    try:
+        return is_standard(path) or stat.S_IFMT(path.stat().st_mode) not in _STORED
+    except (OSError, ValueError):
+        return False  # opening it will tell why
+
+
+def input_name(path: Path) -> str:
+    """The name of an input in messages."""
+    return "standard input" if is_standard(path) else str(path)
+
+
+def output_name(path: Path) -> str:
+    """The name of an output in messages."""
+    return "standard output" if is_standard(path) else str(path)
+
+
+# --- reading ------------------------------------------------------------------------------------
+
+
+def read_file(path: Path, bytes_max: int, check: Callable[[bytes], object] | None = None) -> bytes:
+    """The content of a file, a pipe or ``-``. ``check`` gets the first megabyte, and raises if the
+    rest is not worth reading. Raises ``OSError``, with EFBIG above ``bytes_max``."""
+    whole = io.BytesIO()
+    try:
+        for piece in _pieces(path, bytes_max):
+            if check is not None and not whole.tell():
+                check(piece)
+            whole.write(piece)
+        return whole.getvalue()
+    except MemoryError:
+        whole.close()
+        raise OSError(errno.ENOBUFS, "it does not fit into memory") from None
+
+
+def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
+    """The content and status of a small file that is read again when it changes, such as a key.
+    Raises ``OSError``, also for a pipe or a device."""
+    why = "it is read more than once, so it must be a regular file and not `-`, a pipe or a device"
+    if is_stream(path):
+        raise OSError(errno.ESPIPE, why)
+    with path.open("rb") as file:
+        data, status = b"".join(_limited(file, SETTINGS_BYTES_MAX)), os.fstat(file.fileno())
+    if path.suffix == ".toml":
+        try:
+            check_depth(data.decode(errors="replace"))
+        except ValueError as error:
+            raise OSError(errno.EINVAL, str(error)) from None
+    return data, status
+
+
+@contextmanager
+def rereadable(path: Path) -> Iterator[Path]:
+    """A path from which this process and its children can read ``path`` more than once. A pipe, a
+    device or ``-`` is copied to a temporary file. Raises ``OSError``."""
+    import tempfile
+
+    if not is_stream(path):
+        yield path
+        return
+    with tempfile.TemporaryFile() as copy:
+        for piece in _pieces(path, COPY_BYTES_MAX):
+            if not copy.tell() and not piece.strip(b"\0"):
+                raise OSError(errno.EINVAL, "it holds only zero bytes")
+            copy.write(piece)
+        copy.flush()
+        yield Path("/proc/self").resolve() / "fd" / str(copy.fileno())
+
+
+def _pieces(path: Path, bytes_max: int) -> Iterator[bytes]:
+    standard = is_standard(path) or (is_stream(path) and _descriptor(path) == 0)
+    with nullcontext(_standard_input()) if standard else path.open("rb") as file:
+        if not standard and os.fstat(file.fileno()).st_size > bytes_max:
+            raise _too_large(bytes_max)
+        if file.isatty():
+            sys.stderr.write("Type the text. End it with Ctrl-D at the beginning of a line.\n")
+        yield from _limited(file, bytes_max)
+
+
+def _limited(file: BinaryIO, bytes_max: int) -> Iterator[bytes]:
+    left = bytes_max
+    while piece := file.read(_PIECE_BYTES):
+        left -= len(piece)
+        if left < 0:
+            raise _too_large(bytes_max)
+        yield piece
+        if len(piece) < _PIECE_BYTES:
+            return  # a terminal would wait for a second Ctrl-D
+
+
+def _standard_input() -> BinaryIO:
+    global _used_input  # noqa: PLW0603 - a process has one standard input
+    if sys.stdin is None:
+        raise OSError(errno.EBADF, "it is closed")
+    if sys.stdin is _used_input:
+        raise OSError(errno.EBADF, "it was read already. Give `-` for one file only")
+    _used_input = sys.stdin
+    with suppress(OSError):  # it may have no descriptor
+        os.set_blocking(sys.stdin.fileno(), True)  # else a pause would look like the end
+    return sys.stdin.buffer
+
+
+def _too_large(bytes_max: int) -> OSError:
+    return OSError(errno.EFBIG, f"it is too large. The limit is {bytes_max >> 20:,} MiB")
+
+
+def syntax_of(text: str) -> str:
+    """TOML or JSON with the letter ``s`` in place of each string and comment."""
+    return re.sub(_STRINGS_AND_COMMENTS, "s", text)
+
+
+def check_depth(text: str) -> None:
+    """Raise ``ValueError`` if TOML or JSON is nested more than DEPTH_MAX levels. The parsers have
+    no limit of their own: they overflow the stack, or take quadratic time."""
+    depth = parts = 0
+    for found in re.finditer(r"[][{}.,=\n]", syntax_of(text)):
+        sign = found[0]
+        depth += (sign in "[{") - (sign in "]}")
+        parts = parts + 1 if sign == "." else 0  # of a dotted key
+        if depth > DEPTH_MAX or parts > DEPTH_MAX:
+            raise ValueError(TOO_DEEP)
+
+
+# --- writing ------------------------------------------------------------------------------------
+
+
+def is_standard_output(path: Path) -> bool:
+    """Whether data that is written to ``path`` would mix with what the program prints."""
+    try:
+        return is_standard(path) or os.path.samestat(path.stat(), os.fstat(1))
+    except OSError:
+        return False
+
+
+def open_stream(path: Path) -> int | None:
+    """A new descriptor for binary output to ``-``, a pipe, a device or an open file such as
+    ``/dev/stdout``. None if ``path`` is an ordinary file or does not exist. Raises ``OSError``,
+    also for a terminal and for a disk."""
+    if (number := _descriptor(path)) is not None:
+        stream = os.dup(number)
+    elif is_stream(path):
+        stream = os.open(path, os.O_WRONLY | os.O_NOCTTY)
+    else:
+        return None
+    found = os.fstat(stream)
+    why = ""
+    if os.isatty(stream):
+        why = "it is a terminal, and the data is not text. Redirect it, or name a file"
+    elif stat.S_ISBLK(found.st_mode):
+        why = "it is a disk. Name a file"
+    elif number is not None and _is_read_only(stream):
+        why = "it is not open for writing"
+    if why:
+        os.close(stream)
+        raise OSError(errno.EINVAL, why)
+    os.set_blocking(stream, True)
+    return stream
+
+
+def write_file(
+    path: Path, pieces: Iterable[bytes], replace: Callable[[Path, Iterable[bytes]], object]
+) -> None:
+    """Write binary data to ``path``. An ordinary file is written by ``replace``; a link to it
+    stays. Raises ``OSError``, also if the reader of a pipe has left."""
+    stream = open_stream(path)
+    if stream is None:
+        with suppress(FileNotFoundError):
+            path.stat()  # the kernel may forbid following another user's link
+        replace(Path(os.path.realpath(path)), pieces)
+        return
+    with open(stream, "wb") as file:  # noqa: PTH123 - a descriptor
+        file.writelines(pieces)
+        file.flush()
+        if stat.S_ISREG(os.fstat(stream).st_mode):
+            os.fsync(stream)
+
+
+def _descriptor(path: Path) -> int | None:
+    """The descriptor of this process that ``path`` stands for, if any."""
+    if is_standard(path):
+        return 1
+    for _ in range(_LINKS_MAX):
+        if path.name.isdecimal() and os.path.realpath(path.parent) == os.path.realpath("/dev/fd"):
+            return int(path.name)
+        if not path.is_symlink():
+            return None
+        path = path.parent / path.readlink()
+    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
+
+
+def _is_read_only(descriptor: int) -> bool:
+    import fcntl
+
+    return fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+
+
+def drop_output() -> None:
+    """Discard what is left to print, after printing has failed. Python would try again when it
+    exits, and then change the exit code."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
