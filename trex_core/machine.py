@@ -33,6 +33,10 @@ class TooOld(Exception):  # noqa: N818 - an established name
             f"{what}. This program is too old for that: upgrade TRex here and start it again. Its "
             "files are intact, and it goes on from them"
         )
+        self._what = what
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self._what,), vars(self)
 
 
 class QueryFailed(Exception):  # noqa: N818 - reports a failure of the user's code

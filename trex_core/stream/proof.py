@@ -53,6 +53,9 @@ class ContradictionError(Exception):
         self.chains = chains
         self.tips = tips
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.slot, self.chains, self.tips), vars(self)
+
 
 def tip_of(message: StreamRun | StreamTip) -> SignedTip:
     """The tip in ``message``, with the address mark if it was signed under one."""

@@ -112,6 +112,10 @@ class JournalError(Exception):
         super().__init__(f"{where}: {why}")
         self.path = Path(path)
         self.offset = offset
+        self._why = why
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.path, self._why, self.offset), vars(self)
 
 
 # --- entries --------------------------------------------------------------------------------
