@@ -298,7 +298,7 @@ def collect_rarely() -> None:
     """Exempt everything loaded so far from garbage collection, and collect less often."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(GC_OBJECTS, 20, 50)
+    gc.set_threshold(GC_OBJECTS, 3, 300)  # a longer middle generation takes over 100 ms to search
 
 
 def product_version() -> str:
