@@ -65,8 +65,8 @@ KNOBS: Final = {
     "journal": {
         "segment_bytes": "size of a journal segment, preallocated, in bytes (65536 at least)",
         "retain_bytes": "bytes of old segments to keep; what they hold is in snapshots too",
-        "snapshot_slots": "slots between two snapshots; under full load a voter with a large state "
-        "writes\n# only every fourth",
+        "snapshot_slots": "slots between two snapshots, fewer while values are large; under full "
+        "load a\n# voter with a large state writes only every fourth",
         "snapshots_kept": "number of snapshots to keep",
         "free_bytes_min": "a voter with fewer free bytes on its disk accepts no more writes",
     },
