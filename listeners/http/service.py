@@ -77,6 +77,8 @@ async def guarded(
         revoked,
         tokens,
         is_local=tls is None,
+        hosts=setup.site.hosts,
+        origins=setup.site.origins,
     )
     async with serving(app, sock, tls):
         yield
@@ -117,11 +119,12 @@ async def _run(setup: HttpSetup) -> None:
 
 def main() -> int:
     """Serve until standard input ends. Returns the exit code."""
-    log_to_stderr(LOG)
-    log_to_stderr(logging.getLogger("uvicorn.error"), logging.ERROR)
+    setup = decode_setup(sys.argv[1])
+    log_to_stderr(LOG, name=setup.name, process="http")
+    log_to_stderr(logging.getLogger(), logging.WARNING, name=setup.name, process="http")
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the listener does
     try:
-        anyio.run(_run, decode_setup(sys.argv[1]), backend_options=loop_options())
+        anyio.run(_run, setup, backend_options=loop_options())
     except (ConfigError, SourceError) as error:
         log_event(LOG, logging.ERROR, "http.start.refused", {"why": str(error)})
         return REFUSED

@@ -8,10 +8,23 @@ import os
 import signal
 import socket
 import ssl
+import subprocess
+import sys
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 
 import anyio
+import msgspec
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+)
 
 from tests.credentials import folder, issue, papers
 from tests.e2e.harness import wait_until_gone
@@ -27,7 +40,7 @@ from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.http import events, launcher, service
 from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.http import auth, binding, connection
+from trex_paxos.runtime.http import auth, binding, connection, server
 from trex_paxos.runtime.http.binding import HttpOptions, Site
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 
@@ -58,11 +71,12 @@ async def serving(backbone, listener, tmp_path):
     """Serves on a port of 127.0.0.1."""
 
     @asynccontextmanager
-    async def start(tokens=None, tls=None):
+    async def start(tokens=None, tls=None, **allowed):
         sock = listening()
         port = sock.getsockname()[1]
         where = folder(backbone.cluster, "listener")
-        setup = HttpSetup(backbone.cluster, where, "web", tmp_path / "sql", Site(host="127.0.0.1"))
+        site = Site(host="127.0.0.1", **allowed)
+        setup = HttpSetup(backbone.cluster, where, "web", tmp_path / "sql", site)
         async with service.guarded(listener, setup, sock, tokens, tls):
             yield Web(port)
 
@@ -115,6 +129,33 @@ async def test_no_web_page_reads_what_is_on_loopback(serving):
             answer = await web.ask("/v1/ring", origin=origin)
             assert answer.error == (403, "foreign_origin"), origin
             assert "access-control-allow-origin" not in answer.headers
+
+
+async def test_the_host_and_origin_of_a_proxy_can_be_allowed_and_no_other(
+    backbone, serving, tmp_path
+):
+    options = HttpOptions(
+        hosts=("TRex.example:8443", "[FD00::7]"), origins=("https://TRex.example:443/",)
+    )
+    page, token = "https://trex.example", {"authorization": f"Bearer {TOKEN}"}
+    with binding.bound(options, backbone.cluster, tmp_path) as site:
+        allowed = {"hosts": site.hosts, "origins": site.origins}
+    async with serving(Tokens(token_file(tmp_path, TOKEN)), **allowed) as web:
+        for host in ("trex.example", "TREX.example:80", "[fd00::7]:1", "localhost"):
+            answer = await web.ask("/v1/ring", host=host, origin=page, **token)
+            assert (answer.status, answer.headers["access-control-allow-origin"]) == (200, page)
+        for host in ("trex.example.other.example", "a.trex.example"):
+            assert (await web.ask("/v1/ring", host=host, **token)).error == (403, "foreign_host")
+        for origin in ("http://trex.example", f"{page}:1", f"{page}.other.example", "null"):
+            refused = await web.ask("/v1/ring", origin=origin, **token)
+            assert refused.error == (403, "foreign_origin")
+            assert "--http-allow-origin" in refused.json["message"]
+        assert (await web.ask("/v1/ring", origin=page)).error == (401, "unauthorized")
+        preflight = {
+            "access_control_request_method": "GET",
+            "access_control_request_headers": "authorization, last-event-id",
+        }
+        assert (await web.ask("/v1/changes", "OPTIONS", origin=page, **preflight)).status == 200
 
 
 async def test_with_a_token_file_nobody_asks_without_a_token(serving, tmp_path):
@@ -201,6 +242,56 @@ async def test_elsewhere_a_token_does_too_and_a_certificate_can_be_ones_own(
                 await anyio.sleep(0.1)
 
 
+def self_signed(name, key, password=None):
+    """The text of a file for ``--http-certificate``."""
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    since, until = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
+    made = x509.CertificateBuilder(subject, subject, key.public_key(), 1, since, until)
+    encryption = BestAvailableEncryption(password) if password else NoEncryption()
+    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
+    return (made.sign(key, SHA256()).public_bytes(Encoding.PEM) + private).decode()
+
+
+@pytest.mark.slow
+async def test_a_new_certificate_is_used_whatever_its_key_and_date(
+    backbone, serving, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(server, "REFRESH_S", 0.01)
+    own, curve = tmp_path / "own.pem", ec.generate_private_key(ec.SECP256R1())
+
+    def replace(text):
+        new = tmp_path / "new.pem"
+        new.write_text(text)
+        os.utime(new, (1, 1))
+        new.replace(own)
+
+    async def shown():
+        _, writer = await web.connect()
+        certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        writer.close()
+        return x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
+
+    replace(self_signed("first", curve))
+    tls = Tls(papers(backbone.cluster, "listener"), own)
+    admin = folder(backbone.cluster, "admin")
+    async with serving(tls=tls) as web:
+        web.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        web.tls.check_hostname, web.tls.verify_mode = False, ssl.CERT_NONE
+        web.tls.load_cert_chain(admin / CERTIFICATE_FILE, admin / PRIVATE_FILE)
+        for name, key in (("rsa", rsa.generate_private_key(65537, 2048)), ("curve", curve)):
+            replace(self_signed(name, key))
+            with anyio.fail_after(DEADLINE_S):
+                while await shown() != f"CN={name}":
+                    await anyio.sleep(0.01)
+            assert (await web.ask("/v1/ring")).status == 200, "clients' certificates still count"
+        for unusable in ("half a file", self_signed("locked", curve, b"secret")):
+            replace(unusable)
+            with pytest.raises(ConfigError, match="without a password"):
+                tls.refresh()
+            tls.refresh()  # it is reported once
+            assert await shown() == "CN=curve"
+
+
 # --- how much at once ---------------------------------------------------------------------------
 
 
@@ -254,7 +345,7 @@ async def test_clients_that_go_or_talk_nonsense_are_no_errors(serving, caplog):
             assert (await web.ask("/v1/ring")).status == 200  # it has come by then
             writer.transport.abort()
         assert (await web.ask("/v1/ring")).status == 200
-    assert [each for each in caplog.records if each.levelno >= logging.ERROR] == []
+    assert [each for each in caplog.records if each.levelno >= logging.WARNING] == []
 
 
 @pytest.mark.slow
@@ -330,6 +421,28 @@ async def test_the_service_lives_beside_its_listener_and_ends_with_it(backbone, 
         assert not path.exists()
 
 
+@pytest.mark.slow
+def test_each_line_that_the_service_logs_is_json_and_names_its_process(tmp_path):
+    program = """
+import logging
+from trex_paxos.listeners.http import service
+
+async def run(_setup):
+    logging.getLogger("trex.listener").info("listener.ready")  # the listener itself logs that
+    for name in ("trex.http", "trex.listener", "uvicorn.error", "asyncio"):
+        logging.getLogger(name).error("trouble")
+
+service._run = run
+service.main()
+"""
+    setup = msgspec.json.encode(HttpSetup(make_cluster(), tmp_path, "web", tmp_path), enc_hook=str)
+    done = subprocess.run(
+        [sys.executable, "-c", program, setup], capture_output=True, check=True, timeout=DEADLINE_S
+    )
+    lines = [msgspec.json.decode(line) for line in done.stderr.splitlines()]
+    assert [(each["name"], each["process"]) for each in lines] == [("web", "http")] * 4
+
+
 def test_what_is_wrong_with_its_address_or_files_is_an_error_at_once(tmp_path):
     cluster = make_cluster()
     setup = HttpSetup(cluster, folder(cluster, "listener"), "x", tmp_path / "sql")
@@ -344,6 +457,11 @@ def test_what_is_wrong_with_its_address_or_files_is_an_error_at_once(tmp_path):
             (HttpOptions(health="8270"), "--health 8270: write HOST:PORT"),
             (HttpOptions(f"127.0.0.1:{taken.getsockname()[1]}"), "in use"),
             (HttpOptions(f"unix:{tmp_path}/taken"), "in use"),
+            (HttpOptions(hosts=("*",)), "one name or address"),
+            (HttpOptions(hosts=("https://trex.example",)), "one name or address"),
+            (HttpOptions(origins=("*",)), "scheme and host"),
+            (HttpOptions(origins=("trex.example",)), "scheme and host"),
+            (HttpOptions(origins=("https://trex.example/app",)), "without a path"),
             (HttpOptions("nowhere.invalid:80"), "nowhere.invalid"),
             (HttpOptions(f"unix:{tmp_path}/new", token=exposed), "must be secret"),
             (HttpOptions(f"unix:{tmp_path}/new", certificate=exposed), "other machines"),

@@ -26,8 +26,8 @@ MUTANTS = (
         "http-any-origin",
         "pages of other sites read nothing",
         AUTH,
-        "        if origin is not None and origin != f",
-        "        if origin and not origin and origin != f",
+        "        if origin not in (None, f",
+        "        if origin not in (None, origin, f",
         "listeners/http/test_service.py::test_no_web_page_reads_what_is_on_loopback",
     ),
     one(

@@ -9,7 +9,8 @@ any other address  holders of a cluster certificate or of a token, over TLS only
 =================  ============================================================================
 
 If there is a token file, every client needs a token or a certificate. OPEN_PATHS reveal no keys or
-values, so they need neither and are exempt from the request limits.
+values, so they need neither and are exempt from the request limits. The operator can allow further
+values of ``Host`` and ``Origin``, such as those of a proxy.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from __future__ import annotations
 import ipaddress
 import ssl
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from collections.abc import Set as AbstractSet
 from typing import Final, cast
 from urllib.parse import urlsplit
 
 import anyio
 from starlette.datastructures import Headers
+from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from trex_paxos.core.cluster import ConfigError
@@ -45,7 +47,8 @@ AGAIN_S: Final = 10.0
 class Guard:
     """ASGI middleware that authenticates and limits requests to ``app``. ``host`` is the address
     served ("": a unix socket). ``revoked`` returns the serials of revoked certificates.
-    ``is_local``: only this machine can connect."""
+    ``is_local``: only this machine can connect. ``hosts`` are further names of this machine, and
+    ``origins`` the other sites whose pages may send requests."""
 
     def __init__(
         self,
@@ -56,6 +59,8 @@ class Guard:
         tokens: Tokens | None,
         *,
         is_local: bool,
+        hosts: Collection[str] = (),
+        origins: Collection[str] = (),
     ) -> None:
         self._app = app
         self._cluster_id = cluster_id
@@ -63,39 +68,58 @@ class Guard:
         self._revoked = revoked
         self._tokens = tokens
         self._is_local = is_local
+        self._names = {"localhost", self._host, *hosts}
+        self._origins = origins
         self._asking: Counter[str] = Counter()
+        self._admit: ASGIApp = self._authenticated
+        if origins:
+            self._admit = CORSMiddleware(
+                self._authenticated,
+                allow_origins=tuple(origins),
+                allow_methods=("GET", "HEAD", "POST"),
+                allow_headers=("authorization", "if-none-match", "last-event-id"),
+                expose_headers=("etag", "retry-after", "x-trex-slot"),
+            )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request, or refuse it."""
-        connection = cast("Connection", scope["state"][CONNECTION])
-        with connection.answering():
+        with cast("Connection", scope["state"][CONNECTION]).answering():
             try:
                 self._check_page(scope)
-                if scope["path"] in OPEN_PATHS:
-                    await self._app(scope, receive, send)
-                    return
-                client = await self._client(scope, connection)
-                self._count(client)
             except RefusedError as refusal:
                 await refusal.response()(scope, receive, send)
-                return
-            until_s = anyio.current_time() + AGAIN_S
+            else:
+                await self._admit(scope, receive, send)
 
-            async def sent(message: Message) -> None:
-                nonlocal until_s
-                if anyio.current_time() > until_s:
-                    try:
-                        await self._client(scope, connection)
-                    except RefusedError:
-                        connection.abort()
-                    until_s = anyio.current_time() + AGAIN_S
-                await send(message)
+    async def _authenticated(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a request if its client has access and no limit is reached."""
+        if scope["path"] in OPEN_PATHS:
+            await self._app(scope, receive, send)
+            return
+        connection = cast("Connection", scope["state"][CONNECTION])
+        try:
+            client = await self._client(scope, connection)
+            self._count(client)
+        except RefusedError as refusal:
+            await refusal.response()(scope, receive, send)
+            return
+        until_s = anyio.current_time() + AGAIN_S
 
-            try:
-                await self._app(scope, receive, sent)
-            finally:
-                self._asking[client] -= 1
-                self._asking += Counter()  # drop clients without requests
+        async def sent(message: Message) -> None:
+            nonlocal until_s
+            if anyio.current_time() > until_s:
+                try:
+                    await self._client(scope, connection)
+                except RefusedError:
+                    connection.abort()
+                until_s = anyio.current_time() + AGAIN_S
+            await send(message)
+
+        try:
+            await self._app(scope, receive, sent)
+        finally:
+            self._asking[client] -= 1
+            self._asking += Counter()  # drop clients without requests
 
     def _count(self, client: str) -> None:
         """Count a request of ``client``. Raises :class:`RefusedError` if a limit is reached."""
@@ -111,10 +135,14 @@ class Guard:
         headers = Headers(scope=scope)
         host, origin = headers.get("host", ""), headers.get("origin")
         if self._is_local and self._host and not self._is_own(host):
-            why = f"the host {host!r} is not this machine. Ask localhost, or {self._host}"
+            why = (
+                f"the host {host!r} is not this machine. Ask localhost or {self._host}, or allow "
+                "the name of a proxy with --http-allow-host"
+            )
             raise RefusedError(403, "foreign_host", why)
-        if origin is not None and origin != f"{scope['scheme']}://{host}":
-            raise RefusedError(403, "foreign_origin", "pages of other sites may not ask")
+        if origin not in (None, f"{scope['scheme']}://{host}", *self._origins):
+            why = f"pages of {origin!r} may not send requests. --http-allow-origin allows a site"
+            raise RefusedError(403, "foreign_origin", why)
 
     async def _client(self, scope: Scope, connection: Connection) -> str:
         """Authenticate the client and return its name; "" if local. Raises
@@ -131,7 +159,8 @@ class Guard:
                 ways.append("send a good token (Authorization: Bearer TOKEN)")
             why = " or ".join(ways)
             raise RefusedError(401, "unauthorized", why, {"www-authenticate": "Bearer"})
-        return "" if self._is_local else scope["client"][0]
+        address, _ = scope["client"] or ("", 0)  # none if the connection has been reset already
+        return "" if self._is_local else address
 
     async def _holder(self, session: ssl.SSLObject) -> str:
         """The role and name in the client's certificate. Any role may read."""
@@ -148,6 +177,6 @@ class Guard:
         domain resolves to this machine still sends its own domain."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
-            return name in ("localhost", self._host) or ipaddress.ip_address(name).is_loopback
+            return name in self._names or ipaddress.ip_address(name).is_loopback
         except ValueError:
             return False

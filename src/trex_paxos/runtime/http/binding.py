@@ -6,6 +6,7 @@ connect while the child restarts wait instead of being refused.
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -24,26 +25,33 @@ from trex_paxos.runtime.net.unix import private_socket, remove_own
 UNIX: Final = "unix:"
 BACKLOG: Final = 512
 """Maximum number of connections waiting to be accepted."""
+_HOST_AND_PORT: Final = r"(?P<host>[a-z0-9_.-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?"
 
 
 class HttpOptions(msgspec.Struct, frozen=True):
-    """The values of ``--http``, ``--health``, ``--http-token`` and ``--http-certificate``."""
+    """The values of ``--http``, ``--health``, ``--http-token``, ``--http-certificate``,
+    ``--http-allow-host`` and ``--http-allow-origin``."""
 
     http: str = ""
     health: str = ""
     token: Path | None = None
     certificate: Path | None = None
+    hosts: tuple[str, ...] = ()
+    origins: tuple[str, ...] = ()
 
 
 class Site(msgspec.Struct, frozen=True):
     """The HTTP settings passed to the child process: its sockets as file descriptors (-1: none),
-    and the ``host`` that it serves on ("": a unix socket)."""
+    the ``host`` that it serves on ("": a unix socket), and the further ``hosts`` and ``origins``
+    that requests may name."""
 
     fd: int = -1
     host: str = ""
     health: int = -1
     token: str = ""
     certificate: str = ""
+    hosts: tuple[str, ...] = ()
+    origins: tuple[str, ...] = ()
 
     @property
     def fds(self) -> tuple[int, ...]:
@@ -56,7 +64,12 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
     """Open the sockets of ``options`` for the duration of the block. ``credentials`` is the node's
     credentials folder. Raises :class:`ConfigError`."""
     with ExitStack() as stack:
-        site = Site(token=str(options.token or ""), certificate=str(options.certificate or ""))
+        site = Site(
+            token=str(options.token or ""),
+            certificate=str(options.certificate or ""),
+            hosts=tuple(map(_allowed_host, options.hosts)),
+            origins=tuple(map(_allowed_origin, options.origins)),
+        )
         if options.http:
             sock, host = stack.enter_context(listening("--http", options.http))
             site = msgspec.structs.replace(site, fd=sock.fileno(), host=host)
@@ -79,6 +92,28 @@ def proofs(
         return tokens, None
     certificate = Path(site.certificate) if site.certificate else None
     return tokens, Tls(Credentials(credentials, cluster.cluster_id_bytes), certificate)
+
+
+def _allowed_host(text: str) -> str:
+    """The name in a value of ``--http-allow-host``. Raises :class:`ConfigError`."""
+    found = re.fullmatch(_HOST_AND_PORT, text.lower())
+    if found is None:
+        raise ConfigError(
+            f"--http-allow-host {text}: write one name or address, such as trex.example.com"
+        )
+    return found["host"].strip("[]")
+
+
+def _allowed_origin(text: str) -> str:
+    """A value of ``--http-allow-origin``, as browsers send it. Raises :class:`ConfigError`."""
+    found = re.fullmatch(rf"(?P<scheme>https?)://{_HOST_AND_PORT}/?", text.lower())
+    if found is None:
+        raise ConfigError(
+            f"--http-allow-origin {text}: write the scheme and host of one site, without a path, "
+            "such as https://trex.example.com"
+        )
+    usual_port = ":443" if found["scheme"] == "https" else ":80"
+    return found[0].removesuffix("/").removesuffix(usual_port)
 
 
 def _parsed(option: str, address: str) -> Path | tuple[str, int]:

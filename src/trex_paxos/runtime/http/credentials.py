@@ -57,30 +57,39 @@ class Tls:
         """Raises :class:`ConfigError`."""
         self._credentials = credentials
         self._certificate = certificate
-        self._stamp = 0
-        self.context = credentials.server
-        if certificate is not None:
-            self.context = self._own(certificate)
-        self.context.verify_mode = ssl.CERT_OPTIONAL
+        self._stamp: tuple[int, ...] = ()
+        credentials.server.verify_mode = ssl.CERT_OPTIONAL
+        self.context = credentials.server if certificate is None else self._own(certificate)
+        """The context for new connections. :meth:`refresh` may replace it."""
 
     def _own(self, certificate: Path) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.verify_mode = ssl.CERT_OPTIONAL
+        self._stamp = _stamp_of(certificate)  # first, so that a fault is reported only once
         try:
-            self._stamp = certificate.stat().st_mtime_ns
-            context.load_cert_chain(certificate)
+            context.load_cert_chain(certificate, password="")  # never ask at the terminal
         except OSError as error:
             raise ConfigError(
                 f"--http-certificate {certificate}: {error.strerror or error}. It must hold a "
-                "certificate, those that lead to its authority, and its private key, as PEM"
+                "certificate, those that lead to its authority, and its private key without a "
+                "password, as PEM"
             ) from error
         context.load_verify_locations(self._credentials.folder / AUTHORITY_FILE)
         return context
 
     def refresh(self) -> None:
         """Load renewed certificates. Raises :class:`ConfigError`, and then keeps the old ones."""
-        self._credentials.refresh()
-        file = self._certificate
-        if file is not None and file.exists() and file.stat().st_mtime_ns != self._stamp:
-            self._own(file)  # test it first: a failed load would drop the live context's key
-            self.context.load_cert_chain(file)
+        renewed, file = self._credentials.refresh(), self._certificate
+        if file is not None and (renewed or _stamp_of(file) != self._stamp):
+            # A context keeps one certificate for each kind of key, so the old one cannot be reused.
+            self.context = self._own(file)
+
+
+def _stamp_of(file: Path) -> tuple[int, ...]:
+    """Numbers that change when ``file`` is written or replaced, even if its date is preserved."""
+    try:
+        status = file.stat()
+    except OSError:
+        return ()
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns

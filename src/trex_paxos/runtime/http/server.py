@@ -28,13 +28,22 @@ STOP_S: Final = 1.0
 LOG: Final = logging.getLogger("trex.http")
 
 
-async def _refresh(state: ServerState, tls: Tls | None) -> None:
+class _RenewedAcceptor(Acceptor):
+    """An acceptor whose certificate can be replaced."""
+
+    def refresh(self, tls: Tls) -> None:
+        """Load renewed certificates for new connections. Raises :class:`ConfigError`."""
+        tls.refresh()
+        self._context = tls.context
+
+
+async def _refresh(state: ServerState, acceptor: _RenewedAcceptor, tls: Tls | None) -> None:
     """Once a second, update the ``Date`` header and load renewed certificates."""
     while True:
         state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
         try:
             if tls is not None:
-                tls.refresh()
+                acceptor.refresh(tls)
         except (ConfigError, OSError) as error:
             log_event(LOG, logging.ERROR, "http.credentials.refused", {"why": str(error)})
         await anyio.sleep(REFRESH_S)
@@ -50,6 +59,7 @@ async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> 
         lifespan="off",
         interface="asgi3",
         log_config=None,
+        log_level=logging.ERROR,  # it warns of each malformed request
         access_log=False,
         proxy_headers=False,
         timeout_keep_alive=int(IDLE_S),
@@ -57,8 +67,8 @@ async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> 
     config.load()
     state = ServerState()
     context = tls.context if tls is not None else None
-    acceptor = Acceptor(sock, lambda: Connection(config, state, {}), context)
-    refreshing = asyncio.create_task(_refresh(state, tls))
+    acceptor = _RenewedAcceptor(sock, lambda: Connection(config, state, {}), context)
+    refreshing = asyncio.create_task(_refresh(state, acceptor, tls))
     try:
         yield
     finally:
