@@ -10,46 +10,54 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
+from urllib.parse import quote
 
 from starlette.applications import Starlette
 from starlette.convertors import Convertor, register_url_convertor
 from starlette.exceptions import HTTPException
+from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from trex_paxos.listeners.http import responses
-from trex_paxos.listeners.http.events import events
+from trex_paxos.listeners.http.events import EVENTS, events
+from trex_paxos.listeners.http.history import StoredChanges
 from trex_paxos.listeners.http.openapi import Operation, document
 from trex_paxos.listeners.http.parameters import Level, Select, Since, asked, converted
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
+from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 
-EVENTS: Final = "text/event-stream"
+_UNBUFFERED: Final = {"x-accel-buffering": "no"}
+"""Without this header, nginx holds events back until its buffer is full."""
 _ANY_TEXT: Final = "trex_text"
 
 Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 
 
-async def _changes(watch: Watch, request: Request) -> Response:
+async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:
     """Follow all changes as server-sent events, without a gap.
 
     The id of an event is its slot. A `change` event has the changes of one slot. A `reset` event
     has the whole state instead: discard your copy. It comes first with `since=0`, and whenever the
-    changes after your last event are no longer kept.
+    listener does not know each change after your last event.
     """
     about = asked(request, Since)
     since = about.since
     if last := request.headers.get("last-event-id"):
         since = converted({"since": last}, Since).since
-    headers = {**PLAIN, **slot_headers(watch.listener.applied)}
-    stream = events(watch, since, about.kind, about.prefix)
     if request.method == "HEAD":
         stream = in_turn(())
+    else:
+        if since is None:  # a listener that is not ready cannot tell which changes are new
+            since = watch.listener.applied if await watch.is_ready() else 0
+        stream = events(watch, stored, since, about)
+    headers = {**PLAIN, **_UNBUFFERED, **slot_headers(watch.listener.applied)}
     return StreamingResponse(stream, 200, headers, EVENTS)
 
 
@@ -100,7 +108,8 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
     """
     if sql is None and listener.directory is not None:
         sql = listener.directory / SOCKET_FILE
-    watch, query = Watch(listener), SqlSocketClient(sql).answer
+    watch, client = Watch(listener), SqlSocketClient(sql)
+    query = client.answer
     served: list[tuple[Operation, Answer]] = [
         (
             Operation("GET", each.path, each.content.__doc__, each.question, each.answer),
@@ -111,17 +120,18 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
     served += [
         (
             Operation("GET", "/v1/changes", _changes.__doc__, Since, responses.Event, EVENTS),
-            _changes,
+            partial(_changes, StoredChanges(listener, client)),
         ),
         (
             Operation("POST", "/v1/sql", query.__doc__, Level, responses.SqlAnswer, body=Select),
             query,
         ),
     ]
-    described = responses.encode(document(operation for operation, _ in served))
+    described = document(operation for operation, _ in served)
 
-    async def openapi(_request: Request) -> Response:
-        return Response(described, 200, PLAIN, JSON)
+    async def openapi(request: Request) -> Response:
+        servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted
+        return Response(responses.encode({**described, "servers": servers}), 200, PLAIN, JSON)
 
     def route(operation: Operation, answer: Answer) -> Route:
         async def handle(request: Request) -> ASGIApp:
@@ -135,6 +145,7 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
             *(route(operation, answer) for operation, answer in served),
             Route("/v1/openapi.json", openapi),
         ],
+        middleware=[Middleware(ending_with_server)],
         exception_handlers={
             RefusedError: _refused,
             HTTPException: _unserved,

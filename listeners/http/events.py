@@ -1,8 +1,9 @@
 """Changes of the state as server-sent events, without a gap.
 
-The id of an event is its slot, from which a client resumes. If the changes after that slot are no
-longer kept, or if the client asks for it at the start, it gets the whole state in one ``reset``
-event and continues from there. While nothing changes, heartbeats advance its id.
+The id of an event is its slot, from which a client resumes. Every stream begins with an id. Changes
+come from memory, and older ones from the listener's store. If neither has them, if the listener
+jumps to a snapshot, or if the client asks for it at the start, the client gets the whole state in
+one ``reset`` event and continues from there. While nothing changes, heartbeats advance its id.
 """
 
 from __future__ import annotations
@@ -18,9 +19,13 @@ from trex_paxos.core.metadata.commands import Change, Row, RowKind
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.changes import CompactedError, Lagged, Reset, SlotChanges, Subscription
 from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.history import NotStoredError, StoredChanges
+from trex_paxos.listeners.http.parameters import Since
 from trex_paxos.listeners.http.resources import beginning
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
+from trex_paxos.listeners.listener import Listener, ListenerStoppedError
 
+EVENTS: Final = "text/event-stream"
 HEARTBEAT_S: Final = 15.0
 """The longest silence on a stream, in seconds."""
 PACE_S: Final = 0.02
@@ -28,47 +33,67 @@ PACE_S: Final = 0.02
 go out together."""
 RETRY_MS: Final = 1000
 """How long a browser waits before it connects again."""
+_LINE_BREAKS: Final = {chr(code).encode(): b"\\u%04x" % code for code in (0x85, 0x2028, 0x2029)}
+"""Characters that JSON allows in a string, but at which some clients split lines; and their
+escapes."""
 
 
 async def events(
-    watch: Watch, since: int | None, kind: str | None, prefix: str
+    watch: Watch, stored: StoredChanges, since: int, about: Since
 ) -> AsyncIterator[bytes]:
-    """An endless event stream of the changes of ``kind`` (None: any) to keys that begin with
-    ``prefix``, after slot ``since`` (0: the whole state first; None: from now on). Raises the error
-    that stopped the listener.
+    """An event stream of the changes after slot ``since`` (0: the whole state first) that match
+    ``about``. It ends when the listener is closed, and raises the error that stopped the listener.
 
     If the listener has just started, the stream itself waits for it, because a browser does not
     reconnect after an error response.
     """
+    yield b"retry: %d\nid: %d\n\n" % (RETRY_MS, since)
+    with suppress(ListenerStoppedError):
+        while not await watch.is_ready():
+            yield b": no voter was heard yet\n\n"
+        while (is_ours := await watch.is_ours(since)) is None:
+            yield b": the voters have not confirmed this slot yet\n\n"
+        async for piece in _following(watch, stored, since if is_ours else 0, about):
+            yield piece
+
+
+async def _following(
+    watch: Watch, stored: StoredChanges, since: int, about: Since
+) -> AsyncIterator[bytes]:
+    """The events and heartbeats after ``since``, a slot that the listener has reached."""
+    listener, kind, prefix = watch.listener, about.kind, about.prefix
 
     def wanted(change: Change) -> bool:
         return (kind is None or change.kind == kind) and change.key.startswith(prefix)
 
-    yield b"retry: %d\n\n" % RETRY_MS
-    listener = watch.listener
-    while not await watch.is_ready():
-        yield b": no voter was heard yet\n\n"
-    since = listener.applied if since is None else since
-    changes: Subscription | None = None
-    if since and await watch.is_ours(since):
-        with suppress(CompactedError):
-            changes = listener.changes(since)
+    changes, gap = _resumed(listener, since) if since else (None, None)
     sent_s, looked, held = anyio.current_time(), 0, bytearray()
     while True:
         if changes is None:
             changes = listener.changes(listener.applied)
-            parts = event("reset", listener.applied, _whole(listener.state, kind, prefix))
+            whole = map(responses.change, _whole(listener.state, kind, prefix))
+            parts = event("reset", listener.applied, whole)
         else:
-            match changes.take():
-                case SlotChanges(changes=changed) | Reset(changes=changed):
+            delivery, gap = gap or changes.take(), None
+            match delivery:
+                case SlotChanges(slot, changed):
                     looked += 1
                     if looked % LOOKED_MAX == 0:
                         await anyio.lowlevel.checkpoint()
                     if not any(map(wanted, changed)):
                         continue
-                    parts = event("change", changes.slot, filter(wanted, changed))
-                case Lagged():
+                    parts = event("change", slot, map(responses.change, filter(wanted, changed)))
+                case Reset():
                     changes = None
+                    continue
+                case Lagged():
+                    try:
+                        async for page in stored.pages(delivery, about):
+                            held += b"".join(p for each in page for p in event("change", *each))
+                            yield bytes(held)
+                            held.clear()
+                    except NotStoredError:
+                        changes = None
                     continue
                 case _ if held:  # that is all there is
                     yield bytes(held)
@@ -90,10 +115,25 @@ async def events(
                 await anyio.lowlevel.checkpoint()
 
 
-def event(name: str, slot: int, changes: Iterable[Change]) -> Iterator[bytes]:
+def _resumed(listener: Listener, since: int) -> tuple[Subscription, Lagged | None]:
+    """A subscription from as near to ``since`` as memory allows, and the gap before it."""
+    try:
+        return listener.changes(since), None
+    except CompactedError as error:
+        return listener.changes(error.first_slot - 1), Lagged(since + 1, error.first_slot - 1)
+
+
+def event(name: str, slot: int, changes: Iterable[responses.ChangeShown]) -> Iterator[bytes]:
     """One event, in pieces. The JSON has no line breaks, so no string in it can end the event."""
     head = b'event: %s\nid: %d\ndata: {"slot":%d,"changes":[' % (name.encode(), slot, slot)
-    return responses.pieces(head, map(responses.change, changes), b"]}\n\n")
+    return map(_in_one_line, responses.pieces(head, changes, b"]}\n\n"))
+
+
+def _in_one_line(piece: bytes) -> bytes:
+    if not piece.isascii():
+        for line_break, escaped in _LINE_BREAKS.items():
+            piece = piece.replace(line_break, escaped)
+    return piece
 
 
 def _whole(state: MetadataState, kind: str | None, prefix: str) -> Iterator[Change]:

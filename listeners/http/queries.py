@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import anyio
 import msgspec
@@ -15,6 +15,7 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import Level, asked, select_of
 from trex_paxos.listeners.http.resources import answer
 from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import (
     QUERIES_MAX,
     SQL_BYTES_MAX,
@@ -92,6 +93,24 @@ class SqlSocketClient:
             status, reason = _REASONS.get(type(error), (500, "sql_failed"))
             raise RefusedError(status, reason, str(error)) from error
 
+    async def rows(self, listener: Listener, sql: str, level: Level) -> list[list[Any]]:
+        """The rows of one of the service's own queries, with JSON values decoded. If ``listener``
+        has a store itself, no socket is needed. Raises :class:`SqlError`."""
+        rows: Iterable[Sequence[Any]]
+        if listener.stored is None:
+            found = _decoded(await self._run(sql, level))
+            types, rows = found.types, map(_row.decode, found.rows)
+        else:
+            result = await listener.sql(sql, at_least=level.at_least, deadline_s=level.wait_s)
+            types, rows = result.types, result.rows
+        return [
+            [
+                msgspec.json.decode(value) if kind == "JSON" and value is not None else value
+                for kind, value in zip(types, row, strict=True)
+            ]
+            for row in rows
+        ]
+
     async def _run(self, sql: str, level: Level) -> bytes:
         """Run the query, and return the socket's encoded reply."""
         if self._path is None:
@@ -113,13 +132,7 @@ class SqlSocketClient:
         raise SqlDeadlineError(f"the query was not done in {level.wait}")
 
     def _response(self, request: Request, message: bytes) -> ASGIApp:
-        try:
-            found = _answer.decode(message)
-        except (ValueError, RecursionError) as error:
-            why = "its listener is of another version of TRex: start it again"
-            raise SqlUnavailableError(f"{why} ({error})") from error
-        if isinstance(found, FailureReply):
-            raise ERRORS.get(found.error, SqlError)(found.message)
+        found = _decoded(message)
         size_bytes = len(message)
         if self._held_bytes and self._held_bytes + size_bytes > HELD_BYTES_MAX:
             raise SqlBusyError("others have not taken their answers yet")
@@ -137,6 +150,18 @@ class SqlSocketClient:
                 self._held_bytes -= size_bytes
 
         return sent
+
+
+def _decoded(message: bytes) -> _Rows:
+    """The rows in a reply of the socket. Raises :class:`SqlError`."""
+    try:
+        found = _answer.decode(message)
+    except (ValueError, RecursionError) as error:
+        why = "its listener is of another version of TRex: start it again"
+        raise SqlUnavailableError(f"{why} ({error})") from error
+    if isinstance(found, FailureReply):
+        raise ERRORS.get(found.error, SqlError)(found.message)
+    return found
 
 
 async def _body(request: Request) -> bytes:

@@ -173,7 +173,10 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
             raise watch.behind(f"slot {about.after} has not come in {about.wait}")
     slot = listener.applied
     content = resource.content(listener, about)
-    for tag in map(int, _TAG.findall(request.headers.get("if-none-match", ""))):
+    tags = ",".join(request.headers.getlist("if-none-match"))
+    if tags == "*":  # it exists
+        return Response(None, 304, {**PLAIN, **slot_headers(slot)})
+    for tag in map(int, _TAG.findall(tags)):
         if 0 < tag <= slot and not await watch.touched(tag, touches):
             headers = {**PLAIN, **slot_headers(slot), "etag": f'"{tag}"'}  # the client's tag
             return Response(None, 304, headers)

@@ -7,8 +7,8 @@ bits and most languages read JSON numbers as floats.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, Final, TypeAlias
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Annotated, Any, Final, TypeAlias, cast
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -275,23 +275,50 @@ def change(of: Change) -> ChangeShown:
     return _CHANGES[of.kind](of.key, _row(of.old), _row(of.new))
 
 
+def stored_change(
+    kind: str, key: str, old: dict[str, Any] | None, new: dict[str, Any] | None
+) -> ChangeShown:
+    """The JSON form of a row of the table ``history``. Raises ``msgspec.ValidationError``."""
+    for row in (old, new):
+        if row is not None and row.get("tokens") is not None:
+            row["tokens"] = list(map(str, row["tokens"]))
+    fields = {"kind": kind, "key": key, "old": old, "new": new}
+    return cast("ChangeShown", msgspec.convert(fields, _CHANGES.get(kind, ConfigChange)))
+
+
 # --- Prometheus -------------------------------------------------------------------------------
 
 _NO_LABEL: Final = re.compile(r"[^a-zA-Z0-9_]")
+_OWN_LABELS: Final = frozenset({"job", "instance", "le", "quantile"})
+"""The labels by which Prometheus tells targets, and the series of a histogram or summary, apart."""
 
 
 def label_of(attribute: str) -> str:
-    """The Prometheus label for an attribute, with only letters, digits and ``_``. It never begins
-    with ``__``, because such labels control Prometheus."""
+    """The Prometheus label for an attribute, with only letters, digits and ``_``. It is none of
+    Prometheus' own, and never begins with ``__``, because such labels control Prometheus."""
     name = _NO_LABEL.sub("_", attribute)
-    return f"attribute_{name}" if name[:1].isdigit() or name[:2] == "__" or not name else name
+    is_free = name and not name[0].isdigit() and name[:2] != "__" and name not in _OWN_LABELS
+    return name if is_free else f"attribute_{name}"
+
+
+def labels_of(attributes: Mapping[str, str]) -> dict[str, str]:
+    """A label for each attribute. If several would get the same label, an attribute with exactly
+    that name keeps it, and the others are numbered."""
+    labels = {name: value for name, value in attributes.items() if label_of(name) == name}
+    for name in sorted(attributes.keys() - labels.keys()):
+        label, number = label_of(name), 1
+        while label in labels:
+            number += 1
+            label = label_of(f"{name}_{number}")
+        labels[label] = attributes[name]
+    return labels
 
 
 def targets(members: Iterable[Member]) -> Iterator[Targets]:
     """Those members that have an address, with their attributes as labels."""
     for each in members:
         if each.address:
-            labels = {label_of(name): value for name, value in each.attributes.items()}
+            labels = labels_of(each.attributes)
             meta = {"id": each.id, "zone": each.zone or "", "state": each.state}
             labels |= {f"__meta_trex_{name}": value for name, value in meta.items()}
             yield Targets((each.address,), labels)

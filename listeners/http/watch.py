@@ -72,22 +72,22 @@ class Watch:
         """The error for a listener that is not as fresh as the request requires."""
         return RefusedError(503, "behind", why, slot_headers(self.listener.applied))
 
-    async def is_ours(self, slot: int, wait_s: float = OURS_S) -> bool:
-        """Whether a client can have received ``slot`` from this cluster. Asking the voters takes at
-        most ``wait_s`` seconds. A slot of another cluster, or of this one before it was recreated,
-        might not be reached for years."""
+    async def is_ours(self, slot: int, wait_s: float = OURS_S) -> bool | None:
+        """Whether a client can have received ``slot`` from this cluster; None if the voters do not
+        answer within ``wait_s`` seconds. A slot of another cluster, or of this one before it was
+        recreated, might not be reached for years."""
         if slot <= self.listener.applied:
             return True
         try:
             return slot <= await self.listener.barrier(min(wait_s, OURS_S))
         except DeadlineError:
-            return True
+            return None
 
     async def touched(self, since: int, touches: Touches, until_s: float = 0.0) -> bool:
         """Whether a change that matches ``touches`` happened after slot ``since``. It waits for one
         until ``until_s`` on the loop's clock. The result is also True if it is unknown: the changes
         are no longer kept, or the slot is not of this cluster."""
-        if since == 0 or not await self.is_ours(since, _left_s(until_s)):
+        if since == 0 or await self.is_ours(since, _left_s(until_s)) is False:
             return True
         try:
             changes = self.listener.changes(since)

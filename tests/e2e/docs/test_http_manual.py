@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 import re
+import signal
+import socket as sockets
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -71,3 +75,21 @@ def test_its_program_serves_the_same_in_a_service_of_ones_own(cluster, tmp_path)
     ask = f"curl -sS --unix-socket {socket} http://localhost/trex/v1"
     assert '"as_of":' in run_block(f"{ask}/members?wait=1m", tmp_path)
     assert '"sql_unavailable"' in run_block(f'{ask}/sql -d \'{{"sql": "SELECT 1"}}\'', tmp_path)
+    assert '"servers":[{"url":"/trex"}]' in run_block(f"{ask}/openapi.json", tmp_path)
+    with closing(connected(socket)) as waits, closing(connected(socket)) as follows:
+        waits.request("GET", "/trex/v1/members?at_least=999999&wait=10m")
+        follows.request("GET", "/trex/v1/changes")
+        stream = follows.getresponse()
+        own.send(signal.SIGTERM)
+        assert stream.read().startswith(b"retry: "), "it ends, and is complete"
+        assert waits.getresponse().status == 503
+        own.wait(DEADLINE_S)
+    assert "Application shutdown complete" in own.output and "Traceback" not in own.output
+
+
+def connected(path: Path) -> HTTPConnection:
+    connection = HTTPConnection("localhost")
+    connection.sock = sockets.socket(sockets.AF_UNIX)
+    connection.sock.settimeout(DEADLINE_S)
+    connection.sock.connect(str(path))
+    return connection

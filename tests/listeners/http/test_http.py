@@ -17,6 +17,7 @@ from tests.credentials import folder
 from tests.listeners.backbone import Backbone, make_cluster
 from tests.listeners.test_listener import cut_snapshot
 from tests.listeners.web import Web
+from tests.listeners.web import listening as listening_on_loopback
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import (
     BytesPut,
@@ -31,9 +32,10 @@ from trex_paxos.core.metadata.commands import (
     MemberUpdate,
 )
 from trex_paxos.core.metadata.ring import key_token
-from trex_paxos.listeners import Listener, ListenerOptions, open_listener
-from trex_paxos.listeners.http import events, service, watch
+from trex_paxos.listeners import DeadlineError, Listener, ListenerOptions, open_listener
+from trex_paxos.listeners.http import application, events, responses, service, watch
 from trex_paxos.listeners.http.launcher import HttpSetup
+from trex_paxos.runtime.http import server
 from trex_paxos.runtime.http.binding import listening
 
 pytestmark = pytest.mark.anyio
@@ -159,7 +161,7 @@ async def test_members_and_their_ring(here):
 
 
 async def test_prometheus_finds_the_members_that_have_an_address(here):
-    attributes = {"rack": "1", "a-b": "x", "__address__": "evil", "9": "<b>"}
+    attributes = {"rack": "1", "a-b": "x", "__address__": "evil", "9": "<b>", "job": "batch"}
     await here.add(
         engine(MemberJoin("m1", "10.0.0.1:80", "z1", attributes=attributes)),
         engine(MemberJoin("m2")),
@@ -173,9 +175,26 @@ async def test_prometheus_finds_the_members_that_have_an_address(here):
         "a_b": "x",
         "attribute___address__": "evil",
         "attribute_9": "<b>",
+        "attribute_job": "batch",
         "__meta_trex_id": "m1",
         "__meta_trex_zone": "z1",
         "__meta_trex_state": "up",
+    }
+
+
+def test_no_attribute_replaces_a_label_of_prometheus_or_another_attribute():
+    names = ("job", "instance", "le", "quantile", "attribute_job", "a-b", "a.b", "a_b", "_", "ä")
+    assert responses.labels_of({name: name for name in names}) == {
+        "attribute_job": "attribute_job",
+        "job_2": "job",
+        "attribute_instance": "instance",
+        "attribute_le": "le",
+        "attribute_quantile": "quantile",
+        "a_b": "a_b",
+        "a_b_2": "a-b",
+        "a_b_3": "a.b",
+        "_": "_",
+        "attribute___2": "ä",
     }
 
 
@@ -237,6 +256,13 @@ async def test_what_has_not_changed_since_the_slot_of_its_tag_is_not_sent_again(
         "/v1/config?prefix=a",
     ):
         assert (await here.web.ask(path, if_none_match=tag)).status == 200, path
+
+
+async def test_the_tag_star_matches_whatever_exists(here):
+    slot = await here.add(put("a", "1"))
+    there = await here.web.ask("/v1/config/a", if_none_match="*")
+    assert (there.status, there.headers["etag"]) == (304, f'"{slot}"')
+    assert (await here.web.ask("/v1/config/b", if_none_match="*")).status == 404
 
 
 @pytest.mark.slow
@@ -316,9 +342,13 @@ async def test_a_listener_that_hears_nobody_says_so(tmp_path, monkeypatch):
         async with here.web.open("/v1/changes") as stream:  # a browser would not ask again
             assert stream.answer.status == 200
             assert [await stream.block(), await stream.block()] == [
-                {"retry": "1000"},
+                {"retry": "1000", "id": "0"},
                 {"": "no voter was heard yet"},
             ]
+            deaf.append(put("meanwhile", "1"))
+            async with deaf.serving(heartbeat_s=0.03):
+                name, _, data = await stream.event()
+            assert (name, data["changes"][0]["key"]) == ("reset", "meanwhile")
     deaf.close()
 
 
@@ -340,6 +370,79 @@ async def test_changes_come_in_order_whole_and_from_where_a_client_stopped(here)
     async with here.web.open("/v1/changes") as stream:
         await here.add(engine(ConfigDelete("a")))
         assert await stream.changes() == [(start + 4, "a", None)]
+
+
+async def test_a_stream_begins_with_the_id_to_resume_from(here):
+    slot = await here.add(put("a", "1"))
+    async with here.web.open("/v1/changes") as stream:
+        last = (await stream.block())["id"]
+        assert last == stream.answer.headers["x-trex-slot"] == str(slot)
+    await here.add(put("a", "in the gap"))
+    async with here.web.open("/v1/changes", last_event_id=last) as stream:
+        assert (await stream.block())["id"] == last, "or a client may forget the one it has"
+        assert await stream.changes() == [(slot + 1, "a", "in the gap")]
+
+
+async def test_a_jump_is_a_reset_for_every_follower(here):
+    backbone = here.backbone
+    await here.add(put("a", "1"), put("b", "1"))
+    async with (
+        here.web.open("/v1/changes") as everything,
+        here.web.open("/v1/changes?prefix=b") as untouched,
+    ):
+        backbone.mute = True
+        jump = backbone.append(put("a", "2"), engine(ConfigDelete("a")), put("c", "1"))
+        cut_snapshot(backbone)
+        backbone.mute = False
+        for stream, keys in ((everything, ["b", "c"]), (untouched, ["b"])):
+            name, at, data = await stream.event()
+            assert (name, at, [each["key"] for each in data["changes"]]) == ("reset", jump, keys)
+        await here.add(put("b", "2"))
+        assert await everything.changes() == [(jump + 1, "b", "2")]
+
+
+async def test_a_stream_does_not_take_a_slot_on_trust_while_the_voters_are_silent(
+    here, monkeypatch
+):
+    async def barrier(_deadline_s):
+        monkeypatch.setattr(here.listener, "barrier", answering)
+        raise DeadlineError
+
+    async def answering(_deadline_s):
+        return here.backbone.tip
+
+    monkeypatch.setattr(here.listener, "barrier", barrier)
+    async with here.web.open("/v1/changes?since=999999") as stream:
+        await stream.block()
+        assert "not confirmed" in (await stream.block())[""]
+        assert (await stream.event())[0] == "reset"
+
+
+async def test_no_character_of_a_value_is_a_line_break_for_any_client(here):
+    breaks = "".join(each for each in map(chr, range(0x3000)) if len(f"a{each}b".splitlines()) > 1)
+    async with here.web.open("/v1/changes") as stream:
+        await here.add(put(breaks, f"ä{breaks}"))
+        await stream.block()
+        (line,) = (await stream.block())["data"].splitlines()
+        (change,) = json.loads(line)["changes"]
+        assert (change["key"], change["new"]["value"]) == (breaks, f"ä{breaks}")
+        assert stream.answer.headers["x-accel-buffering"] == "no"
+
+
+async def test_a_stream_ends_without_an_error_when_its_listener_is_closed(backbone, caplog):
+    sock, where = listening_on_loopback(), folder(backbone.cluster, "listener")
+    async with open_listener(backbone.cluster, where, name="web") as listener:
+        served = asyncio.create_task(read_to_end(listener, sock, opened := asyncio.Event()))
+        await opened.wait()
+    assert (await served).endswith(b"0\r\n\r\n"), "the last chunk"
+    assert [each for each in caplog.records if each.levelname == "ERROR"] == []
+
+
+async def read_to_end(listener, sock, opened):
+    web = Web(sock.getsockname()[1])
+    async with server.serving(application(listener), sock), web.open("/v1/changes") as stream:
+        opened.set()
+        return await stream.reader.read()
 
 
 async def test_since_0_begins_with_the_whole_state(here):
@@ -476,6 +579,7 @@ async def test_the_document_names_each_path_and_no_type_that_is_not_there(here):
     answer = await here.web.ask("/v1/openapi.json")
     document = answer.json
     assert {"/v1/config/{key}", "/v1/changes", "/v1/sql"} < set(document["paths"])
+    assert document["servers"] == [{"url": "/"}]
     text = json.dumps(document)
     for name in document["components"]["schemas"]:
         assert f"#/components/schemas/{name}" in text, f"{name} is used nowhere"

@@ -1,0 +1,104 @@
+"""Past changes from the listener's table ``history``, for followers that resume.
+
+The service keeps only recent changes, in memory, so it has none from before its start. The
+listener's store usually has them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
+
+import anyio
+import msgspec
+
+from trex_paxos.listeners.changes import Lagged
+from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.parameters import Level, Since
+from trex_paxos.listeners.http.queries import SqlSocketClient
+from trex_paxos.listeners.listener import Listener
+from trex_paxos.listeners.sql.queries import SqlError
+
+GAP_SLOTS_MAX: Final = 100_000
+"""The longest gap that is read from the store, in slots."""
+PAGE_BYTES: Final = 256 << 10
+"""Approximate size of the changes that one query reads. A slot is never divided."""
+QUERY_S: Final = 15
+"""How long one query may take, in seconds, including the wait for its turn and for the store."""
+
+_PAGE_ENDS: Final = """
+SELECT history_from_slot, (
+    SELECT list(last_slot ORDER BY last_slot) FROM (
+        SELECT max(slot) AS last_slot FROM (
+            SELECT slot, sum(size) OVER (ORDER BY slot) - size AS start FROM (
+                SELECT slot, sum(coalesce(strlen(old), 0) + coalesce(strlen(new), 0)) AS size
+                FROM history WHERE slot BETWEEN {first} AND {last} AND {wanted} GROUP BY slot
+            )
+        ) GROUP BY start // {page_bytes}
+    )
+) FROM listener"""
+_PAGE: Final = """
+SELECT slot, kind, key, old, new FROM history
+WHERE slot BETWEEN {first} AND {last} AND {wanted}
+    AND (SELECT history_from_slot FROM listener) <= {first}
+ORDER BY slot, rowid"""
+"""It has no rows if the beginning of the page has been removed meanwhile."""
+
+Page: TypeAlias = list[tuple[int, list[responses.ChangeShown]]]
+"""Slots in ascending order, each with its changes."""
+
+
+class NotStoredError(Exception):
+    """The store does not have all changes of a gap, or cannot be read now."""
+
+
+class StoredChanges:
+    """The history of ``listener``, read through ``sql``. It runs one query at a time, so that the
+    followers that all return after a restart leave capacity for users' queries."""
+
+    def __init__(self, listener: Listener, sql: SqlSocketClient) -> None:
+        self._listener = listener
+        self._sql = sql
+        self._turn = anyio.Lock()
+
+    async def pages(self, gap: Lagged, about: Since) -> AsyncIterator[Page]:
+        """The changes of ``gap`` that match ``about``. Raises :class:`NotStoredError`, possibly
+        after some pages."""
+        first, last = gap.from_slot, gap.to_slot
+        if last - first >= GAP_SLOTS_MAX:
+            raise NotStoredError
+        wanted = f"starts_with(key, decode(unhex('{about.prefix.encode().hex()}')))"
+        if about.kind is not None:
+            wanted += f" AND kind = '{about.kind}'"
+        sql = _PAGE_ENDS.format(first=first, last=last, wanted=wanted, page_bytes=PAGE_BYTES)
+        ((kept_from, ends),) = await self._rows(sql, last)
+        if kept_from > first:
+            raise NotStoredError
+        for end in ends or ():
+            yield _page(await self._rows(_PAGE.format(first=first, last=end, wanted=wanted), end))
+            first = end + 1
+
+    async def _rows(self, sql: str, slot: int) -> Sequence[Sequence[Any]]:
+        """The rows of ``sql``, at least one, once ``slot`` is stored."""
+        level = Level(at_least=slot, wait=f"{QUERY_S}s")
+        try:
+            with anyio.fail_after(QUERY_S):
+                async with self._turn:
+                    rows = await self._sql.rows(self._listener, sql, level)
+        except (SqlError, TimeoutError) as error:
+            raise NotStoredError from error
+        if not rows:
+            raise NotStoredError
+        return rows
+
+
+def _page(rows: Sequence[Sequence[Any]]) -> Page:
+    try:
+        return [
+            (slot, [responses.stored_change(*row[1:]) for row in of_slot])
+            for slot, of_slot in groupby(rows, itemgetter(0))
+        ]
+    except msgspec.ValidationError as error:  # another version has written it
+        raise NotStoredError from error

@@ -1,0 +1,68 @@
+"""Ending long requests when the server of a mounted application stops.
+
+uvicorn waits for all responses before it tells an application to stop, and ASGI has no earlier
+notice. So one follower would keep the server running for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from typing import Final
+
+import anyio
+from starlette.datastructures import Headers
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from trex_paxos.listeners.http.events import EVENTS
+from trex_paxos.runtime.http.errors import RefusedError
+
+LOOK_S: Final = 1.0
+"""Interval at which a long request checks whether the server is stopping, in seconds."""
+
+
+def _is_stopping() -> bool:
+    """Whether uvicorn is shutting down. Its handler of SIGTERM is a method of its server."""
+    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return getattr(server, "should_exit", False) is True
+
+
+def ending_with_server(app: ASGIApp) -> ASGIApp:
+    """ASGI middleware. When the server stops, event streams end and waiting requests get 503. Any
+    other response is broken off, so that its client does not take it for complete."""
+
+    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http":
+            await app(scope, receive, send)
+            return
+        loop, request = asyncio.get_running_loop(), anyio.CancelScope()
+        media: str | None = None
+        timer: asyncio.TimerHandle
+
+        def look() -> None:
+            nonlocal timer
+            if _is_stopping():
+                request.cancel()
+            else:
+                timer = loop.call_later(LOOK_S, look)
+
+        async def sent(message: Message) -> None:
+            nonlocal media
+            await send(message)
+            if message["type"] == "http.response.start":
+                media = Headers(raw=message["headers"]).get("content-type", "")
+
+        timer = loop.call_later(LOOK_S, look)
+        try:
+            with request:
+                await app(scope, receive, sent)
+                return
+        finally:
+            timer.cancel()
+        if media is None:
+            refusal = RefusedError(503, "stopped", "The server is stopping. Send the request again")
+            await refusal.response()(scope, receive, send)
+        elif media.startswith(EVENTS):
+            await send({"type": "http.response.body"})
+
+    return answer
