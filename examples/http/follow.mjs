@@ -5,11 +5,13 @@
 //
 // Prints a line for each change: its slot, the members that joined, changed or left, the number of
 // members, and the current owner of KEY. It continues through restarts of the listener and of the
-// voters, and misses nothing.
+// voters. If the listener does not know each step since the last line, one line named "reset" has
+// the difference.
 
 import { createHash } from "node:crypto";
 import http from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
 
 const [address, key = "some key"] = process.argv.slice(2);
 if (!address) {
@@ -23,7 +25,7 @@ function get(path, headers = {}) {
   const unix = address.startsWith("unix:");
   const where = unix ? { socketPath: address.slice(5) } : new URL(address);
   const { promise, resolve, reject } = withResolvers();
-  const options = { path, headers: { host: "localhost", ...headers }, timeout: SILENCE_MS };
+  const options = { path, headers, timeout: SILENCE_MS };
   const request = unix ? http.get({ ...where, ...options }) : http.get(where, options);
   request.on("response", resolve).on("error", reject);
   request.on("timeout", () => request.destroy(new Error(`no word for ${SILENCE_MS} ms`)));
@@ -105,13 +107,20 @@ async function ringAt(slot) {
 
 const members = new Map();
 for await (const { name, slot, changes } of events("kind=member")) {
-  if (name === "reset") members.clear(); // the changes are the whole state
-  for (const change of changes) {
-    if (change.new) members.set(change.key, change.new);
-    else members.delete(change.key);
+  const rows = new Map(changes.map((change) => [change.key, change.new]));
+  if (name === "reset") {
+    // The changes are the whole state: members that it lacks have left, and some have not changed.
+    for (const [id, known] of members) {
+      if (!rows.has(id)) rows.set(id, null);
+      else if (isDeepStrictEqual(rows.get(id), known)) rows.delete(id);
+    }
   }
-  const came = changes.filter((change) => change.new).map((change) => change.key);
-  const left = changes.filter((change) => !change.new).map((change) => change.key);
+  const [came, left] = [[], []];
+  for (const [id, row] of rows) {
+    if (row) members.set(id, row);
+    else members.delete(id);
+    (row ? came : left).push(id);
+  }
   const [owner = null] = (await ringAt(slot)).replicas(key);
   console.log(JSON.stringify({ slot, name, came, left, members: members.size, owner }));
 }

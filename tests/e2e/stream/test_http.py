@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -77,3 +79,32 @@ def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
         whole = any(reset >= slot for reset in resets)
         assert whole or [event["came"] for event in told] == [[name]], f"slot {slot} is missing"
     assert re.search("connecting again", node.output), "it lost its connection meanwhile"
+
+
+@pytest.mark.skipif(not NODE, reason="needs Node.js")
+def test_javascript_reports_who_came_and_left_within_a_reset(tmp_path):
+    def reset(slot: int, **weights: int) -> str:
+        changes = [{"key": name, "new": {"weight": each}} for name, each in weights.items()]
+        data = json.dumps({"slot": slot, "changes": changes})
+        return f"event: reset\nid: {slot}\ndata: {data}\n\n"
+
+    class TwoResets(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            body = json.dumps({"ranges": [{"end": str(1 << 64), "replicas": []}]})
+            if "changes" in self.path:
+                body = reset(1, stays=1, changes=1, leaves=1) + reset(9, stays=1, changes=2, new=1)
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), TwoResets) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        program = ROOT / "examples" / "http" / "follow.mjs"
+        address = f"http://127.0.0.1:{server.server_port}"
+        node = Child("node", [NODE, program, address], tmp_path / "node.log", {})
+        try:
+            line = json.loads(node.wait_for_line('"slot":9', DEADLINE_S).string)
+        finally:
+            node.kill()
+            server.shutdown()
+    assert (line["came"], line["left"], line["members"]) == (["changes", "new"], ["leaves"], 3)
