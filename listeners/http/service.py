@@ -120,8 +120,8 @@ async def _run(setup: HttpSetup) -> None:
 def main() -> int:
     """Serve until standard input ends. Returns the exit code."""
     setup = decode_setup(sys.argv[1])
-    log_to_stderr(LOG, name=setup.name, process="http")
     log_to_stderr(logging.getLogger(), logging.WARNING, name=setup.name, process="http")
+    logging.getLogger("trex.listener").setLevel(logging.WARNING)  # its listener logs the progress
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the listener does
     try:
         anyio.run(_run, setup, backend_options=loop_options())
