@@ -3,8 +3,9 @@
 All SQL from users runs through this module. Each of these threats has a defence and a test:
 
 ==========================  ======================================================================
-a disguised write           ``BEGIN TRANSACTION READ ONLY``: the engine refuses it (a CTE with
-                            DELETE … RETURNING has type SELECT, so checking the type is not enough)
+a function with an effect,  the parsed query may only use the clauses, functions and tables that
+a file named as a table     are listed: see ``allowed``
+a disguised write           the same list, and ``BEGIN TRANSACTION READ ONLY``
 text that is slow to parse  its length and its open brackets are limited before the engine sees it
 any other statement         only a single statement of type SELECT is passed to the engine
 files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
@@ -25,13 +26,17 @@ another local user          directory 0700, socket 0600, and the peer's uid is c
 from __future__ import annotations
 
 import asyncio
+import difflib
 import functools
+import json
 import logging
+import re
 import resource
 import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 import anyio
@@ -42,7 +47,9 @@ from trex_paxos.runtime.aio.thread_pool import Workers, tell
 
 if TYPE_CHECKING:
     import duckdb
+from trex_paxos.listeners.sql.allowed import Unlisted, could_be_file, first_unlisted
 from trex_paxos.listeners.sql.memory import _mapped_bytes
+from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, TABLE_FUNCTIONS, TABLES
 
 SQL_BYTES_MAX: Final = 1 << 16
 """Maximum length of a query, in bytes of UTF-8. DuckDB holds the GIL while it parses, which blocks
@@ -89,8 +96,8 @@ class SqlError(Exception):
 
 
 class SqlRefusedError(SqlError):
-    """The text is not exactly one SELECT, or it uses something forbidden: writes, files, extensions
-    or settings."""
+    """The text is not exactly one SELECT, or it uses something that is not allowed: writes, files,
+    extensions, settings, or a function that may have such effects."""
 
 
 class SqlInvalidError(SqlError):
@@ -172,10 +179,7 @@ def run_select(
             raise SqlTooLargeError(f"the query is longer than {SQL_BYTES_MAX} bytes")
         if _brackets(sql) > BRACKETS_MAX:
             raise SqlTooLargeError(f"more than {BRACKETS_MAX} brackets are open at once")
-        statements = connection.extract_statements(sql)
-        if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
-            kinds = ", ".join(statement.type.name for statement in statements) or "nothing"
-            raise SqlRefusedError(f"exactly one SELECT is run here, this is: {kinds}")
+        _check_allowed(connection, sql)
         connection.execute("BEGIN TRANSACTION READ ONLY")
         # The first read pins what the transaction sees, so that `slot` belongs to the rows.
         here = connection.execute(
@@ -184,7 +188,7 @@ def run_select(
         assert here is not None
         if here[2] >= FILLING_FORMAT:
             _check_filled(connection, sql)
-        connection.execute(statements[0])
+        connection.execute(sql)
         described = connection.description or []
         for column, kind, *_ in described:
             if "WITH TIME ZONE" in str(kind):  # DuckDB needs another package to convert it
@@ -207,6 +211,59 @@ def run_select(
     columns = tuple(str(column[0]) for column in described)
     types = tuple(str(column[1]) for column in described)
     return QueryResult(columns, types, tuple(rows), int(here[0]), int(here[1]))
+
+
+def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
+    """Raise :class:`SqlError` unless ``sql`` is one SELECT that uses only what is allowed. Nothing
+    of it is evaluated. (``extract_statements`` would evaluate the arguments of a PRAGMA.)"""
+    ((text,),) = connection.execute("SELECT system.main.json_serialize_sql($1)", (sql,)).fetchall()
+    try:
+        parsed = json.loads(text)  # msgspec refuses the Infinity that 1e999 becomes
+    except RecursionError:
+        raise SqlTooLargeError(
+            "the query is nested too deeply; split its longest chain of operators or joins"
+        ) from None
+    if parsed.get("error_type") == "parser":
+        connection.extract_statements(sql)  # fails in the same way, and shows the place
+    statements = parsed.get("statements")
+    if statements is None or len(statements) != 1:
+        raise SqlRefusedError(f"exactly one SELECT is run here, this is: {_first_words(sql)}")
+    unlisted = first_unlisted(statements)
+    if unlisted is not None:
+        raise _refusal(connection, unlisted)
+
+
+def _first_words(sql: str) -> str:
+    """The first word of each statement, for a message."""
+    import duckdb
+
+    text = sql.encode()
+    tokens = [text[offset : offset + 16] for offset, _ in duckdb.tokenize(sql)]
+    firsts = (token for before, token in pairwise([b";", *tokens]) if before.startswith(b";"))
+    words = (word[0].decode().upper() for token in firsts if (word := re.match(rb"\w+", token)))
+    return ", ".join(words) or "nothing"
+
+
+def _refusal(connection: duckdb.DuckDBPyConnection, unlisted: Unlisted) -> SqlError:
+    """The error for what is not allowed. A name that means nothing is probably a typing error."""
+    kind, name = unlisted
+    if kind == "clause":
+        return SqlRefusedError(f"a query may only read, so {name} is not allowed in it")
+    known = connection.execute(
+        "SELECT 1 FROM duckdb_views() WHERE view_name = $1"
+        if kind == "table"
+        else "SELECT 1 FROM duckdb_functions() WHERE lower(function_name) = $1",
+        (name,),
+    ).fetchall()
+    if known or (could_be_file(name) and name.partition(".")[0] not in SCHEMAS):
+        return SqlRefusedError(
+            f"the {kind} {name} is not allowed: a query may only read the listener's tables and "
+            "compute values. See docs/sql.md"
+        )
+    listed = {"table": TABLES, "table function": TABLE_FUNCTIONS, "function": FUNCTIONS}[kind]
+    similar = difflib.get_close_matches(name.rpartition(".")[2], listed, 1)
+    hint = f'. Did you mean "{similar[0]}"?' if similar else ""
+    return SqlInvalidError(f"the {kind} {name} does not exist{hint}")
 
 
 def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:

@@ -1,0 +1,87 @@
+"""The check of a parsed query against the lists of what is allowed, in ``names``.
+
+A read-only transaction is not enough: some of DuckDB's functions open a connection of their own,
+change settings, or open the store's file. Some do so as soon as the query is bound. So the check
+works on the parser's tree, as ``json_serialize_sql`` gives it, before anything is bound.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, Literal, NamedTuple
+
+from trex_paxos.listeners.sql.names import COLLATIONS, FUNCTIONS, SCHEMAS, TABLE_FUNCTIONS, TABLES
+
+_QUERIES: Final = frozenset(("SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"))
+_SOURCES: Final = frozenset(
+    ("BASE_TABLE", "TABLE_FUNCTION", "SUBQUERY", "JOIN", "EXPRESSION_LIST", "PIVOT", "SHOW_REF",
+     "EMPTY")
+)  # fmt: skip
+"""The kinds of what may follow FROM."""
+
+
+class Unlisted(NamedTuple):
+    """A part of a query that is not allowed."""
+
+    kind: Literal["clause", "function", "table function", "table"]
+    name: str
+
+
+def first_unlisted(tree: object) -> Unlisted | None:
+    """The first part of a parsed query that is not allowed, at any depth; None if all are."""
+    nodes = list(_nodes(tree))
+    after_from = {id(node["function"]) for node in nodes if node.get("type") == "TABLE_FUNCTION"}
+    own = {each["key"].lower() for node in nodes for each in node.get("cte_map", {}).get("map", ())}
+    for node in nodes:
+        kind = node.get("type")
+        if "cte_map" in node:
+            if kind not in _QUERIES:
+                return Unlisted("clause", str(kind))
+        elif "sample" in node and kind not in _SOURCES:
+            return Unlisted("clause", str(kind))
+        elif kind == "BASE_TABLE":
+            path = _path(node)
+            if not _is_table(path, own):
+                return Unlisted("table", ".".join(path))
+        elif id(node) in after_from:
+            name = node.get("function_name", "").lower()
+            if name not in TABLE_FUNCTIONS:
+                return Unlisted("table function", name)
+        elif "function_name" in node:
+            name = node["function_name"].lower()
+            if name not in FUNCTIONS and not name.startswith(COLLATIONS):
+                return Unlisted("function", name)
+    return None
+
+
+def could_be_file(name: str) -> bool:
+    """Whether DuckDB could take ``name`` for a file, as it does if there is no such table."""
+    return any(mark in name for mark in "./:")
+
+
+def _nodes(tree: object) -> Iterator[dict[str, Any]]:
+    """Every object in ``tree``, each before those in it. No field is left out, so a clause that a
+    later DuckDB adds is searched too."""
+    pending = [tree]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, dict):
+            yield item
+            pending.extend(reversed(item.values()))
+        elif isinstance(item, list):
+            pending.extend(reversed(item))
+
+
+def _path(table: dict[str, Any]) -> list[str]:
+    """The parts of a table's name. DuckDB 1.5 has three fields for them, later versions a list."""
+    three = (table.get(field) for field in ("catalog_name", "schema_name", "table_name"))
+    return [part.lower() for part in table.get("qualified_name", {}).get("path") or three if part]
+
+
+def _is_table(path: list[str], own: set[str]) -> bool:
+    """Whether ``path`` is a listed table, or one of the query's ``own`` (WITH). Those may be out of
+    scope where they are used, so their names must not be able to mean anything unlisted."""
+    *schemas, name = path or [""]
+    if name in TABLES:
+        return SCHEMAS.issuperset(schemas)
+    return name in own and not schemas and not could_be_file(name) and name != "duckdb_logs"
