@@ -6,6 +6,7 @@ This is the only module that imports ``duckdb``, apart from ``sql.queries``, whi
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -111,6 +112,7 @@ class StoreFile:
         self._attach: Final = partial(_attached, path, memory_bytes, threads)
         self._root: Connection | None = None
         self._inode = (0, 0)
+        self._lock: Final = _FileLock(path)
         self._gate = threading.Condition()
         """Guards the next two fields, and opening."""
         self._failed = True
@@ -138,6 +140,7 @@ class StoreFile:
             try:
                 self._shut()
             finally:
+                self._lock.release()
                 _in_use.discard(self.path)
             if isinstance(error, OUT_OF_MEMORY):
                 raise StoreError(
@@ -159,14 +162,17 @@ class StoreFile:
             try:
                 with translating_errors(self.path):
                     self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                    if not self.path.exists():
-                        _make(self.path, self._cluster_id, self._name)
-                    self._inode = _inode_of(self.path)
                     try:
                         with translating_errors(self.path):
+                            self._lock.take()
+                            if not self.path.exists():
+                                _make(self.path, self._cluster_id, self._name)
+                            self._inode = _inode_of(self.path)
                             self._root = self._attach()
                         self.refusal = None
                     except StoreDiskError as error:  # it may be readable all the same
+                        if self._lock.is_taken_by_another or not self.path.exists():
+                            raise
                         self.refusal = error
                         self._root = self._attach("READ_ONLY")
                     self._writer = self._cursor()
@@ -228,6 +234,7 @@ class StoreFile:
                 if not self._failed and self.refusal is None:
                     self._writer.execute("CHECKPOINT")
             self._shut()
+            self._lock.release()
         _in_use.discard(self.path)
 
     def try_disk(self, size_bytes: int) -> None:
@@ -298,6 +305,46 @@ class StoreFile:
             return _inode_of(self.path) != self._inode
         except FileNotFoundError:
             return True
+
+
+class _FileLock:
+    """An ``flock`` on a file beside the store, which keeps other listeners out. DuckDB's own lock
+    does not suffice: it is lost while the store is reopened, and whenever any code in this process
+    closes a descriptor of the store's file."""
+
+    def __init__(self, store: Path) -> None:
+        self._store: Final = store
+        self._path: Final = store.with_name(store.name + ".lock")
+        self._descriptor: int | None = None
+        self.is_taken_by_another = False
+
+    def take(self) -> None:
+        """Take the lock, unless it is held and its file is still there. Raises
+        :class:`StoreDiskError` if another process holds it, and ``OSError``."""
+        self.is_taken_by_another = False
+        with suppress(FileNotFoundError):
+            held = self._descriptor
+            if held is not None and os.path.samestat(os.fstat(held), self._path.stat()):
+                return
+        self.release()
+        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            os.close(descriptor)
+            if not isinstance(error, BlockingIOError):
+                raise
+            self.is_taken_by_another = True
+            raise StoreDiskError(f"{self._store} {_IN_USE}", by_hand=True) from None
+        self._descriptor = descriptor
+
+    def release(self) -> None:
+        """Release the lock, if it is held."""
+        descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            with suppress(OSError):
+                fcntl.flock(descriptor, fcntl.LOCK_UN)  # a forked child may share the descriptor
+            os.close(descriptor)
 
 
 def format_of(metadata: MetadataState) -> int:
@@ -402,6 +449,7 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
 MOVE_AWAY: Final = (
     "Move this file away and start the listener again: it fetches everything from the cluster."
 )
+_IN_USE: Final = "is in use by another process. Stop that process first."
 _REFUSALS: Final = tuple(
     os.strerror(number)
     for number in (
@@ -444,9 +492,7 @@ def _explained(path: Path, text: str, whole: str) -> StoreError:
         if reason in text:
             return StoreDiskError(f"{path} cannot be written: {reason}", by_hand=reason in _BY_HAND)
     if "Could not set lock" in text:
-        return StoreDiskError(
-            f"{path} is in use by another process. Stop that process first. ({text})", by_hand=True
-        )
+        return StoreDiskError(f"{path} {_IN_USE} ({text})", by_hand=True)
     if "newer version of DuckDB" in whole:
         return StoreError(
             f"{path} was written by a newer DuckDB than {duckdb.__version__}, which is installed "

@@ -285,7 +285,7 @@ def test_a_query_that_wants_memory_fails_alone(tmp_path, sql):
     store.write(feed.batch(feed.start()))
     assert run(store, "SELECT stored FROM listener").rows == ((2,),)
     left = sorted(entry.name for entry in tmp_path.iterdir())
-    assert left == ["small.duckdb", "small.duckdb.wal"], "nothing is spilled"
+    assert left == ["small.duckdb", "small.duckdb.lock", "small.duckdb.wal"], "nothing is spilled"
     store.close()
 
 

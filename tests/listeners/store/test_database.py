@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -759,8 +760,11 @@ def test_a_log_left_by_a_file_that_was_moved_away_is_not_replayed(path):
 
 
 @pytest.mark.slow
-def test_a_store_in_use_is_refused(path):
+@pytest.mark.parametrize("read", [False, True])
+def test_a_store_in_use_is_refused(path, read):
     store = open_store(path)
+    if read:  # as a backup in the same program would: closing the file drops DuckDB's own lock
+        path.read_bytes()
     with pytest.raises(StoreError, match="in use by this process"):
         open_store(path)
     code = (
@@ -773,6 +777,17 @@ def test_a_store_in_use_is_refused(path):
     )
     assert "is in use by another process. Stop that process first." in other.stderr
     reopened(store).close()
+
+
+def test_a_folder_that_was_made_again_is_locked_again(tmp_path):
+    feed, store = Feed(), open_store(tmp_path / "a" / "store.duckdb")
+    shutil.rmtree(tmp_path / "a")
+    store.write(feed.batch(feed.start()))
+    (tmp_path / "b").symlink_to("a")
+    with pytest.raises(StoreError, match="is in use"):
+        open_store(tmp_path / "b" / "store.duckdb")
+    store.close()
+    open_store(tmp_path / "b" / "store.duckdb").close()
 
 
 CHILD = """
