@@ -25,6 +25,18 @@ test-slow *args:
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
+# the tests of users' SQL with the lowest DuckDB that pyproject.toml allows; or the tests named
+test-lowest-duckdb *args="tests/listeners/sql/test_allowed.py tests/listeners/sql/test_sql.py tests/listeners/store/test_time_travel.py tests/listeners/store/test_history_size.py":
+    #!/usr/bin/env bash
+    set -euo pipefail
+    lowest=$(sed -n 's/^ *"duckdb>=\([0-9.]*\)".*/\1/p' pyproject.toml)
+    folder=$(mktemp -d)
+    trap 'rm -rf "$folder"' EXIT
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --target "$folder" "duckdb==$lowest"
+    export PYTHONPATH=$folder
+    .venv/bin/python -c "import duckdb; assert duckdb.__version__ == '$lowest', duckdb.__version__"
+    .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
+
 # what must hold before anything lands (the tests apart)
 check:
     .venv/bin/ruff check .

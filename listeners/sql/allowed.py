@@ -43,6 +43,8 @@ def first_unlisted(tree: object) -> Unlisted | None:
             path = _path(node)
             if not _is_table(path, own):
                 return Unlisted("table", ".".join(path))
+        elif kind == "SHOW_REF" and could_be_file(node.get("table_name", "")):
+            return Unlisted("table", node["table_name"])
         elif id(node) in after_from:
             name = node.get("function_name", "").lower()
             if name not in TABLE_FUNCTIONS:

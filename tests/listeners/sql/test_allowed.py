@@ -49,7 +49,10 @@ def store(tmp_path_factory):
     feed = Feed()
     slots = feed.start()
     slots += [feed.command(LevelRaise(level)) for level in range(2, LEVEL + 1)]
-    slots += [feed.command(MemberJoin("m", attributes={"n": "1"})), feed.command(ConfigPut("k", "v"))]
+    slots += [
+        feed.command(MemberJoin("m", attributes={"n": "1"})),
+        feed.command(ConfigPut("k", "v")),
+    ]
     store.write(feed.batch(slots))
     assert feed.metadata.level == LEVEL
     yield store
@@ -226,24 +229,25 @@ ORDINARY = (
     "SHOW TABLES", "SHOW ALL TABLES", "SHOW DATABASES", "SHOW config", "DESCRIBE members",
     "SHOW TABLES FROM store.main", "DESCRIBE", "SUMMARIZE config", "TABLE Config",
     "FROM store.main.config, store.members", "FROM information_schema.columns",
-    "FROM locks, elections, leased, ballots, voters", "FROM members_at(3), config_at(3), diff(1, 3)",
+    "FROM locks, elections, leased, ballots, voters",
+    "FROM members_at(3), config_at(3), diff(1, 3)",
     'WITH "My Keys" AS (FROM config) FROM "my keys"',
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3) FROM n",
     "SELECT attributes->>'n', attributes->'n', attributes.n, id.upper(), id[1:2] FROM members",
     "FROM members, json_each(attributes)", "FROM ring, unnest(replicas)",
     "SELECT unnest(replicas), generate_subscripts(replicas, 1) FROM ring",
-    "SELECT key LIKE 'a', key NOT ILIKE 'a' ESCAPE '!', key SIMILAR TO 'a', key GLOB 'a',"
-    " key ~ 'a', key !~ 'a', key ^@ 'a', key COLLATE de, key IS DISTINCT FROM 'a' FROM config",
+    ("SELECT key LIKE 'a', key NOT ILIKE 'a' ESCAPE '!', key SIMILAR TO 'a', key GLOB 'a',"
+    " key ~ 'a', key !~ 'a', key ^@ 'a', key COLLATE de, key IS DISTINCT FROM 'a' FROM config"),
     "SELECT 3!, -1, 2 ** 2, 5 // 2, 5 % 2, ~1, 1 << 2, 1 BETWEEN 0 AND 2, 1 = ANY ([1]), 1e999",
-    "SELECT extract(year FROM time), date(time), time - INTERVAL 1 HOUR, INTERVAL (slot) DAY,"
-    " (time AT TIME ZONE 'UTC')::TIMESTAMP, current_date, current_user FROM commits",
-    "SELECT trim(BOTH 'a' FROM 'ab'), substring('ab' FROM 1 FOR 1), position('a' IN 'ab'),"
-    " ifnull(1, 2), nullif(1, 2), coalesce(1), if(true, 1, 2), try(1), try_cast('a' AS INT)",
+    ("SELECT extract(year FROM time), date(time), time - INTERVAL 1 HOUR, INTERVAL (slot) DAY,"
+    " (time AT TIME ZONE 'UTC')::TIMESTAMP, current_date, current_user FROM commits"),
+    ("SELECT trim(BOTH 'a' FROM 'ab'), substring('ab' FROM 1 FOR 1), position('a' IN 'ab'),"
+    " ifnull(1, 2), nullif(1, 2), coalesce(1), if(true, 1, 2), try(1), try_cast('a' AS INT)"),
     "SELECT [x + 1 FOR x IN [1] IF x > 0], {'a': 1}, MAP {1: 2}, (1, 2), ARRAY[1], ARRAY(SELECT 1)",
-    "SELECT row_number() OVER (), lag(slot) OVER w, ntile(2) OVER w FROM commits"
-    " WINDOW w AS (ORDER BY slot) QUALIFY rank() OVER w = 1",
-    "SELECT grouping(kind), count(*), percentile_cont(0.5) WITHIN GROUP (ORDER BY slot),"
-    " histogram(slot) FROM commits GROUP BY ROLLUP (kind)",
+    ("SELECT row_number() OVER (), lag(slot) OVER w, ntile(2) OVER w FROM commits"
+    " WINDOW w AS (ORDER BY slot) QUALIFY rank() OVER w = 1"),
+    ("SELECT grouping(kind), count(*), percentile_cont(0.5) WITHIN GROUP (ORDER BY slot),"
+    " histogram(slot) FROM commits GROUP BY ROLLUP (kind)"),
     "SELECT max(COLUMNS('slot')) FROM commits USING SAMPLE 1",
     "PIVOT commits ON kind IN ('open') USING count(*)", "UNPIVOT config ON key, value",
     "FROM commits a ASOF JOIN history b ON a.slot >= b.slot POSITIONAL JOIN range(1)",
