@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+import re
+from decimal import Decimal
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.messages import ListenerReport, StreamTip
 from trex_paxos.listeners.changes import CHANGES_BYTES_MAX, CHANGES_KEPT_MAX
+
+HISTORY_BYTES_MIN: Final = 1 << 20
+MEMORY_BYTES_MIN: Final = 64 << 20
+"""The least that ``history`` and ``memory`` can be, as sizes."""
+_SIZE_BYTES_MAX: Final = 1 << 50
+_UNITS: Final = {
+    **{f"{prefix}b": 1000**power for power, prefix in enumerate("kmgt", 1)},
+    **{f"{prefix}ib": 1024**power for power, prefix in enumerate("kmgt", 1)},
+    "b": 1,
+}
 
 
 class Observer(Protocol):
@@ -52,8 +65,11 @@ class ListenerOptions(msgspec.Struct, frozen=True):
       on its own TCP port on the stream's interface.
     - Without ``reports``, it sends no reports, so other nodes do not know it. This is for a process
       that runs beside a listener that does report.
-    - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", or an approximate
-      number of the newest slots.
+    - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", an approximate
+      number of the newest slots, or a size on the disk such as "2GiB".
+    - ``memory`` limits DuckDB's memory for the store and its queries: a size such as "1GiB", or a
+      number of bytes. With "auto" it is 256 MiB, and more while the state or a transaction is
+      large.
     """
 
     changes_kept_max: int = CHANGES_KEPT_MAX
@@ -62,6 +78,48 @@ class ListenerOptions(msgspec.Struct, frozen=True):
     helps: bool = True
     reports: bool = True
     history: int | str = "all"
+    memory: int | str = "auto"
 
 
 DEFAULT_OPTIONS: Final = ListenerOptions()
+
+
+class StoreLimits(NamedTuple):
+    """``history`` and ``memory`` as ``Store.open`` takes them. None: the user has set no limit."""
+
+    history_slots: int | None
+    history_bytes: int | None
+    memory_bytes: int | None
+
+
+def store_limits(options: ListenerOptions) -> StoreLimits:
+    """The limits that ``options`` give. Raises :class:`ConfigError`."""
+    history, slots, history_bytes = str(options.history), None, None
+    if history == "none":
+        slots = 0
+    elif history.isdecimal():
+        slots = int(history)
+    elif history != "all":
+        history_bytes = _size_bytes(history)
+        if history_bytes < HISTORY_BYTES_MIN:
+            raise ConfigError(
+                'history is "all", "none" or a number of slots, or a size of at least '
+                f"{HISTORY_BYTES_MIN >> 20}MiB such as 2GiB, not {options.history!r}"
+            )
+    memory, memory_bytes = str(options.memory), None
+    if memory != "auto":
+        memory_bytes = _size_bytes(f"{memory}B" if memory.isdecimal() else memory)
+        if memory_bytes < MEMORY_BYTES_MIN:
+            raise ConfigError(
+                f'memory is "auto" or a size of at least {MEMORY_BYTES_MIN >> 20}MiB such as 1GiB, '
+                f"not {options.memory!r}"
+            )
+    return StoreLimits(slots, history_bytes, memory_bytes)
+
+
+def _size_bytes(text: str) -> int:
+    """The bytes in a size such as "1.5GiB" or "500 MB"; 0 if ``text`` is no size."""
+    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?([a-z]+)", text.lower())
+    if found is None:
+        return 0
+    return min(int(Decimal(found[1]) * _UNITS.get(found[2], 0)), _SIZE_BYTES_MAX)

@@ -15,6 +15,8 @@ ADDRESS_SPACE_MARGIN_BYTES: Final = 1 << 30
 _ALLOCATOR_SETTINGS: Final = "DUCKDB_JE_MALLOC_CONF"
 _ARENAS_MAX_PARAMETER: Final = -8  # M_ARENA_MAX of <malloc.h>
 _ARENAS_MAX: Final = 2
+_limit: Final = {"base": 0, "more": 0}
+"""The two parts of this process's limit, in bytes. Without a base there is no limit."""
 
 
 def use_frugal_allocators() -> None:
@@ -47,7 +49,22 @@ def contain_memory(margin_bytes: int = ADDRESS_SPACE_MARGIN_BYTES) -> int:
     :func:`use_frugal_allocators`. An embedding program decides for itself. Without the limit, such
     a query may take all of the machine's memory, and cannot be interrupted meanwhile.
     """
-    bound = _mapped_bytes() + margin_bytes
+    _limit["base"] = _mapped_bytes() + margin_bytes
+    return _set_limit()
+
+
+def allow_more(size_bytes: int) -> None:
+    """Put the limit of :func:`contain_memory` ``size_bytes`` above its margin, for a large state or
+    transaction. This replaces the amount of an earlier call. A process without that limit gets
+    none."""
+    if size_bytes != _limit["more"]:
+        _limit["more"] = size_bytes
+        if _limit["base"]:
+            _set_limit()
+
+
+def _set_limit() -> int:
+    bound = _limit["base"] + _limit["more"]
     _, hard = resource.getrlimit(resource.RLIMIT_AS)
     if hard != resource.RLIM_INFINITY:
         bound = min(bound, hard)

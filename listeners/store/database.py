@@ -20,8 +20,9 @@ The store guarantees:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from itertools import chain as joined
 from pathlib import Path
 from typing import Final
@@ -30,16 +31,17 @@ import msgspec
 
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.metadata.commands import row_bytes
 from trex_paxos.core.metadata.queries import ring_of
-from trex_paxos.core.metadata.ring import EMPTY_RING
+from trex_paxos.core.metadata.ring import EMPTY_RING, Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Kind, Seat, encode_value
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
+from trex_paxos.listeners.store.budget import RANGE_BYTES, state_bytes
 from trex_paxos.listeners.store.file import (
     FORMAT,
-    MEMORY_BYTES,
     OUT_OF_MEMORY,
     Connection,
     StoreDiskError,
@@ -67,6 +69,7 @@ from trex_paxos.listeners.store.schema import (
     MACROS,
     MEMBERS,
     MOVE_CURSOR,
+    OLDEST_THAT_FITS,
     ORDER_VOTERS,
     RING,
     SESSIONS,
@@ -75,11 +78,13 @@ from trex_paxos.listeners.store.schema import (
     SET_FORMAT,
     SET_GENESIS,
     SET_HISTORY,
+    STATE_ON_DISK,
     STATE_TABLES,
     VOTERS,
     VOTERS_CHANGED,
     AppliedSlot,
     Statement,
+    Statements,
     config_table,
     deletes,
     inserts,
@@ -103,6 +108,14 @@ RECENT_BYTES_MAX: Final = 8 << 20
 SURPLUS_SLOTS: Final = 1024
 """If history is limited to a number of slots, the oldest rows are removed once the surplus is an
 eighth of that number, and at least this many slots."""
+MEASURE_BYTES_MIN: Final = 1 << 20
+"""If history is limited to a size, it is measured whenever a thirty-second of that size has been
+written, and at least this many bytes."""
+GARBAGE_RATIO: Final = 4
+"""The state is written afresh once its deleted rows are this many times its size. A deleted row
+stays in the file until all rows of its row group are deleted."""
+GARBAGE_BYTES_MIN: Final = 16 << 20
+"""Fewer bytes of deleted rows are never worth that."""
 
 
 class StoreBatch(msgspec.Struct, frozen=True):
@@ -127,7 +140,13 @@ class Store:
     """
 
     def __init__(
-        self, file: StoreFile, voters: Sequence[Seat], history_slots: int | None, *, fills: bool
+        self,
+        file: StoreFile,
+        voters: Sequence[Seat],
+        history_slots: int | None,
+        history_bytes: int | None,
+        *,
+        fills: bool,
     ) -> None:
         self.path: Final = file.path
         self.relieve: Callable[[], None] = lambda: None
@@ -138,6 +157,11 @@ class Store:
         self._slot = 0
         self._chain = b""
         self._history_slots: Final = history_slots
+        self._history_bytes: Final = history_bytes
+        self._measure_at_bytes = 0
+        """The file's ``written_bytes`` at which history is measured next."""
+        self._garbage_bytes = 0
+        """About the size of the rows deleted from the state since it was written whole."""
         self.keeps_history: Final = history_slots != 0
         """Whether any rows of ``commits`` and ``history`` are wanted."""
         self.fills: Final = fills and self.keeps_history
@@ -172,18 +196,21 @@ class Store:
         name: str,
         *,
         voters: Sequence[Seat] = (),
-        memory_bytes: int = MEMORY_BYTES,
+        memory_bytes: int | None = None,
         threads: int = 1,
         history_slots: int | None = None,
+        history_bytes: int | None = None,
         fills: bool = False,
     ) -> Store:
         """Open or create the store at ``path``, for listener ``name`` of the cluster
         ``cluster_id``.
 
         ``voters`` are the voters in the listener's own files; they supply what the log does not
-        give. ``threads`` is the number of cores that one statement may use. ``history_slots`` is
-        the minimum number of slots that ``commits`` and ``history`` keep (None: all). ``fills``
-        means that a backfill calls :meth:`fill` for the slots that a jump skips.
+        give. ``memory_bytes`` limits DuckDB's memory (None: see ``budget``). ``threads`` is the
+        number of cores that one statement may use. ``history_slots`` is the minimum number of slots
+        that ``commits`` and ``history`` keep, and ``history_bytes`` about the most that they take
+        of the file (None: no limit). ``fills`` means that a backfill calls :meth:`fill` for the
+        slots that a jump skips.
 
         Raises :class:`StoreError` if the file belongs to another cluster or listener, has a newer
         format, is in use, is damaged, or is not a store. If the disk is full, read-only or
@@ -191,7 +218,7 @@ class Store:
         The next transaction tries again.
         """
         file = StoreFile(path.absolute(), cluster_id, name, memory_bytes, threads)
-        store = cls(file, voters, history_slots, fills=fills)
+        store = cls(file, voters, history_slots, history_bytes, fills=fills)
         with file.claiming():
             with suppress(StoreDiskError):
                 store._open()
@@ -257,21 +284,32 @@ class Store:
             self._commit(gone, self._slot, None)
             self._read_history()
         last = batch.slots[-1] if batch.slots else None
-        statements = list(self._raise_level(batch.metadata))
+        statements = Statements(self._raise_level(batch.metadata))
+        size_bytes = self._file.state_bytes = state_bytes(batch.metadata)
+        garbage_bytes = self._garbage_bytes
         names = self._session_names
         ring = self._ring
         genesis, eras = self._genesis, self._eras
         if last is not None:
             if self._filled is None and self.keeps_history:
-                statements.extend(logged(batch.slots))
+                statements.defer(partial(logged, batch.slots))
             names, session_statements = self._sessions_after(batch)
-            statements.extend(session_statements)
             changes = [change for slot in batch.slots for change in slot.changes]
-            statements.extend(state_after(changes, batch.metadata.level))
             ring, delta = self._ring.updated(changes)
             ends = [*delta.removed, *(row.end for row in delta.put)]
-            statements.extend(deletes(RING, ends))
-            statements.extend(inserts(RING, map(ring_json, delta.put)))
+            garbage_bytes += (
+                sum(row_bytes(change.old) for change in changes if change.old is not None)
+                + sum(statement.size_bytes for statement in session_statements)
+                + RANGE_BYTES * len(ends)
+            )
+            if garbage_bytes > max(GARBAGE_BYTES_MIN, GARBAGE_RATIO * size_bytes):
+                statements.defer(partial(_whole_state, batch.metadata, ring, batch.sessions))
+                garbage_bytes = 0
+            else:
+                statements.extend(session_statements)
+                statements.defer(partial(state_after, changes, batch.metadata.level))
+                statements.extend(deletes(RING, ends))
+                statements.defer(lambda: inserts(RING, map(ring_json, delta.put)))
             for entry in batch.slots:
                 value = entry.value
                 if value.kind not in (Kind.GENESIS, Kind.ERA):
@@ -288,6 +326,8 @@ class Store:
         cursor = (slot, chain, batch.metadata.slot, applied, max(batch.tip, applied))
         statements.append(Statement(MOVE_CURSOR, cursor))
         oldest = self._oldest(slot)
+        if self._filled is None:
+            oldest = max(oldest, self._oldest_that_fits())
         forgets = self._filled is None and self._is_surplus(oldest)
         if forgets:
             statements.append(Statement(SET_HISTORY, (oldest,)))
@@ -295,7 +335,7 @@ class Store:
                 statements.extend(Statement(sql, (oldest,)) for sql in FORGET)
         self._commit(statements, slot, self._filled)
         self._slot, self._chain, self._ring, self._session_names = slot, chain, ring, names
-        self._genesis, self._eras = genesis, eras
+        self._genesis, self._eras, self._garbage_bytes = genesis, eras, garbage_bytes
         self._file.format = format_of(batch.metadata)
         if forgets:
             self._history_from_slot = oldest
@@ -327,27 +367,19 @@ class Store:
         ring = ring_of(metadata)
         formed = None if genesis == NOT_FORMED else genesis
         eras = eras_after(eras, formed, slot + 1, ())
-        raised = (table for step in level_steps(metadata.level) for table in step.tables)
-        statements = joined(
-            self._raise_level(metadata),
-            (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
-            inserts(MEMBERS, map(row_json, metadata.members.values())),
-            inserts(config_table(metadata.level), map(row_json, metadata.config.values())),
-            inserts(LEASES, map(row_json, metadata.leases.values())),
-            inserts(LEASED, map(row_json, filter(is_leased, metadata.config.values()))),
-            inserts(CLAIMS, map(row_json, metadata.claims.rows.values())),
-            inserts(RING, map(ring_json, ring.ranges())),
-            inserts(SESSIONS, map(session_json, sessions.open.items())),
-            (
-                Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)),
-                *self._skip_history(slot, format_number(format_of(metadata), eras)),
-                Statement(MOVE_CURSOR, (slot, chain, metadata.slot, slot, max(tip, slot))),
-            ),
-            () if eras is None else (Statement(LEAVE_VOTERS, (self._slot, eras.now.first)),),
-            () if eras is None else self._record_voters(eras),
-        )
+        statements = Statements(self._raise_level(metadata))
+        statements.defer(partial(_whole_state, metadata, ring, sessions))
+        statements.append(Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)))
+        statements.extend(self._skip_history(slot, format_number(format_of(metadata), eras)))
+        cursor = (slot, chain, metadata.slot, slot, max(tip, slot))
+        statements.append(Statement(MOVE_CURSOR, cursor))
+        if eras is not None:
+            statements.append(Statement(LEAVE_VOTERS, (self._slot, eras.now.first)))
+            statements.extend(self._record_voters(eras))
+        self._file.state_bytes = state_bytes(metadata)
         past = self._stored if self._filled is None else self.past
-        self._commit(list(statements), slot, self._filled, whole=True)
+        self._commit(statements, slot, self._filled, whole=True)
+        self._garbage_bytes = 0
         if self.fills:
             self.past = past
             self._stored = Stored(slot, chain, genesis, sessions, metadata, eras)
@@ -380,8 +412,12 @@ class Store:
         if self._recent and self._recent[0].slot <= last + 1:
             added.extend(slot for slot in self._recent if slot.slot > last)
             last = self._slot
-        statements = list(_restart_history(begin)) if begin > self._filled + 1 else []
-        statements.extend(logged(added))
+        statements = Statements()
+        if begin > self._filled + 1:
+            statements.extend(_restart_history(begin))
+        elif self._is_surplus(oldest := self._oldest_that_fits()):
+            statements.extend(Statement(sql, (oldest,)) for sql in (SET_HISTORY, *FORGET))
+        statements.defer(partial(logged, added))
         statements.extend(self._record_earlier_voters(past, slots))
         filled = last if last < self._slot else None
         statements.extend(
@@ -461,6 +497,9 @@ class Store:
             self._ring, self._session_names = EMPTY_RING, frozenset()
             return
         stored = load_state(self._file, cursor)
+        self._file.state_bytes = state_bytes(stored.metadata)
+        ((on_disk_bytes,),) = self._file.rows(STATE_ON_DISK)
+        self._garbage_bytes = max(0, on_disk_bytes - self._file.state_bytes)
         self._voter_ids = load_voter_ids(self._file)
         self._genesis = None if stored.genesis == NOT_FORMED else stored.genesis
         self._eras = stored.eras
@@ -486,11 +525,26 @@ class Store:
         """The first slot whose rows are wanted when ``slot`` is stored."""
         return 1 if self._history_slots is None else max(1, slot - self._history_slots + 1)
 
+    def _oldest_that_fits(self) -> int:
+        """The first slot whose rows fit ``history_bytes``; 1 if all do, or if it is not time to
+        measure."""
+        file, limit_bytes = self._file, self._history_bytes
+        if limit_bytes is None or file.written_bytes < self._measure_at_bytes:
+            return 1
+        # The transaction that follows deals with any trouble, and the next one measures.
+        with suppress(StoreError, *OUT_OF_MEMORY), translating_errors(self.path):
+            if not file.needs_opening():
+                found = file.rows(OLDEST_THAT_FITS, limit_bytes)
+                step_bytes = max(MEASURE_BYTES_MIN, limit_bytes // 32)
+                self._measure_at_bytes = file.written_bytes + step_bytes
+                return max((slot for (slot,) in found if slot is not None), default=1)
+        return 1
+
     def _is_surplus(self, oldest: int) -> bool:
         """Whether the rows of slots below ``oldest`` are worth removing."""
-        if self._history_slots is None:
-            return False
         surplus = oldest - self._history_from_slot
+        if self._history_slots is None:
+            return surplus > 0
         return surplus > 0 and (
             self._history_slots == 0 or surplus >= max(SURPLUS_SLOTS, self._history_slots // 8)
         )
@@ -590,21 +644,22 @@ class Store:
 
     def _commit(
         self,
-        statements: Sequence[Statement],
+        statements: Iterable[Statement],
         slot: int,
         filled: int | None,
         *,
         whole: bool = False,
     ) -> None:
         """Run ``statements`` in one transaction, and retry if memory runs out. They store up to
-        ``slot`` and fill up to ``filled``. ``whole`` means that they replace the whole state."""
+        ``slot`` and fill up to ``filled``. ``whole`` means that they replace the whole state.
+        Each attempt iterates ``statements`` again."""
         try:
             self._commit_in_attempts(statements, slot, filled, whole=whole)
         finally:
             self._file.lacks_memory = False
 
     def _commit_in_attempts(
-        self, statements: Sequence[Statement], slot: int, filled: int | None, *, whole: bool
+        self, statements: Iterable[Statement], slot: int, filled: int | None, *, whole: bool
     ) -> None:
         before = self._slot, self._filled
         refusal: StoreDiskError | None = None
@@ -637,12 +692,27 @@ class Store:
                         raise refusal from error
                     raise StoreError(
                         f"{self.path} cannot be written: DuckDB ran out of memory {attempt} times. "
-                        "Give the store a higher memory limit."
+                        + self._file.memory_advice
                     ) from error
                 self._file.lacks_memory = True
                 self.relieve()
         if refusal is not None:
             raise refusal
+
+
+def _whole_state(metadata: MetadataState, ring: Ring, sessions: Sessions) -> Iterator[Statement]:
+    """Statements that replace all rows of the state."""
+    raised = (table for step in level_steps(metadata.level) for table in step.tables)
+    return joined(
+        (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
+        inserts(MEMBERS, map(row_json, metadata.members.values())),
+        inserts(config_table(metadata.level), map(row_json, metadata.config.values())),
+        inserts(LEASES, map(row_json, metadata.leases.values())),
+        inserts(LEASED, map(row_json, filter(is_leased, metadata.config.values()))),
+        inserts(CLAIMS, map(row_json, metadata.claims.rows.values())),
+        inserts(RING, map(ring_json, ring.ranges())),
+        inserts(SESSIONS, map(session_json, sessions.open.items())),
+    )
 
 
 def _voters_after(

@@ -9,19 +9,20 @@ import errno
 import fcntl
 import os
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 import duckdb
 
-from trex_paxos.core.metadata.commands import LEVEL
+from trex_paxos.core.metadata.commands import LEVEL, STATE_BYTES_MAX
 from trex_paxos.core.metadata.ring import EMPTY_RING
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import Eras
+from trex_paxos.listeners.sql.memory import allow_more
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT, SqlUnavailableError
+from trex_paxos.listeners.store.budget import address_space_for, memory_for
 from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,
     CREATE,
@@ -50,12 +51,10 @@ while ``commits`` and ``history`` wait for a backfill, because only a program wi
 use such a file."""
 STORAGE_VERSION: Final = "v1.5.0"
 """DuckDB's file format: the newest that every version allowed by ``pyproject.toml`` can read."""
-MEMORY_BYTES: Final = 256 << 20
-"""DuckDB's memory limit for the store and the users' queries together, in bytes."""
 ROW_GROUP_ROWS: Final = 2048
 """Rows in one row group, the minimum that DuckDB allows. A checkpoint holds the whole last group of
-each table in memory. With the default of 122,880 rows, a ``history`` of 4 KiB values would exceed
-MEMORY_BYTES, and this process could no longer use the store."""
+each table in memory. With the default of 122,880 rows, a ``history`` of 4 KiB values would take
+a gigabyte."""
 LET_GO_S: Final = 2.0
 """How long reopening the file waits for users' connections to be closed, in seconds."""
 OUT_OF_MEMORY: Final = (duckdb.OutOfMemoryException, MemoryError)
@@ -96,7 +95,7 @@ class StoreFile:
     """
 
     def __init__(
-        self, path: Path, cluster_id: bytes, name: str, memory_bytes: int, threads: int
+        self, path: Path, cluster_id: bytes, name: str, memory_bytes: int | None, threads: int
     ) -> None:
         self.path: Final = path
         self.refusal: StoreDiskError | None = None
@@ -107,9 +106,18 @@ class StoreFile:
         self.lacks_memory = False
         """Set by the caller while it retries a transaction that ran out of memory. New queries are
         refused meanwhile, because they would take the memory again."""
+        self.memory_bytes: Final = memory_bytes
+        """The user's limit on DuckDB's memory; None: it follows what the store needs."""
+        self.state_bytes = 0
+        """About the size of the state. The caller updates it before a transaction."""
+        self.written_bytes = 0
+        """About the size of all statements so far."""
         self._cluster_id: Final = cluster_id
         self._name: Final = name
-        self._attach: Final = partial(_attached, path, memory_bytes, threads)
+        self._threads: Final = threads
+        self._wal: Final = path.with_name(path.name + ".wal")
+        self._limit_bytes = 0
+        """DuckDB's memory limit at present."""
         self._root: Connection | None = None
         self._inode = (0, 0)
         self._lock: Final = _FileLock(path)
@@ -124,6 +132,14 @@ class StoreFile:
     def level(self) -> int:
         """The feature level of the file."""
         return max(1, self.format - FORMAT + 1)
+
+    @property
+    def memory_advice(self) -> str:
+        """What to do if the store lacks memory."""
+        option = "--memory (in a program: ListenerOptions.memory)"
+        if self.memory_bytes is None:
+            return f"Give the process more memory, or set a high limit with {option}."
+        return f"Raise {option} above {self.memory_bytes >> 20}MiB, or leave it out."
 
     @contextmanager
     def claiming(self) -> Iterator[None]:
@@ -144,7 +160,8 @@ class StoreFile:
                 _in_use.discard(self.path)
             if isinstance(error, OUT_OF_MEMORY):
                 raise StoreError(
-                    f"{self.path} cannot be opened, because there is too little memory: {error}"
+                    f"{self.path} cannot be opened, because there is too little memory. "
+                    f"{self.memory_advice} ({str(error).partition(chr(10))[0]})"
                 ) from error
             raise
 
@@ -179,6 +196,7 @@ class StoreFile:
                     self._identify()
                     self._prepare()
                     read()
+                    self._lower_limit()
             except StoreDiskError as error:
                 self.refusal = error
                 raise
@@ -188,21 +206,28 @@ class StoreFile:
         """Whether :meth:`open` must be called before the next transaction."""
         return self._failed or self.refusal is not None or self._is_replaced()
 
-    def rows(self, sql: str) -> list[tuple[Any, ...]]:
+    def rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         """The result of a SELECT on the store's own connection. Raises DuckDB's errors."""
-        return self._writer.execute(sql).fetchall()
+        return self._writer.execute(sql, parameters).fetchall()
 
-    def transact(self, statements: Sequence[Statement]) -> None:
+    def transact(self, statements: Iterable[Statement]) -> None:
         """Run ``statements`` in one transaction. Raises DuckDB's errors."""
         try:
+            unsaved_bytes = _size_of(self._wal)
+            self._raise_limit(unsaved_bytes)
             self._writer.begin()
             for statement in statements:
+                size_bytes = statement.size_bytes
+                self.written_bytes += size_bytes
+                unsaved_bytes += size_bytes
+                self._raise_limit(unsaved_bytes)
                 self._writer.execute(statement.sql, statement.parameters)
             self._writer.commit()
         except BaseException:
             with self._gate:
                 self._failed = True
             raise
+        self._lower_limit()
 
     @contextmanager
     def connect(self) -> Iterator[Connection]:
@@ -247,6 +272,31 @@ class StoreFile:
                 trial.write_bytes(bytes(size_bytes))
             finally:
                 trial.unlink(missing_ok=True)
+
+    def _attach(self, *options: str) -> Connection:
+        """Attach the file, with enough memory to replay its log and to load any state in it."""
+        state_bytes = max(self.state_bytes, STATE_BYTES_MAX)
+        self._limit_bytes = self._limit_for(state_bytes, _size_of(self._wal))
+        allow_more(address_space_for(state_bytes, self._limit_bytes))
+        return _attached(self.path, self._limit_bytes, self._threads, *options)
+
+    def _limit_for(self, state_bytes: int, unsaved_bytes: int) -> int:
+        if self.memory_bytes is not None:
+            return self.memory_bytes
+        return memory_for(state_bytes, unsaved_bytes) * (2 if self.lacks_memory else 1)
+
+    def _raise_limit(self, unsaved_bytes: int) -> None:
+        self._set_limit(max(self._limit_bytes, self._limit_for(self.state_bytes, unsaved_bytes)))
+
+    def _lower_limit(self) -> None:
+        with suppress(duckdb.Error):  # a query still uses the memory: after the next transaction
+            self._set_limit(self._limit_for(self.state_bytes, _size_of(self._wal)))
+
+    def _set_limit(self, limit_bytes: int) -> None:
+        if limit_bytes != self._limit_bytes:
+            self._writer.execute(f"SET memory_limit = '{limit_bytes}B'")
+            self._limit_bytes = limit_bytes
+        allow_more(address_space_for(self.state_bytes, limit_bytes))
 
     def _identify(self) -> None:
         """Read the format. Raises :class:`StoreError` unless this is a usable store of this
@@ -367,6 +417,13 @@ def level_steps(level: int, above: int = 1) -> Iterator[LevelStep]:
     return (step for at, step in LEVEL_STEPS.items() if above < at <= level)
 
 
+def _size_of(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except OSError:
+        return 0
+
+
 def _inode_of(path: Path) -> tuple[int, int]:
     found = path.stat()
     return found.st_dev, found.st_ino
@@ -387,6 +444,9 @@ def _attached(
             "threads": threads,
             "memory_limit": f"{memory_bytes}B",
             "temp_directory": "",
+            # A checkpoint would merge small row groups, and read 2,048 large values at once: up to
+            # gigabytes of history. The store removes deleted rows itself; see GARBAGE_RATIO.
+            "max_vacuum_tasks": 0,
             "autoinstall_known_extensions": "false",
             "autoload_known_extensions": "false",
             "allow_community_extensions": "false",
@@ -402,6 +462,7 @@ def _attached(
         # The times in the tables are UTC. DuckDB compares them with now() as times of this zone.
         root.execute("SET GLOBAL TimeZone = 'UTC'")
         root.execute("SET enable_external_access = false")
+        root.execute("SET allowed_configs = ['memory_limit', 'max_memory']")  # users run no SET
         root.execute("SET lock_configuration = true")
     except BaseException:
         root.close()

@@ -53,7 +53,7 @@ hash join, the state guarantees uniqueness, and a primary key costs every batch 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -277,6 +277,38 @@ and has the last slot that ``commits`` and ``history`` hold. Until ``begun`` is 
 ``history_from_slot`` may change, because the log may no longer reach back."""
 SET_FILLED: Final = "UPDATE internal.filling SET slot = $1, begun = true"
 END_FILLING: Final = "DROP TABLE IF EXISTS internal.filling"
+
+
+def _segments(tables: Iterable[_Table]) -> str:
+    """A query for the segments of ``tables``, each with the blocks of the file that it uses."""
+    return " UNION ALL ".join(
+        f"SELECT '{table.name}' AS name, row_group_id, column_name, stats::VARCHAR AS stats,"  # noqa: S608
+        " list_append(additional_block_ids, block_id) AS blocks"
+        f" FROM pragma_storage_info('{table.name}')"
+        for table in tables
+    )
+
+
+_BLOCK_BYTES: Final = (
+    "(SELECT block_size FROM pragma_database_size() WHERE database_name = 'store')"
+)
+STATE_ON_DISK: Final = f"""SELECT count(DISTINCT block) * {_BLOCK_BYTES}
+    FROM (SELECT unnest(blocks) AS block FROM ({_segments(STATE_TABLES)})) WHERE block >= 0"""  # noqa: S608
+"""The bytes that the state takes in the file, with its deleted rows."""
+OLDEST_THAT_FITS: Final = rf"""WITH segments AS (
+        SELECT blocks, max(TRY_CAST(regexp_extract(stats, '(?i)max\W+(\d+)', 1) AS BIGINT))
+            FILTER (column_name = 'slot') OVER (PARTITION BY name, row_group_id) AS last_slot
+        FROM ({_segments(LOG_TABLES)})
+    ), blocks AS (
+        SELECT max(last_slot) AS last_slot
+        FROM (SELECT last_slot, unnest(blocks) AS block FROM segments)
+        WHERE block >= 0 GROUP BY block
+    )
+    SELECT last_slot + 1 FROM blocks ORDER BY last_slot DESC
+    LIMIT 1 OFFSET $1 // {_BLOCK_BYTES}"""  # noqa: S608
+"""The slot from which on ``commits`` and ``history`` take at most $1 bytes of the file; no row if
+all of them do. A block is free once the newest row group in it is deleted. This reads no rows, and
+does not count what is only in the write-ahead log."""
 
 
 # --- time travel ------------------------------------------------------------------------------
@@ -534,6 +566,36 @@ class Statement(NamedTuple):
 
     sql: str
     parameters: tuple[object, ...]
+
+    @property
+    def size_bytes(self) -> int:
+        """About the size of its text and its parameters."""
+        texts = (each for each in (self.sql, *self.parameters) if isinstance(each, str))
+        return sum(len(text) if text.isascii() else len(text.encode()) for text in texts)
+
+
+class Statements:
+    """The statements of a transaction. They can be iterated again, for a retry."""
+
+    def __init__(self, first: Iterable[Statement] = ()) -> None:
+        self._parts: list[Statement | Callable[[], Iterable[Statement]]] = [*first]
+
+    def append(self, statement: Statement) -> None:
+        """Add one statement."""
+        self._parts.append(statement)
+
+    def extend(self, statements: Iterable[Statement]) -> None:
+        """Add several statements."""
+        self._parts.extend(statements)
+
+    def defer(self, make: Callable[[], Iterable[Statement]]) -> None:
+        """Add statements that are made while they run. The text of a whole state or ring may be
+        gigabytes, and is never in memory at once."""
+        self._parts.append(make)
+
+    def __iter__(self) -> Iterator[Statement]:
+        for part in self._parts:
+            yield from (part,) if isinstance(part, Statement) else part()
 
 
 def _insert(table: _Table, lines: list[bytes]) -> Statement:

@@ -389,7 +389,7 @@ def test_what_does_not_fit_the_memory_limit_fails_clearly_and_changes_nothing(pa
     big = feed.batch([feed.command(ConfigPut(f"k{n}", "v" * (1 << 20))) for n in range(40)])
     relieved = []
     store.relieve = lambda: relieved.append(1)
-    with pytest.raises(StoreError, match="memory"):
+    with pytest.raises(StoreError, match=r"out of memory .* Raise --memory .* above 24MiB"):
         store.write(big)
     assert relieved
     again = reopened(store)
@@ -509,6 +509,7 @@ def test_a_file_that_was_deleted_is_made_again_from_the_whole_state(path):
     store.write(feed.batch([*feed.start(), feed.command(ConfigPut("k", "v"))]))
     path.unlink()
     path.with_name(path.name + ".wal").unlink()
+    path.with_name("store.duckdb.lock").unlink()
     path.parent.rmdir()
     with pytest.raises(StoreMovedError, match="is at slot 0"):
         store.write(feed.batch([feed.noop()]))
@@ -1055,3 +1056,32 @@ def test_the_benchmark_runs():
     lines = [msgspec.json.decode(line) for line in done.stdout.splitlines()]
     assert len(lines) == 11, done.stderr
     assert all(line["ratio"] > 0 for line in lines[1:-1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts", [False, True])
+def test_deleted_rows_do_not_pile_up(path, monkeypatch, restarts):
+    """Each row group keeps one row that stays, so DuckDB drops none of them."""
+    monkeypatch.setattr(trex_paxos.listeners.store.database, "GARBAGE_BYTES_MIN", 3 << 20)
+    feed, store = Feed(), open_store(path)
+    store.write(feed.batch([*feed.start(), *(feed.some() for _ in range(100)), feed.open()]))
+    for n in range(12):
+        hot = ConfigPut("hot", feed.random.randbytes(250_000).hex())
+        store.write(feed.batch([feed.command(hot), feed.command(ConfigPut(f"stays/{n}", "v"))]))
+        store._file.rows("CHECKPOINT")
+        if restarts:
+            store = reopened(store)
+    groups = "SELECT count(DISTINCT row_group_id) FROM pragma_storage_info('config')"
+    assert rows(store, groups)[0][0] <= 8
+    assert_holds(store, feed)
+
+
+def test_a_checkpoint_does_not_merge_the_row_groups_of_history(path):
+    """It would read them at once, and 2,048 rows may be gigabytes."""
+    feed, store = Feed(), open_store(path)
+    store.write(feed.batch(feed.start()))
+    for n in range(4):
+        store.write(feed.batch([feed.command(ConfigPut("k", str(n)))]))
+        store._file.rows("CHECKPOINT")
+    groups = "SELECT count(DISTINCT row_group_id) FROM pragma_storage_info('history')"
+    assert rows(store, groups) == [(4,)]

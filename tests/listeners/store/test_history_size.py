@@ -1,0 +1,113 @@
+"""History that is limited to a size keeps the newest slots, and the file stops growing."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.listeners.feed import GENESIS, Feed
+from tests.listeners.store.test_database import assert_holds, open_store, rows
+from trex_paxos.core.chain import chain_start
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.commands import ConfigPut
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.sessions import NO_SESSIONS
+from trex_paxos.core.snapshot import NOT_FORMED
+from trex_paxos.listeners.options import ListenerOptions, store_limits
+from trex_paxos.listeners.store.database import Store
+from trex_paxos.listeners.store.load import Stored
+
+LIMIT_BYTES = 6 << 20
+
+
+def puts(feed: Feed, count: int, value_bytes: int) -> list:
+    values = (feed.random.randbytes(value_bytes // 2).hex() for _ in range(count))
+    return [feed.command(ConfigPut("k", value)) for value in values]
+
+
+def checkpoint(store: Store) -> None:
+    """As DuckDB makes one for every 16 MiB: so a test needs less data."""
+    store._file.rows("CHECKPOINT")
+
+
+def assert_newest_are_kept(store: Store, feed: Feed) -> None:
+    first = store.history_from_slot
+    assert 3 < first < feed.slot
+    assert rows(store, "SELECT history_from_slot FROM listener") == [(first,)]
+    for table in ("commits", "history"):
+        found = rows(store, f"SELECT min(slot), max(slot), count(*) FROM {table}")
+        assert found == [(first, feed.slot, feed.slot - first + 1)]
+    assert rows(store, f"SELECT slot FROM config_at({first - 1})") == [(first - 1,)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "value_bytes"), [(500, 1000), (4, 125_000)])
+def test_the_file_stops_growing(tmp_path, count, value_bytes):
+    path, feed = tmp_path / "store.duckdb", Feed()
+    store = open_store(path, history_bytes=LIMIT_BYTES)
+    store.write(feed.batch(feed.start()))
+    for turn in range(24):
+        store.write(feed.batch(puts(feed, count, value_bytes)))
+        checkpoint(store)
+        if turn == 12:
+            store.close()
+            store = open_store(path, history_bytes=LIMIT_BYTES)
+    assert_newest_are_kept(store, feed)
+    assert 3 * count <= feed.slot - store.history_from_slot < 12 * count
+    assert path.stat().st_size < LIMIT_BYTES + (12 << 20)
+    assert rows(store, "SELECT value FROM config") == [(feed.metadata.config["k"].value,)]
+    store.close()
+
+
+@pytest.mark.slow
+def test_a_store_without_a_limit_keeps_all_and_is_cut_once_it_gets_one(tmp_path):
+    path, feed = tmp_path / "store.duckdb", Feed()
+    store = open_store(path)
+    store.write(feed.batch(feed.start()))
+    for _ in range(5):
+        store.write(feed.batch(puts(feed, 4, 125_000)))
+        checkpoint(store)
+    assert_holds(store, feed)
+    assert store.history_from_slot == 1
+    store.close()
+    store = open_store(path, history_bytes=2 << 20)
+    store.write(feed.batch(puts(feed, 1, 2)))
+    assert_newest_are_kept(store, feed)
+    store.close()
+
+
+@pytest.mark.slow
+def test_the_limit_holds_while_history_is_being_filled(tmp_path):
+    feed = Feed()
+    past = Stored(0, chain_start(bytes(16)), NOT_FORMED, NO_SESSIONS, EMPTY)
+    parts = [feed.start(), *(puts(feed, 4, 125_000) for _ in range(8))]
+    store = open_store(tmp_path / "store.duckdb", history_bytes=2 << 20, fills=True)
+    store.reset(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata)
+    for part in parts:
+        assert store.fill(1, past._replace(slot=part[0].slot - 1), part)
+        checkpoint(store)
+    assert store.filled is None
+    assert_newest_are_kept(store, feed)
+    store.close()
+
+
+@pytest.mark.parametrize(
+    ("given", "limits"),
+    [
+        ({}, (None, None, None)),
+        ({"history": "none"}, (0, None, None)),
+        ({"history": 500}, (500, None, None)),
+        ({"history": "2GiB"}, (None, 2 << 30, None)),
+        ({"history": "1.5 gb"}, (None, 1_500_000_000, None)),
+        ({"memory": "1GiB"}, (None, None, 1 << 30)),
+        ({"memory": 1 << 28}, (None, None, 1 << 28)),
+    ],
+)
+def test_sizes_are_read(given, limits):
+    assert store_limits(ListenerOptions(**given)) == limits
+
+
+@pytest.mark.parametrize("option", ["history", "memory"])
+@pytest.mark.parametrize("text", ["", "GiB", "-1GiB", "2G", "2GiBs", "1e9B", "1.5", "100KiB", -1])
+def test_what_is_no_size_is_refused(option, text):
+    with pytest.raises(ConfigError, match=f"{option} is .* at least"):
+        store_limits(ListenerOptions(**{option: text}))
