@@ -278,7 +278,8 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
     state, level = judged.state, "ok"
     if state == "unknown":
         here = [each for each in found if each.code in ("cut_off", "paused")]
-        text = here[0].words if here else "no voter has been heard from yet"
+        text = judged.why if judged.may_run else "no voter has been heard from yet"
+        text = here[0].words if here else text
         return Verdict(here[0].level if here else "note", state, f"unknown: {text}", 0, 0)
     if state in ("no leader", "no quorum"):
         first = [each for each in ours if each.code in _WRITES_FAIL]

@@ -34,7 +34,7 @@ ALL_WELL: Final = 0
 WRONG: Final = 1
 """Exit code: something is "warn" or "bad"."""
 NO_LEADER: Final = 4
-"""Exit code: no leader is known, so writes fail."""
+"""Exit code: no leader is known."""
 
 PROBED_US_MAX: Final = 20_000
 """A local disk is slow if the median of a few test syncs is above this."""
@@ -519,7 +519,12 @@ def _quorum(evidence: Evidence) -> Iterator[Finding]:
         f"{well} of {plural(len(judged.voters), 'voter')} {'counts' if well == 1 else 'count'} "
         f"towards a majority, {judged.majority} {'is' if judged.majority == 1 else 'are'} needed"
     )
-    if judged.writes is False or judged.leader == 0:
+    if judged.writes is None and judged.leader == 0:
+        yield Finding(
+            "quorum", "bad", "cluster", f"it is unknown whether writes succeed: {judged.why}",
+            judged.advice,
+        )  # fmt: skip
+    elif judged.writes is False:
         yield Finding(
             "quorum", "bad", "cluster", f"writes fail: {judged.why}",
             "Nothing is lost. Repair or start the voters that are named in this list."
@@ -539,6 +544,9 @@ def _leader(evidence: Evidence) -> Iterator[Finding]:
     judged = evidence.health
     if judged.leader:
         yield Finding("leader", "ok", f"voter {judged.leader}", f"leads, ballot {judged.ballot}")
+        return
+    if judged.writes is None:
+        yield Finding("leader", "bad", "cluster", f"it is unknown who leads: {judged.why}")
         return
     waiting = [
         f"voter {voter} is {each.role}"

@@ -66,7 +66,8 @@ from trex_paxos.voters.driver.errors import TrexError
 
 NAME: Final = "doctor"
 STATUS_S: Final = 1.5
-"""How long a voter may take to send its status."""
+"""How long a voter or its archive may take to answer, at least. While the doctor listens to the
+stream, it also waits for them."""
 PROBE_S: Final = 2.0
 """Time limit of each local probe, so that a hanging disk does not block the doctor."""
 SYNCS: Final = 32
@@ -119,6 +120,9 @@ async def gather(
                 each.follow(status.eras)
             ask_all()
 
+    def patience_s() -> float:
+        return max(STATUS_S, round(ends_s - anyio.current_time(), 1))
+
     async def ask(voter: int) -> None:
         host = today.voter(voter).host
         address = await _resolved(host)
@@ -131,7 +135,7 @@ async def gather(
         began_s = time.monotonic()
         status, why = None, ""
         try:
-            status = await driver.status(voter, STATUS_S)
+            status = await driver.status(voter, patience_s())
         except TrexError as error:
             why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
         took_s = time.monotonic() - began_s
@@ -140,9 +144,10 @@ async def gather(
         archive = ""
         if status is not None:
             update_voters(status)
-            if await _ask_archive(there, held, status):
+            archive = await _ask_archive(there, held, status, patience_s())
+            if archive and anyio.current_time() < ends_s:
                 await anyio.sleep_until(ends_s)  # its process may just be starting: once more
-                archive = await _ask_archive(there, held, status)
+                archive = await _ask_archive(there, held, status, STATUS_S)
         elif voter in replies:
             return  # it was found elsewhere meanwhile
         replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive)
@@ -221,7 +226,9 @@ def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
     return msgspec.structs.replace(cluster, voters=voters)
 
 
-async def _ask_archive(cluster: ClusterConfig, credentials: Credentials, status: Status) -> str:
+async def _ask_archive(
+    cluster: ClusterConfig, credentials: Credentials, status: Status, deadline_s: float
+) -> str:
     """Ask the archive of the voter that sent ``status`` for a slot that it cannot have yet. Returns
     why it did not answer, or "" if it did."""
     counters: Counter[str] = Counter()
@@ -230,12 +237,12 @@ async def _ask_archive(cluster: ClusterConfig, credentials: Credentials, status:
         trust.use(Voters(cluster).after(status.eras, NOT_FORMED))
     client = CatchupClient(cluster, credentials, NAME, counters, None, trust)
     try:
-        with anyio.fail_after(STATUS_S):
+        with anyio.fail_after(deadline_s):
             await client.entries(status.voter, status.fixed + 1)
     except CatchupError as error:
         return error.reason
     except TimeoutError:
-        return f"no answer in {STATUS_S:g} s"
+        return f"no answer in {deadline_s:g} s"
     finally:
         with anyio.CancelScope(shield=True):
             await client.aclose()

@@ -56,7 +56,8 @@ class Cause(msgspec.Struct, frozen=True):
 class Known(msgspec.Struct, frozen=True, kw_only=True):
     """The current knowledge about one voter.
 
-    ``silent`` is the reason why nothing is known of it, or "" if it reports. ``ballot`` is a
+    ``silent`` is the reason why nothing is known of it, or "" if it reports. ``may_run``: it was
+    asked and gave no status, but nothing shows that its process has ended. ``ballot`` is a
     leader's own ballot; for any other voter it is that of the leader it follows. ``quorum_age_ms``
     is as in ``Status``. ``hears`` is how many milliseconds ago it heard from each other voter (-1:
     never; missing: unknown). ``greets``: it has sent greetings for long enough to have reached the
@@ -71,6 +72,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
 
     voter: int
     silent: str = ""
+    may_run: bool = False
     role: str = ""
     ballot: Ballot = NO_BALLOT
     promised: Ballot = NO_BALLOT
@@ -125,6 +127,8 @@ class Health(msgspec.Struct, frozen=True):
     """Whether a majority runs and has free disk space. Without one no voter can be replaced."""
     knows_eras: bool = False
     """Whether the running version supports replacing voters."""
+    may_run: bool = False
+    """Whether a majority may be running, although too few voters answered this machine."""
 
     @property
     def majority(self) -> int:
@@ -145,6 +149,8 @@ class Health(msgspec.Struct, frozen=True):
     @property
     def advice(self) -> str:
         """Which voter may be stopped, as a sentence; without a majority, how to get one."""
+        if self.may_run:
+            return ASK_AGAIN
         if not self.has_majority:
             return NO_MAJORITY
         if not self.may_stop:
@@ -204,6 +210,7 @@ class _Judge:
         self.fit = frozenset(fit)
         """The voters that accept writes from any leader that reaches them."""
         self.alive = frozenset(each for each in ids if self._alive(self.known[each]))
+        self.may_run = self._may_run()
 
     def _leader(self) -> tuple[int, Ballot]:
         """The leader and its ballot. Of the voters that claim to lead, it is the one with the
@@ -232,6 +239,16 @@ class _Judge:
         witnesses = [each for each in followers if each.voter == self.leader] or followers
         led = any(0 <= each.quorum_age_ms <= QUORUM_LATE_MS for each in witnesses)
         return self.leader != 0 and led and len(able) >= self.majority
+
+    def _may_run(self) -> bool:
+        """Whether too few voters answer to judge the cluster, and the cause may be on this machine
+        or on the way to it. It is not if the voters that answer do not hear the others either."""
+        unanswered = sum(
+            each.may_run and (each.voter in self.alive or not self.speaking)
+            for each in self.known.values()
+        )
+        answered = len(self.speaking)
+        return self.leader == 0 and answered < self.majority <= answered + unanswered
 
     def _hears(self, one: int, other: int) -> bool | None:
         """Whether ``one`` hears from ``other``; None: not known."""
@@ -406,7 +423,7 @@ class _Judge:
         cuts = tuple(self._cuts())
         faults = cuts or any(self.causes.values())
         state: HealthState = "degraded" if faults or writes is None else "healthy"
-        if not self.speaking:
+        if not self.speaking or self.may_run:
             state = "unknown"
         elif self.leader == 0:
             state = "no quorum" if len(self.speaking) < self.majority else "no leader"
@@ -428,6 +445,7 @@ class _Judge:
             cuts,
             self.has_majority,
             self.knows_eras,
+            self.may_run,
         )
 
     def _writes(self) -> tuple[bool | None, str]:
@@ -440,7 +458,8 @@ class _Judge:
         if self.leader == 0:
             if len(self.speaking) < self.majority:
                 answer = "voter answers" if len(self.speaking) == 1 else "voters answer"
-                return False, f"only {len(self.speaking)} {answer}, and {need}"
+                why = f"only {len(self.speaking)} {answer}, and {need}"
+                return (None if self.may_run else False), why
             return False, "no voter leads"
         leader = self.known[self.leader]
         if leader.silent and not _has_ended(leader):
@@ -492,6 +511,10 @@ MAJORITY_LOST: Final = "If the disks of a majority are lost for good, follow doc
 NO_MAJORITY: Final = (
     "A majority of the voters must run and have free disk space: start all that can be started. "
     + MAJORITY_LOST
+)
+ASK_AGAIN: Final = (
+    "Stop none of the voters: too little is known. If this machine is busy or far from them, wait "
+    "longer (`trex status --deadline 30`), or ask from another machine."
 )
 
 
@@ -616,7 +639,12 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
 def from_error(voter: int, why: str) -> Known:
     """The entry for a voter that did not answer. ``why`` continues "voter 3 …"."""
     ended = "its certificate has expired" in why
-    return Known(voter=voter, silent=why, certificate_left_s=0 if ended else None)
+    return Known(
+        voter=voter,
+        silent=why,
+        may_run=not ended and "connection refused" not in why.lower(),
+        certificate_left_s=0 if ended else None,
+    )
 
 
 def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Known]:

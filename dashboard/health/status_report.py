@@ -88,6 +88,8 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
         writes = "Writes succeed."
     elif judged.writes is None and judged.leader:
         writes = f"It is not certain that writes succeed: {judged.why}."
+    elif judged.writes is None:
+        writes = f"It is unknown whether writes succeed: {judged.why}."
     else:
         writes = f"Writes fail: {judged.why}. Nothing that was committed is lost."
     lines = [leads + writes]

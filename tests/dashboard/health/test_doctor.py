@@ -196,6 +196,15 @@ def test_nobody_there_at_all_is_said_and_exits_4():
     assert len(lines) == 6
 
 
+def test_voters_that_answer_too_late_leave_it_unknown_whether_writes_succeed():
+    late = tuple(Reply(voter, None, 3_200, "did not answer in 3.2 s") for voter in VOTERS)
+    diagnosis = doctor.examine(evidence(view=view({}), replies=late, offsets_ms={}))
+    text = " ".join(f"{each.words} {each.advice}" for each in diagnosis.findings)
+    assert "unknown whether writes succeed" in text and "unknown who leads" in text
+    assert "writes fail" not in text and "recovery" not in text
+    assert diagnosis.exit_code == NO_LEADER
+
+
 def test_multicast_is_blamed_where_tcp_answers_and_the_stream_is_silent():
     found = evidence(view=view({}))
     (line,), code = said(found, "multicast stream")

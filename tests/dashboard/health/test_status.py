@@ -120,6 +120,38 @@ def test_without_a_leader_it_says_why_and_that_nothing_is_lost():
     assert nobody.said.count("cannot be reached: Connection refused") == 5
 
 
+def late(cluster: Cluster, *voters: int) -> Cluster:
+    """``cluster``, of which ``voters`` did not answer this machine in time."""
+    for voter in voters:
+        cluster.found[voter] = Unavailable(f"voter {voter} at host:1 did not answer in 1 s")
+    return cluster
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        late(Cluster(1, leader=1), 1),
+        late(Cluster(), 1, 2, 3, 4, 5),
+        late(Cluster(3, {1: None}), 2, 3),
+        late(Cluster(3, {1: {"quorum_age_ms": 700}}), 2, 3),
+    ],
+)
+def test_voters_that_merely_answer_too_late_do_not_mean_that_writes_fail(cluster):
+    judged = cluster.judged
+    assert (judged.state, judged.writes, judged.may_stop) == ("unknown", None, set())
+    assert "It is unknown whether writes succeed" in cluster.said and "--deadline" in cluster.said
+    assert "Writes fail" not in cluster.said and "recovery" not in cluster.said
+
+
+def test_writes_fail_if_the_voter_that_answers_does_not_hear_the_late_ones_either():
+    cluster = late(Cluster(3, {1: POLLS, 2: None, 3: None}), 2, 3)
+    assert "Writes fail: only 1 voter answers" in cluster.said
+    nobody = Cluster(3, dict.fromkeys((1, 2, 3)))
+    just_ended = Cluster(3, {1: POLLS})
+    just_ended.found |= {each: nobody.found[each] for each in (2, 3)}
+    assert "Writes fail: only 1 voter answers" in just_ended.said
+
+
 @pytest.mark.parametrize(("voters", "few"), [(3, "none of the"), (5, "fewer than 2")])
 def test_a_voter_that_is_cut_off_is_said_to_hear_too_few(voters, few):
     others = range(2, voters + 1)
