@@ -1,9 +1,13 @@
 """The read barrier, which makes a listener's reads linearizable.
 
-It is a Paxos Quorum Read. The listener asks a promise quorum of the voters for the highest slot
-that each has accepted. Once it has applied the highest of these slots, its reads are linearizable.
-No leader is asked, and nothing is proposed. If that slot is not fixed yet, the leader fixes it, or
-the next leader does, possibly with a no-op.
+It is a Paxos Quorum Read. The listener asks the voters for the highest slot that each has accepted.
+Once it has applied the highest answer of any promise quorum, its reads are linearizable. No leader
+is asked, and nothing is proposed. If that slot is not fixed yet, the leader fixes it, or the next
+leader does, possibly with a no-op.
+
+The first quorum to answer may include a former leader with a slot that no other voter has. An idle
+cluster never fixes that slot. So later answers count too, and the quorum with the lowest answers
+decides. Any answer counts if its request was sent after the read began.
 
 Why it is safe: a write that was acknowledged before the question is in the journals of an accept
 quorum of its slot's era, because a voter writes before it votes. Each promise quorum of that era
@@ -23,7 +27,6 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -42,24 +45,25 @@ second waits this long, and then the delay doubles up to RETRY_S_MAX."""
 RETRY_S_MAX: Final = 2.0
 AGAIN_S: Final = 1.0
 """If the answered slot is not applied within this time, in seconds, the voters are asked again:
-perhaps only one voter had accepted the slot, and has failed since. A later answer is equally
-valid."""
+a voter may have dropped the slot since, at the word of a new leader."""
 
 
 class _Question:
-    """One round of requests to the voters, shared by all callers that wait for its answer."""
+    """The callers that began before one round of requests, and the answers that count for them."""
 
     def __init__(self) -> None:
         self.waiting = 0
         """Number of waiting callers."""
         self.slots: dict[tuple[int, int], int] = {}
-        """(voter, incarnation) -> the highest slot that it has accepted."""
-        self.slot = 0
-        """The highest answer of a promise quorum; 0: there is none yet."""
+        """(voter, incarnation) -> the lowest of its answers."""
+        self.heard: set[tuple[int, int]] = set()
+        """The disks that need not be asked now."""
+        self.slot: int | None = None
+        """The slot to wait for, in the era in force; None until a promise quorum has answered."""
         self.passed = anyio.Event()
         """Set once each write that was acknowledged before the question is applied."""
         self.passing = anyio.CancelScope()
-        """The scope of the wait between the answer and :attr:`passed`."""
+        """The scope of the wait for :attr:`slot`."""
 
 
 class ReadBarrier:
@@ -93,8 +97,8 @@ class ReadBarrier:
         """Why voters did not answer."""
         self._boots: dict[int, int] = {}
         """Incarnation -> the highest boot number that it answered with."""
-        self._answered: set[_Question] = set()
-        """Answered questions whose slot is not applied yet."""
+        self._answered: dict[_Question, None] = {}
+        """Questions that a quorum has answered, and that have not passed yet; the oldest first."""
         self._closed = False
 
     async def run(self) -> None:
@@ -106,15 +110,15 @@ class ReadBarrier:
     def use(self, era: Era) -> None:
         """Set the era that is in force from the next slot on."""
         self._era = era
-        self._decide()
+        for question in self._open():
+            self._decide(question)
         self._wake_askers()
 
     def close(self) -> None:
         """Fail all current and future calls of :meth:`passed`."""
         self._closed = True
-        for question in (self._asked, self._next, *self._answered):
-            if question is not None:
-                question.passed.set()
+        for question in (*self._open(), self._next):
+            question.passed.set()
 
     async def passed(self) -> int:
         """Wait for the barrier. Returns an applied slot such that every write that was acknowledged
@@ -135,29 +139,37 @@ class ReadBarrier:
                     self._asked = None
                     self._ask()
         self._check_open()
+        assert question.slot is not None
         return question.slot
 
     def _check_open(self) -> None:
         if self._closed:
             raise anyio.ClosedResourceError
 
-    async def _pass(self, question: _Question, era: Era) -> None:
-        """Release the callers of ``question``, which the voters of ``era`` have answered, once its
-        slot is applied."""
-        with question.passing, suppress(anyio.ClosedResourceError):
-            with anyio.move_on_after(AGAIN_S) as late:
-                await self._applied(question.slot)
-            if late.cancelled_caught or (self._era and self._era.number != era.number):
-                question.slot = 0
-                question.slot = await self.passed()
-        self._answered.discard(question)
+    def _open(self) -> list[_Question]:
+        """The questions for which the answer to a request that is sent now counts."""
+        return [*self._answered, *filter(None, [self._asked])]
+
+    async def _pass(self, question: _Question) -> None:
+        """Release the callers of ``question`` once its slot is applied. That slot changes with
+        further answers, and with the era."""
+        while question.waiting:
+            slot = question.slot
+            with anyio.move_on_after(AGAIN_S) as question.passing:
+                await (anyio.sleep_forever() if slot is None else self._applied(slot))
+                if question.slot == slot:
+                    break
+            if question.slot == slot and question is next(iter(self._answered)):
+                question.heard.clear()  # the new answers count for the later questions too
+                self._wake_askers()
+        del self._answered[question]
         question.passed.set()
 
     def missing(self) -> str:
         """What the newest question is waiting for, as text for an error message."""
         if self._era is None:
             return "the first slot has not come yet, which says who votes"
-        if slot := max((each.slot for each in self._answered), default=0):
+        if slot := max((each.slot or 0 for each in self._answered), default=0):
             return f"slot {slot}, which a voter has accepted, was not applied"
         voters = self._era.voters
         slots = self._answers(self._era, self._newest)
@@ -182,30 +194,34 @@ class ReadBarrier:
         """Wake the task of each voter, and start those that are not running."""
         self._wakeup.set()
         self._wakeup = anyio.Event()
-        if self._tasks is not None and self._asked is not None and self._era is not None:
+        if self._tasks is not None and (self._asked or self._answered) and self._era is not None:
             for voter in self._era.voters:
                 if voter not in self._askers:
                     self._askers.add(voter)
                     self._tasks.start_soon(self._ask_voter, voter)
 
-    def _lacks(self, question: _Question, voter: int) -> bool:
-        """Whether the answer of ``voter`` to ``question`` is still missing."""
-        era = self._era
-        return era is not None and voter in era.voters and voter not in self._answers(era, question)
+    def _lacks(self, questions: list[_Question], voter: int) -> bool:
+        """Whether one of ``questions`` needs an answer of ``voter``."""
+        return self._era is not None and any(
+            (seat.id, seat.incarnation) not in question.heard
+            for seat in self._era.seats
+            if seat.id == voter
+            for question in questions
+        )
 
     async def _ask_voter(self, voter: int) -> None:
-        """Send each question to ``voter``, until there has been none for KEEP_S seconds."""
+        """Ask ``voter`` whenever its answer is needed, until it has not been for KEEP_S seconds."""
         connection, pause_s = self._conversation(), 0.0
         try:
             while True:
-                question, wakeup = self._asked, self._wakeup
-                if question is None or not self._lacks(question, voter):
+                questions, wakeup = self._open(), self._wakeup
+                if not self._lacks(questions, voter):
                     with anyio.move_on_after(KEEP_S):
                         await wakeup.wait()
                     if wakeup.is_set():
                         continue
                     break
-                if why := await self._ask_once(question, voter, connection):
+                if why := await self._ask_once(questions, voter, connection):
                     self._errors[voter] = why
                     await anyio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads them
                     pause_s = min(max(RETRY_S, 2 * pause_s), RETRY_S_MAX)
@@ -217,7 +233,7 @@ class ReadBarrier:
             await connection.hang_up()
 
     async def _ask_once(
-        self, question: _Question, voter: int, connection: CatchupConnection
+        self, questions: list[_Question], voter: int, connection: CatchupConnection
     ) -> str:
         """Ask ``voter``. Returns the reason why its answer does not count, or ""."""
         try:
@@ -229,11 +245,13 @@ class ReadBarrier:
         if frame.boot < self._boots.get(frame.incarnation, 0):
             return "its disk is an old copy of the one that votes"
         self._boots[frame.incarnation] = frame.boot
-        question.slots[voter, frame.incarnation] = answer.slot
-        self._decide()
-        if question is self._asked and self._lacks(question, voter):
-            return "its disk is not the one that votes"
-        return ""
+        disk = (voter, frame.incarnation)
+        for question in questions:
+            question.heard.add(disk)
+            if disk not in question.slots or answer.slot < question.slots[disk]:
+                question.slots[disk] = answer.slot
+                self._decide(question)
+        return "its disk is not the one that votes" if self._lacks(questions, voter) else ""
 
     @staticmethod
     def _answers(era: Era, question: _Question) -> dict[int, int]:
@@ -245,16 +263,29 @@ class ReadBarrier:
             if (seat.id, seat.incarnation) in slots
         }
 
-    def _decide(self) -> None:
-        """Take the answer to the question in flight, if a promise quorum has replied."""
-        question, era = self._asked, self._era
-        if question is None or era is None:
+    def _lowest(self, era: Era, question: _Question) -> int | None:
+        """The lowest slot that a promise quorum of ``era`` allows; None if none has answered."""
+        slots, quorum = self._answers(era, question), Majority(era.voters)
+        lowest: list[int] = []
+        for voter in sorted(slots, key=slots.__getitem__):
+            lowest.append(voter)
+            if quorum.promise(lowest) is Tally.WIN:
+                return max(era.first - 1, slots[voter])
+        return None
+
+    def _decide(self, question: _Question) -> None:
+        """Update the slot of ``question``, after an answer or a change of the era."""
+        if self._era is None or not (question is self._asked or question in self._answered):
             return
-        slots = self._answers(era, question)
-        if Majority(era.voters).promise(slots) is Tally.WIN:
-            question.slot = max(era.first - 1, *slots.values())
-            self._answered.add(question)
+        slot = self._lowest(self._era, question)
+        if slot == question.slot:
+            return
+        question.slot = slot
+        if question is self._asked:
+            self._answered[question] = None
             assert self._tasks is not None, "somebody has talked to the voters"
-            self._tasks.start_soon(self._pass, question, era)
+            self._tasks.start_soon(self._pass, question)
             self._asked = None
             self._ask()
+        else:
+            question.passing.cancel()

@@ -248,6 +248,43 @@ async def test_a_slot_that_only_a_dead_voter_had_is_not_waited_for(world: World,
     assert read == [5]
 
 
+async def test_a_later_answer_frees_a_read_from_the_slot_of_a_former_leader(
+    world: World, monkeypatch
+):
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 2 * SOON_S)
+    first = await world.read()
+    await world.say(v1=9, v2=5)
+    second = await world.read()
+    await world.say(v1=9, v2=5)
+    assert (first, second) == ([], [])
+    await world.say(v3=5)
+    assert (first, second) == ([5], []), "voter 3 was asked before the second read began"
+    await world.say(v3=6)
+    assert second == []
+    await world.apply(6)
+    assert second == [6]
+
+
+async def test_the_answer_of_a_slow_voter_counts_although_the_others_were_asked_again(
+    world: World, monkeypatch
+):
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 0.001)
+    read = await world.read()
+    world[1].says(9, 9, 9)
+    world[2].says(5, 7, 7)
+    while world[2].asked < 4:
+        await anyio.sleep(0.001)
+    await world.say(v3=5)
+    assert read == [5]
+
+
+async def test_a_slot_that_a_voter_has_dropped_since_is_not_waited_for(world: World, monkeypatch):
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 0.001)
+    world[1].says(9, 5)
+    world[2].says(5)
+    assert await world.barrier.passed() == 5
+
+
 async def test_who_fails_is_asked_again(world: World, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.read_barrier, "RETRY_S", 0.001)
     world[1].says("hangs up", "this journal cannot be read", "hangs up", 5)

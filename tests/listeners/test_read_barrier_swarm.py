@@ -1,5 +1,5 @@
-"""Linearizable reads under random schedules: writes, changes of the voters, and archives whose
-answers arrive long after they read their disk."""
+"""Linearizable reads under random schedules: writes, changes of the voters, former leaders with
+slots that are never fixed, and archives whose answers arrive long after they read their disk."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from collections import Counter, deque
 from itertools import pairwise
 
 import anyio
+import anyio.abc
 import anyio.lowlevel
 import pytest
 
+import trex_paxos.listeners.read_barrier
 from trex_paxos.core.wire.frames import Channel, Frame
 from trex_paxos.core.wire.messages import AcceptedSlot, Era, Seat
 from trex_paxos.listeners.read_barrier import ReadBarrier
@@ -35,6 +37,8 @@ class Cluster:
         self.present = {voter: (voter, 10 * voter) for voter in VOTERS}
         """The disk that each voter runs with."""
         self.fixed = 0
+        self.stray: dict[tuple[int, int], int] = {}
+        """A former leader's disk, and the slot that only it has."""
         self.eras = [self._era(0, 1, DISKS[0:6:2])]
         self.questions: dict[int, deque[tuple[asyncio.Future[Frame], list[int]]]] = {
             voter: deque() for voter in self.present
@@ -58,6 +62,13 @@ class Cluster:
             self.accepted[seat.id, seat.incarnation] = slot
         if 2 * len(some) > len(seats):
             self.fixed = slot
+
+    def depose(self) -> None:
+        """One of three or more voters has proposed slots that reached nobody."""
+        seats = self.era(self.fixed + 1).seats
+        if len(seats) >= 3:
+            seat = self.draw.choice(seats)
+            self.stray = {(seat.id, seat.incarnation): self.fixed + self.draw.randint(1, WINDOW)}
 
     def change(self) -> None:
         """Other disks vote from the slot on that is WINDOW further."""
@@ -83,7 +94,7 @@ class Cluster:
         for _, read in self.questions[voter]:
             if not read:
                 disk = self.present[voter]
-                read += [self.accepted[disk], disk[1]]
+                read += [max(self.accepted[disk], self.stray.get(disk, 0)), disk[1]]
 
     def answer(self, voter: int) -> None:
         """What it read is heard."""
@@ -132,6 +143,23 @@ async def settle() -> None:
         await anyio.lowlevel.checkpoint()
 
 
+async def read_while_idle(cluster: Cluster, listener: Listener, tasks: anyio.abc.TaskGroup) -> None:
+    """Nothing is written any more. A read ends once all have answered, in whatever order."""
+    while cluster.eras[-1].first > cluster.fixed or max(cluster.accepted.values()) > cluster.fixed:
+        cluster.write()
+    cluster.stray = {}
+    cluster.depose()
+    listener.apply(cluster.fixed)
+    tasks.start_soon(listener.read)
+    await settle()
+    for _ in range(2):  # an archive may still owe the answer to an earlier question
+        for voter in cluster.draw.sample(VOTERS, len(VOTERS)):
+            cluster.read(voter)
+            cluster.answer(voter)
+            await settle()
+    assert listener.over == listener.begun, "it waits for a slot that only a former leader has"
+
+
 async def play(seed: int) -> tuple[int, int]:
     """One schedule; how many reads and eras it had."""
     draw = random.Random(seed)
@@ -141,11 +169,13 @@ async def play(seed: int) -> tuple[int, int]:
         tasks.start_soon(listener.barrier.run)
         for _ in range(STEPS):
             voter = draw.choice(VOTERS)
-            match draw.choices("wcraAs", (5, 2, 7, 7, 2, 3))[0]:
+            match draw.choices("wcdraAs", (5, 2, 1, 7, 7, 2, 3))[0]:
                 case "w":
                     cluster.write()
                 case "c":
                     cluster.change()
+                case "d":
+                    cluster.depose()
                 case "r":
                     cluster.read(voter)
                 case "a":
@@ -163,6 +193,7 @@ async def play(seed: int) -> tuple[int, int]:
                     cluster.read(voter)
                     cluster.answer(voter)
                 await settle()
+        await read_while_idle(cluster, listener, tasks)
         tasks.cancel_scope.cancel()
     assert all(before.first < after.first for before, after in pairwise(cluster.eras))
     return listener.over, len(cluster.eras)
@@ -170,7 +201,8 @@ async def play(seed: int) -> tuple[int, int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("share", range(4))
-async def test_no_read_misses_what_was_acknowledged_before_it(share: int):
+async def test_no_read_misses_what_was_acknowledged_before_it(share: int, monkeypatch):
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 60)
     played = [await play(seed) for seed in range(share * SCHEDULES, (share + 1) * SCHEDULES)]
     reads, eras = map(sum, zip(*played, strict=True))
     assert reads > 5 * SCHEDULES and eras > 2 * SCHEDULES
