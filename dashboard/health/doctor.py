@@ -50,8 +50,6 @@ JOURNAL_TIMES: Final = 3
 FRESH_MS: Final = 2_000
 """A voter that has not been heard from for longer than this has stopped. Each sends a heartbeat
 every second."""
-COPIES_DROPPED: Final = "repair.dropped.copy"
-"""The voters' counter of datagrams from listeners of a copy of the cluster."""
 
 
 # --- the evidence -----------------------------------------------------------------------------
@@ -123,6 +121,9 @@ class Evidence(msgspec.Struct, frozen=True):
     """The voters whose multicast arrived, even if unicast was used."""
     unfollowed: str = ""
     """Why the stream could not be received by unicast."""
+    has_copy: bool = False
+    """Whether a voter has disowned heartbeats that were sent in its name. The voters' count of
+    ignored datagrams proves no copy: it includes those of listeners with another cluster file."""
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -377,11 +378,11 @@ def _stream(evidence: Evidence) -> Iterator[Finding]:
         return
     else:
         yield from _by_multicast(evidence, name)
-    if any(each.counters.get(COPIES_DROPPED) for each in evidence.statuses.values()):
+    if evidence.has_copy:
         yield Finding(
             name, "note", "cluster",
-            "a copy of this cluster has used the same multicast group since the voters started. "
-            "The nodes of this cluster ignore it",
+            "a copy of this cluster uses the same multicast group. The nodes of this cluster "
+            "ignore it",
             "To keep the two apart, give the copy another [stream] group in its cluster file.",
         )  # fmt: skip
     if evidence.here.drops:

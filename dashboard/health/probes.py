@@ -45,7 +45,7 @@ from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
 from trex_paxos.dashboard.health.revoked import revoked_voters
 from trex_paxos.dashboard.health.status_report import why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
-from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
+from trex_paxos.listeners.source.catchup import COPY_FOUND, CatchupClient, CatchupError
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.listeners.source.receiver import Source, drop_from_environment
 from trex_paxos.listeners.source.trust import Trust
@@ -198,6 +198,7 @@ async def gather(
         revoked=await revoked_voters(today, credentials, answers),
         unicast=best.way if best.is_unicast and best.heard else "",
         multicast=receivers[0].heard,
+        has_copy=any(each.counters[COPY_FOUND] for each in receivers),
         unfollowed="; ".join(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
@@ -290,6 +291,7 @@ class _StreamProbe:
         self._view = reduce(View(), self._opened(cluster.voter_ids))
         self.offsets_ms: dict[int, int] = {}
         self.trouble = ""
+        self.counters: Counter[str] = Counter()
         self._source: Source | None = None
 
     def _opened(self, voters: tuple[int, ...]) -> Opened:
@@ -309,7 +311,7 @@ class _StreamProbe:
         """Receive for ``listen_s`` seconds."""
         try:
             keep = drop_from_environment(NAME)
-            source = Source(self._cluster, self._credentials, Counter(), keep=keep)
+            source = Source(self._cluster, self._credentials, self.counters, keep=keep)
         except (OSError, ConfigError) as error:
             self.trouble = getattr(error, "strerror", None) or str(error)
             return

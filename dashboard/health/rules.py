@@ -11,6 +11,7 @@ possible next leader still has a majority that accepts writes.
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, Literal, TypeAlias
@@ -642,7 +643,7 @@ def from_error(voter: int, why: str) -> Known:
     return Known(
         voter=voter,
         silent=why,
-        may_run=not ended and "connection refused" not in why.lower(),
+        may_run=not ended and not re.search(r"refused(?! to answer)", why),
         certificate_left_s=0 if ended else None,
     )
 

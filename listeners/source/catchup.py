@@ -23,6 +23,7 @@ import msgspec
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.credentials import KEYS_FILE
 from trex_paxos.core.wire.frames import Frame, FrameError, Identity, decode_catchup
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
@@ -49,6 +50,11 @@ SNAPSHOT_BYTES_MAX: Final = 1 << 32
 MARK_SPREAD_S: Final = 1.0
 """The request for a voter's address mark is delayed at random by up to this many seconds, because
 hundreds of listeners may need it at once."""
+UNCONFIRMED_MAX: Final = 3
+"""Failed requests in a row for a voter's address mark after which that is logged. Until then, a
+voter that has moved gets its new address into the log."""
+COPY_FOUND: Final = "copy_found"
+"""The counter of the times that a voter has disowned an address mark used in its name."""
 LOG: Final = logging.getLogger("trex.listener")
 _BEYOND: Final = 1 << 62
 """A slot that no voter has. A request for it returns only the signed tip."""
@@ -64,6 +70,20 @@ class CatchupError(Exception):
         super().__init__(f"{who} {helper}: {reason}")
         self.helper = helper
         self.reason = reason
+
+
+class KeysError(CatchupError):
+    """The voter ``helper`` has a valid certificate, but no key that is known here fits its
+    signature. ``tip`` is its newest slot if no key of it is known at all, and otherwise 0."""
+
+    def __init__(self, helper: int, folder: Path, tip: int) -> None:
+        super().__init__(
+            helper,
+            f"its answer is not signed by a voter of this cluster whose key is in "
+            f"{folder / KEYS_FILE}. If voters were added or got new keys, bring new credentials: "
+            "copy that folder again from where the authority is",
+        )
+        self.tip = tip
 
 
 def values_good(values: tuple[bytes, ...]) -> bool:
@@ -244,6 +264,9 @@ class CatchupClient(CatchupConnection):
         self._thread = Workers("trex-catchup")
         self._mark_requests: set[asyncio.Task[None]] = set()
         """Running requests for address marks, each on its own connection."""
+        self._unconfirmed: Counter[int] = Counter()
+        """Voter -> how many requests for its mark have failed in a row."""
+        self._by_files: tuple[CatchupClient, Trust] | None = None
         if trust.ask is None:
             trust.ask = self._ask_mark
 
@@ -253,9 +276,29 @@ class CatchupClient(CatchupConnection):
             request.cancel()
         if self._mark_requests:
             await asyncio.wait(self._mark_requests)
+        if self._by_files is not None:
+            await self._by_files[0].aclose()
         self._thread.close()
         await self.hang_up()
         self._drop_download()
+
+    def by_files(self) -> CatchupClient:
+        """See :class:`trex_paxos.listeners.source.network.Rereading`."""
+        if self._by_files is None:
+            trust = Trust(self._cluster, self._credentials, self._counters)
+            client = CatchupClient(
+                self._cluster,
+                self._credentials,
+                self._name,
+                self._counters,
+                self._directory,
+                trust,
+                revoked=self._revoked,
+            )
+            self._by_files = (client, trust)
+        client, trust = self._by_files
+        trust.use(trust.voters)  # keys.toml may have changed
+        return client
 
     async def newest(self, voter: int, first: int) -> CatchupAnswer:
         """Like :meth:`entries`, but prefer a snapshot beyond slot ``first``."""
@@ -276,14 +319,17 @@ class CatchupClient(CatchupConnection):
     async def _entries(self, helper: int, request: CatchupRequest) -> CatchupAnswer:
         first = request.first
         answer = await self.ask(helper, request)
+        tip = 0
         match answer:
             case CatchupEntries():
+                tip = answer.tip.slot
                 answer = self._trust.readable(answer)
                 if helper <= VOTER_ID_MAX:
                     self._trust.given(helper, answer.tip)
                 good = answer.first == first and values_good(answer.values)
                 signed = good and self._trust.entries(answer)
             case SnapshotOffer():
+                tip = answer.slot
                 good = answer.slot >= first and 0 < answer.size_bytes <= SNAPSHOT_BYTES_MAX
                 good = good and helper <= VOTER_ID_MAX  # a listener has none
                 signed = good and self._trust.offer(answer)
@@ -298,6 +344,9 @@ class CatchupClient(CatchupConnection):
         await self.hang_up()
         if good:
             self._counters["dropped_unsigned"] += 1
+            if helper <= VOTER_ID_MAX:
+                is_new = not self._trust.has_key(helper)
+                raise KeysError(helper, self._credentials.folder, tip if is_new else 0)
             raise CatchupError(helper, "its answer is not signed by a voter of this cluster")
         raise CatchupError(helper, f"its answer ({type(answer).__name__}) does not fit the request")
 
@@ -356,14 +405,14 @@ class CatchupClient(CatchupConnection):
         await self.hang_up()
         raise CatchupError(voter, reason)
 
-    def _ask_mark(self, voter: int, heard: int) -> None:
-        request = asyncio.get_running_loop().create_task(self._learn_mark(voter, heard))
+    def _ask_mark(self, voter: int, _mark: int) -> None:
+        request = asyncio.get_running_loop().create_task(self._learn_mark(voter))
         self._mark_requests.add(request)
         request.add_done_callback(self._mark_requests.discard)
 
-    async def _learn_mark(self, voter: int, heard: int) -> None:
+    async def _learn_mark(self, voter: int) -> None:
         """Ask ``voter`` for its address mark, at its address in the log or in the cluster file.
-        ``heard`` is the unknown mark under which its key was used, or 0 if the voter is new."""
+        If a copy of its disk still sends under another mark then, log that."""
         await asyncio.sleep(random.uniform(0, MARK_SPREAD_S))  # noqa: S311 - spreads questions
         connection = CatchupConnection(
             self._cluster, self._credentials, self._counters, {}, self._revoked, self._voters
@@ -379,11 +428,13 @@ class CatchupClient(CatchupConnection):
             reason = error.reason
         finally:
             await connection.hang_up()
-        if heard and not self._trust.marks.knows(heard):
-            why = _why_ignored(self._cluster, voter, self._voters().archives(voter), reason)
-            LOG.warning(
-                "listener.copy.ignored", extra={"trex_fields": {"voter": voter, "why": why}}
-            )
+        self._unconfirmed[voter] = self._unconfirmed[voter] + 1 if reason else 0
+        if not self._trust.has_twin(voter) or 0 < self._unconfirmed[voter] < UNCONFIRMED_MAX:
+            return
+        if not reason:
+            self._counters[COPY_FOUND] += 1
+        why = _why_ignored(self._cluster, voter, self._voters().archives(voter), reason)
+        LOG.warning("listener.copy.ignored", extra={"trex_fields": {"voter": voter, "why": why}})
 
     def _drop_download(self) -> None:
         held, self._download = self._download, None

@@ -96,12 +96,22 @@ class Trust:
 
     def use(self, voters: Voters) -> None:
         """Trust ``voters`` from now on, and no others."""
-        new = set(voters.ids).difference(self._ask_again)
+        before = self.voters
+        new = [
+            voter
+            for voter in voters.ids
+            if voter not in self._ask_again
+            or set(voters.archives(voter)) - set(before.archives(voter))
+        ]
         self.voters = voters
         self._verifier.use(voters.keys(self._credentials.keys.public))
         self._ask_again |= dict.fromkeys(new, (0.0, ASK_AGAIN_S))
-        for voter in new:  # it has a different cluster file: learn its mark before it leads
+        for voter in new:  # it was added or has moved: learn its mark before it leads
             self._on_unknown_mark(voter, 0)
+
+    def has_key(self, voter: int) -> bool:
+        """Whether a key of ``voter`` is trusted."""
+        return self._verifier.knows(voter)
 
     # --- copies of the cluster ----------------------------------------------------------------
 
@@ -113,6 +123,14 @@ class Trust:
         if self.ask is not None and now_s >= due_s:
             self._ask_again[voter] = now_s + wait_s, min(2 * wait_s, ASK_AGAIN_S_MAX)
             self.ask(voter, mark)
+
+    def has_twin(self, voter: int) -> bool:
+        """Whether the disk that votes as ``voter``, or a copy of it, sends under an unknown mark.
+        Any other disk of that id is waiting to replace it, or was replaced."""
+        disk = self.marks.stranger(voter)
+        return any(seat.id == voter and seat.incarnation == disk for seat in self.voters.seats) or (
+            disk is not None and not self.voters.seats
+        )
 
     def given(self, voter: int, tip: SignedTip) -> None:
         """Accept the address mark in ``tip``, which ``voter`` sent over TLS from its address in the

@@ -66,8 +66,7 @@ class Marks:
         """The incarnation of the disk that last sent as ``voter`` under a mark that is still
         unknown; None if there is none. A copy has the incarnation of the disk that votes. A new
         disk, which is to replace that one, has another."""
-        mark, incarnation = self._ignored.get(voter, (self._own, 0))
-        return None if self.knows(mark) else incarnation
+        return self._ignored[voter][1] if voter in self._ignored else None
 
     def counts(self, voter: int, mark: int) -> bool:
         """Whether to accept a tip that ``voter`` signed with ``mark`` (0: none)."""
@@ -94,6 +93,7 @@ class Marks:
         """Record the ``mark`` (0: none) that ``voter`` reported over TLS at its configured
         address."""
         self._given[voter] = mark
+        self._ignored = {who: sent for who, sent in self._ignored.items() if sent[0] != mark}
         self._signing.discard(voter)
         self.signed(voter, mark)
         self.spoken = 0 if set(self._given.values()) - {0, self._own} else self._own

@@ -84,3 +84,5 @@ def test_a_disk_is_a_stranger_until_its_mark_is_known():
     assert (marks.stranger(1), marks.stranger(2)) == (7, None)
     marks.given(3, MOVED)
     assert marks.stranger(1) is None
+    marks.given(3, OWN)
+    assert marks.stranger(1) is None, "it has sent nothing since that mark was given up"

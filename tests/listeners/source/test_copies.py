@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 from collections import Counter
+from contextlib import aclosing
 from types import SimpleNamespace
 
+import anyio
 import pytest
 from msgspec.structs import replace
 
@@ -18,9 +21,12 @@ from tests.listeners.workload import put
 from trex_paxos.core.cluster import address_mark
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.frames import Identity, encode_body
-from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerReport, StreamTip
+from trex_paxos.core.wire.messages import VOTER_ID_MAX, Era, Eras, ListenerReport, StreamTip
+from trex_paxos.dashboard.health.probes import _StreamProbe
 from trex_paxos.listeners import ListenerOptions, open_listener
+from trex_paxos.listeners.source.catchup import CatchupClient
 from trex_paxos.listeners.source.trust import Trust
+from trex_paxos.listeners.source.voter_set import Voters, in_files
 
 DEADLINE_S = 90
 HELPER = VOTER_ID_MAX + 1
@@ -152,6 +158,54 @@ async def test_the_log_says_why_messages_are_ignored_and_what_to_do(cluster, cop
         await cluster.until(
             lambda: logged(r"A copy .* is running.* give it another \[stream\] group")
         )
+
+
+async def test_a_new_disk_with_another_cluster_file_is_no_copy(cluster, copy, caplog):
+    """It runs as voter 1 on another machine, and waits to replace the disk that votes."""
+
+    def asked_thrice():
+        who = Identity(cluster.identity.cluster_id, 1, 99, 1)
+        heartbeat = copy.signed(StreamTip(BALLOT, False, 1, copy.chains[1], DIGEST), 1)
+        copy.send_raw(*copy.sealed(who, encode_body(heartbeat)))
+        return sum(voter == 1 and each.first > 1 << 60 for voter, each in cluster.asked) >= 3
+
+    async with cluster.serving(), following(cluster) as listener:
+        await listener.wait_ready(DEADLINE_S)
+        await cluster.until(asked_thrice)
+        assert listener.counters["dropped_copy"] and not listener.counters["copy_found"]
+    assert not warnings(caplog)
+
+
+async def test_a_voter_that_has_moved_is_no_copy_and_is_asked_once_the_log_says_where(
+    cluster, caplog, monkeypatch
+):
+    monkeypatch.setattr(trex_paxos.listeners.source.trust, "ASK_AGAIN_S", 10 * DEADLINE_S)
+    now = cluster.cluster
+    gone = replace(now.voters[0], archive_port=make_cluster().voters[0].archive_port)
+    before = replace(now, voters=(gone, *now.voters[1:]))
+    trust = Trust(before, held(now), Counter())
+    client = CatchupClient(before, held(now), "x", Counter(), None, trust)
+    seats = tuple(replace(seat, incarnation=7 * seat.id) for seat in in_files(now, {}))
+    async with cluster.serving(), aclosing(client):
+        assert not trust.marks.hears(1, cluster.mark, 7)
+        await asyncio.wait(client._mark_requests)
+        assert not trust.marks.knows(cluster.mark)
+        trust.use(Voters(before).after(Eras(Era(0, 1, 5, seats)), cluster.genesis))
+        await cluster.until(lambda: trust.marks.knows(cluster.mark))
+    assert not warnings(caplog)
+
+
+@pytest.mark.slow
+async def test_the_doctor_finds_a_copy_by_asking_the_voter_in_whose_name_it_sends(cluster, copy):
+    def found():
+        copy.heartbeat()
+        return probe.counters["copy_found"] > 0
+
+    probe = _StreamProbe(cluster.cluster, held(cluster.cluster), "multicast")
+    async with cluster.serving(), anyio.create_task_group() as tasks:
+        tasks.start_soon(probe.listen, DEADLINE_S)
+        await cluster.until(found)
+        tasks.cancel_scope.cancel()
 
 
 async def test_however_much_a_copy_says_voters_are_seldom_asked(cluster, monkeypatch):
