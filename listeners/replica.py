@@ -15,7 +15,9 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+import math
 import os
+import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
@@ -36,6 +38,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
 from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.monitoring.vitals import HEARD_MS
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
@@ -79,6 +82,7 @@ from trex_paxos.listeners.changes import (
 from trex_paxos.listeners.options import ListenerOptions, Observer
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
+from trex_paxos.listeners.source.detours import Detours
 from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -258,8 +262,10 @@ class ListenerReplica:
         self._loop = asyncio.get_running_loop()
         self._joined, self._over = asyncio.Event(), asyncio.Event()
         self.lateness: Final = Lateness()
-        self._heard_s: float | None = None
-        """When a voter was last heard from, by the stream or by a catch-up answer."""
+        self._started_s = time.monotonic()
+        self._logged_trouble: tuple[float, bool] | None = None
+        self._revoked: frozenset[str] = frozenset()
+        self._read_revoked(self.state)
         self._roster = Roster()
         self._listeners_at_leader = 0
         """The number of listeners that the leader knows. Without multicast, few of their reports
@@ -269,6 +275,7 @@ class ListenerReplica:
         """Whether :attr:`barrier` can be used."""
         self.source: Final = network.stream(self.counters)
         self._archives = network.archives(self.counters, self.revoked)
+        self._detours = Detours(self._archives, lambda: self._voters)
         self._slots = SlotWaiters()
         self.barrier: Final = ReadBarrier(self._barrier_connection, self._reach, self.counters)
         if self.storage is not None and self.storage.store.fills:
@@ -304,10 +311,24 @@ class ListenerReplica:
 
     def revoked(self) -> frozenset[str]:
         """The serial numbers of the revoked certificates, according to :attr:`state`."""
+        return self._revoked
+
+    def _read_revoked(self, state: MetadataState) -> None:
+        """Read the revocation list. If it is unreadable, the previous one stays in force."""
         try:
-            return revoked_in(self.state.config.get(REVOKED_KEY))
-        except ConfigError:
-            return frozenset()  # the voters log this error
+            self._revoked = revoked_in(state.config.get(REVOKED_KEY))
+        except ConfigError as error:
+            log(logging.ERROR, "listener.revocation.unreadable", why=str(error))
+
+    @property
+    def trouble(self) -> str:
+        """Why the replica can follow no voter, and what to do; "" if it can."""
+        return "" if 0 <= self.heard_ms() < self._learner.silence_ms else self._detours.trouble
+
+    @property
+    def lacks_keys(self) -> bool:
+        """Whether the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
+        return bool(self.trouble) and self._detours.lacks_keys
 
     def listeners_known(self) -> int:
         """How many listeners there are, as far as is known here."""
@@ -333,7 +354,8 @@ class ListenerReplica:
 
     def heard_ms(self) -> int:
         """Milliseconds since a voter was last heard from; -1 if none ever was."""
-        return -1 if self._heard_s is None else int(1000 * (self._loop.time() - self._heard_s))
+        heard_s = self._detours.heard_s
+        return -1 if heard_s == -math.inf else int(1000 * (time.monotonic() - heard_s))
 
     async def _main_loop(self) -> None:
         """The main loop: the only task that changes the state."""
@@ -380,7 +402,7 @@ class ListenerReplica:
                         if isinstance(message, StreamTip) and message.leading:
                             self._listeners_at_leader = message.digest.listeners.known
                         self._learn(StreamIn(sender, message, self.now_ms()))
-                        self._heard_s = self._loop.time()
+                        self._detours.heard_s = time.monotonic()
                         if self.first_tip is None:
                             self.first_tip = message.tip_slot
                         if self._observer is not None and isinstance(message, StreamTip):
@@ -421,8 +443,11 @@ class ListenerReplica:
                 changes, machine.changes = machine.changes, ()  # not every slot reaches the machine
                 if changes:
                     self.kept.add(SlotChanges(slot, changes), len(data))
-                    if any(change.key.startswith(PLAN_PREFIX) for change in changes):
-                        self._plans_changed = True
+                    for change in changes:
+                        if change.key.startswith(PLAN_PREFIX):
+                            self._plans_changed = True
+                        elif change.key == REVOKED_KEY:
+                            self._read_revoked(machine.state)
                 if storage is not None:
                     storage.add(replica, len(data), changes)
                 if traced and replica.value.sequence:
@@ -450,7 +475,7 @@ class ListenerReplica:
     def _publish(self) -> None:
         """Pass what this turn applied to the store, to waiting calls and to subscribers."""
         kept = self.kept
-        applied, tip = kept.applied, max(self._learned.tip, kept.applied)
+        applied, tip = kept.applied, max(self._learned.tip, self._detours.tip, kept.applied)
         if self.storage is not None:
             self.storage.flush(self._replica, tip)
         kept.tip = max(kept.tip, tip)
@@ -478,6 +503,7 @@ class ListenerReplica:
             self._replica = MachineReplica(MetadataMachine(jump.state), chain)
             self._replica.resume(slot, chain, snapshot.genesis, snapshot.sessions, snapshot.eras)
             self.state = jump.state
+            self._read_revoked(jump.state)
             self._use_eras()
             self.source.begin(slot, chain)
             self.kept.add(Reset(before, slot, changes), 0)
@@ -523,6 +549,15 @@ class ListenerReplica:
                 event = HelperFailed(wanted.helper, self.now_ms())
             self._arrived.append(event)
             self.source.wake()
+            self._log_trouble()
+
+    def _log_trouble(self) -> None:
+        """Log :attr:`trouble` once it has lasted, or at once if keys are missing."""
+        heard_s, lacks_keys = case = (self._detours.heard_s, self.lacks_keys)
+        lasts = time.monotonic() - max(heard_s, self._started_s) > HEARD_MS / 1000
+        if case != self._logged_trouble and (lasts or lacks_keys) and (why := self.trouble):
+            self._logged_trouble = case
+            log(logging.WARNING, "listener.voters.lost", applied=self.kept.applied, why=why)
 
     def _barrier_connection(self) -> CatchupConnection:
         """A connection for :class:`ReadBarrier`."""
@@ -545,20 +580,21 @@ class ListenerReplica:
         return (self.storage is None or self.storage.may_skip) and not self.kept.is_read
 
     async def _fetch(self, helper: int, first: int) -> LearnerEvent | _Jump:
-        archives = self._archives
-        newest = (
-            archives.newest
-            if isinstance(archives, Newest)
+        skip = (
+            isinstance(self._archives, Newest)
             and helper <= VOTER_ID_MAX
             and (first == 1 or self._learned.tip - first >= SKIPPED_SLOTS)
             and self._may_skip
-            else None
         )
-        answer = await (newest or archives.entries)(helper, first)
+        found = await self._detours.ask(helper, first, skip=skip)
+        if isinstance(found.answer, SnapshotOffer) and not skip:
+            found = await self._detours.from_a_log(found, first)
+        archives, sender, answer = found
         match answer:
             case CatchupEntries() | AskOther():
                 if isinstance(answer, CatchupEntries):
-                    self._heard_s = self._loop.time()
+                    if sender <= VOTER_ID_MAX or answer.values:  # else both may be lost
+                        self._detours.heard_s = time.monotonic()
                     if self.first_tip is None:
                         self.first_tip = answer.tip.slot
                 return CatchupIn(helper, answer, self.now_ms())
@@ -566,14 +602,15 @@ class ListenerReplica:
                 log(
                     logging.INFO,
                     "listener.snapshot.offered",
-                    helper=helper,
+                    helper=sender,
                     slot=answer.slot,
                     size_bytes=answer.size_bytes,
                 )
                 ids = self._voters.ids
-                at = ids.index(helper) if helper in ids else 0
-                data = await archives.snapshot(answer, (*ids[at:], *ids[:at]))
-                decode = partial(_decode_jump, helper=helper, skips=newest is not None)
+                at = ids.index(sender) if sender in ids else 0
+                order = (*ids[at:], *ids[:at]) if archives is self._archives else (sender,)
+                data = await archives.snapshot(answer, order)
+                decode = partial(_decode_jump, helper=helper, skips=skip)
                 return await self._workers.run(decode, answer, data, self.state)
 
     # --- life cycle -------------------------------------------------------------------------

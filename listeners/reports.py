@@ -85,6 +85,8 @@ class Reports:
                 leaving=leaving,
                 helps=replica.source.helps,
                 level_known=LEVEL,
+                lost=bool(replica.trouble),
+                lacks_keys=replica.lacks_keys,
             )
         )
         self._reported = True

@@ -50,6 +50,8 @@ BOOTS_OFTEN: Final = 3
 """A voter that restarted this many times within BOOTS_MS is likely to restart again."""
 ASKS_MANY: Final = 20
 """A listener that sends this many repair requests a minute has a lossy network."""
+FOUND_MS: Final = 3_000
+"""A listener finds a voter that has started within this time."""
 NAMED_MAX: Final = 5
 """If more listeners than this are in one state, only their number and the worst are named."""
 SAME_MAX: Final = 32
@@ -545,7 +547,31 @@ def _about_listeners(view: View) -> Iterator[Finding]:
     silent = [  # leave out the old instance of a listener that was restarted
         each for (name, _), each in view.listeners.items() if each.silent and name not in heard
     ]
-    behind = [each for each in view.listeners.values() if each.lags and not each.silent]
+    lost = [each for each in view.listeners.values() if _is_lost(view, each)]
+    behind = [
+        each
+        for each in view.listeners.values()
+        if each.lags and not each.silent and not _is_lost(view, each)
+    ]
+    yield from _listeners(
+        [each for each in lost if each.report.lacks_keys],
+        "listener_lacks_keys",
+        "without the voters' keys",
+        lambda each: (
+            f"is stuck at slot {fmt.count(each.report.applied)}: its keys.toml lacks the keys of "
+            "today's voters"
+        ),
+        "Copy the folder of its credentials again from where the authority is. It then continues "
+        "by itself.",
+    )
+    yield from _listeners(
+        [each for each in lost if not each.report.lacks_keys],
+        "listener_lost",
+        "stuck",
+        lambda each: f"is stuck at slot {fmt.count(each.report.applied)}: it can follow no voter",
+        "Its log and `trouble` in its status.json say why. If the voters were changed or moved, "
+        "bring it the new cluster file and new credentials, and restart it.",
+    )
     yield from _listeners(
         sorted(silent, key=lambda each: each.heard_ms),
         "listener_silent",
@@ -590,6 +616,20 @@ def _about_listeners(view: View) -> Iterator[Finding]:
                 "Give each its own name. Otherwise nobody can tell their rows apart.",
                 "listener_twice", "used by several listeners",
             )  # fmt: skip
+
+
+def _is_lost(view: View, listener: ListenerView) -> bool:
+    """Whether ``listener`` has reported that it can follow no voter, although one had been running
+    for long enough then, and still does."""
+    if not listener.report.lost or listener.silent:
+        return False
+    before_ms = view.now_ms - listener.heard_ms + FOUND_MS
+    return any(
+        each.digest is not None
+        and heard_now(view, each)
+        and (listener.report.lacks_keys or each.digest.uptime_s * 1_000 > before_ms)
+        for each in view.voters
+    )
 
 
 def _at_once(same: Sequence[ListenerView]) -> int:

@@ -151,6 +151,16 @@ class Newest(Protocol):
 
 
 @runtime_checkable
+class Rereading(Protocol):
+    """Archives that can be asked as by a new listener, which knows only its files."""
+
+    def by_files(self) -> Archives:
+        """A client that trusts the voters of the cluster file, with the keys of keys.toml. It is
+        closed with this one."""
+        ...
+
+
+@runtime_checkable
 class Signed(Protocol):
     """A network that verifies voters' signatures, and so needs to know the voters."""
 

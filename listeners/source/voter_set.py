@@ -3,7 +3,7 @@
 The listener's files also list voters, and may be older or newer than its position in the log. Once
 the log has named a voter, only the log decides whether it votes and with which key. For any other
 voter the files apply, because a listener that starts with current files first reads slots from
-times with other voters.
+times with other voters. If none of these voters answers, see ``detours``.
 """
 
 from __future__ import annotations

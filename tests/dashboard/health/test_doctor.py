@@ -242,9 +242,9 @@ def test_a_machine_that_does_not_hear_itself_is_told_from_a_dead_cluster():
 
 
 def test_a_copy_of_the_cluster_on_the_same_group_is_named():
-    (line,), code = said(
-        evidence(replies=replies(counters={"repair.dropped.copy": 7})), "multicast stream"
-    )
+    another_file = evidence(replies=replies(counters={"repair.dropped.copy": 7}))
+    assert said(another_file, "multicast stream")[0][0].level == "ok", "any listener may have one"
+    (line,), code = said(evidence(has_copy=True), "multicast stream")
     assert (line.level, code) == ("note", ALL_WELL) and "a copy of this cluster" in line.words
 
 
@@ -315,6 +315,28 @@ def test_a_listener_that_was_started_again_is_not_silent_as_what_it_was_before()
     shown = reduce(shown, Reported(shown.now_ms, report(2)))
     (line,), code = said(evidence(view=shown), "listeners")
     assert (line.level, code) == ("ok", ALL_WELL)
+
+
+@pytest.mark.parametrize(
+    ("lacks_keys", "words"), [(True, "its keys.toml lacks"), (False, "it can follow no voter")]
+)
+def test_a_listener_that_can_follow_no_voter_is_not_healthy_though_it_knows_no_lag(
+    lacks_keys, words
+):
+    report = ListenerReport("cache-1", 1, 70, 70, 70, 0, True, 0, 0, 0, 0, 50, "1.0")
+    report = msgspec.structs.replace(report, lost=True, lacks_keys=lacks_keys)
+    shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
+    (line,), code = said(evidence(view=shown), "listeners")
+    assert (line.level, line.subject, code) == ("warn", "listener cache-1", WRONG)
+    assert "stuck at slot 70" in line.words and words in line.words and "credentials" in line.advice
+
+
+def test_a_listener_is_not_blamed_for_voters_that_have_only_just_started():
+    report = ListenerReport("cache-1", 1, 70, 70, 70, 0, True, 0, 0, 0, 0, 50, "1.0", lost=True)
+    shown = reduce(view({}), Reported(NOW_MS + 2_600, report))
+    for voter in VOTERS:
+        shown = reduce(shown, Tipped(NOW_MS + 2_700, voter, tip(voter, uptime_s=1)))
+    assert said(evidence(view=shown), "listeners")[0][0].level == "ok"
 
 
 def test_a_listener_that_repairs_much_is_named_and_one_that_did_long_ago_is_not():

@@ -1,0 +1,166 @@
+"""Detours of catch-up: whom a listener asks when the voter that it chose cannot help.
+
+- A voter offers a snapshot, because its log no longer has the slots. Another voter's log may still
+  have them, and then no change is skipped.
+- None of the voters that the log has named so far answers. They may all have been replaced while
+  the listener was stopped. It then asks the voters of its cluster file, and trusts them as a new
+  listener would: by keys.toml. This trust holds only for their answers over TLS, never for the
+  stream.
+
+If that fails too, the listener is *lost*, and :class:`Detours` says why.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from trex_paxos.core.wire.messages import VOTER_ID_MAX, AskOther, CatchupEntries, SnapshotOffer
+from trex_paxos.listeners.source.catchup import CatchupAnswer, CatchupError, KeysError
+from trex_paxos.listeners.source.network import Archives, Newest, Rereading
+from trex_paxos.listeners.source.voter_set import Voters
+
+AVOIDED_S: Final = 30.0
+"""Seconds after a failure during which a voter's log is not tried in place of a snapshot. In a busy
+cluster, the offered snapshot could be deleted while the listener waits for that voter."""
+
+
+class Answered(NamedTuple):
+    """An answer of ``helper``, which ``archives`` has verified."""
+
+    archives: Archives
+    helper: int
+    answer: CatchupAnswer
+
+
+class Detours:
+    """The catch-up requests of one listener. ``voters`` returns the voters that it knows."""
+
+    def __init__(self, archives: Archives, voters: Callable[[], Voters]) -> None:
+        self._archives = archives
+        self._voters = voters
+        self.heard_s = -math.inf
+        """When the listener last heard from a voter, on the monotonic clock. The caller sets it."""
+        self.tip = 0
+        """The highest tip of a voter that has a valid certificate, but whose key is missing."""
+        self._failures: dict[int, tuple[float, CatchupError]] = {}
+        """Voter -> when and why the latest request to it failed."""
+        self._taken: Answered | None = None
+        """The detour that brought the latest answer. It is used until its tip is reached."""
+        self._turn = 0
+
+    async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
+        """Ask ``helper`` for the entries from ``first``; with ``skip``, for a newer snapshot. The
+        answer may be another node's. Raises :class:`CatchupError`."""
+        taken, self._taken = self._taken, None
+        if taken is not None and _continues(taken, first) and not skip:
+            with suppress(CatchupError):
+                found = await self._ask(taken.archives, taken.helper, first)
+                if _has_entries(found):
+                    self._taken = found
+                    return found
+        try:
+            found = await self._ask(self._archives, helper, first, skip=skip)
+        except CatchupError:
+            if from_files := await self._by_files(first):
+                return from_files
+            raise
+        if isinstance(found.answer, AskOther):
+            return await self._by_files(first) or found
+        return found
+
+    async def from_a_log(self, offered: Answered, first: int) -> Answered:
+        """The entries from ``first``, if another voter's log has them; otherwise ``offered``."""
+        for voter in self._voters().ids:
+            failed_s = self._failures[voter][0] if voter in self._failures else -math.inf
+            if voter != offered.helper and time.monotonic() - failed_s > AVOIDED_S:
+                with suppress(CatchupError):
+                    found = await self._ask(self._archives, voter, first)
+                    if _has_entries(found):
+                        self._taken = found
+                        return found
+        return offered
+
+    async def _ask(
+        self, archives: Archives, helper: int, first: int, *, skip: bool = False
+    ) -> Answered:
+        ask = archives.newest if skip and isinstance(archives, Newest) else archives.entries
+        try:
+            answer = await ask(helper, first)
+        except CatchupError as error:
+            self._failed(error)
+            raise
+        if isinstance(answer, AskOther):
+            self._failed(CatchupError(helper, answer.reason))
+        else:
+            self._failures.pop(helper, None)
+        return Answered(archives, helper, answer)
+
+    def _failed(self, error: CatchupError) -> None:
+        if error.helper <= VOTER_ID_MAX:
+            self._failures[error.helper] = (time.monotonic(), error)
+        if isinstance(error, KeysError):
+            self.tip = max(self.tip, error.tip)
+
+    async def _by_files(self, first: int) -> Answered | None:
+        """If no known voter answers: news from one of the cluster file, each in its turn. An answer
+        without news does not count, because a voter that was removed may still run."""
+        errors, voters = self._errors(), self._voters()
+        if not errors or not isinstance(self._archives, Rereading):
+            return None
+        others = [
+            voter
+            for voter in voters.cluster.voter_ids
+            if voter not in voters.ids or isinstance(errors[voter], KeysError)
+        ]
+        if not others:
+            return None
+        voter = others[self._turn % len(others)]
+        self._turn += 1
+        with suppress(CatchupError):
+            found = await self._ask(self._archives.by_files(), voter, first)
+            if _has_entries(found) or isinstance(found.answer, SnapshotOffer):
+                self._taken = found
+                return found
+        return None
+
+    def _errors(self) -> dict[int, CatchupError]:
+        """Why each voter failed since one was last heard from; empty unless all known ones did."""
+        errors = {
+            voter: error for voter, (at_s, error) in self._failures.items() if at_s > self.heard_s
+        }
+        return errors if errors.keys() >= set(self._voters().ids) else {}
+
+    @property
+    def lacks_keys(self) -> bool:
+        """Whether the listener is lost although a voter answers, whose signature it cannot
+        check."""
+        return any(isinstance(error, KeysError) for error in self._errors().values())
+
+    @property
+    def trouble(self) -> str:
+        """Why the listener is lost, and what to do; "" if it is not."""
+        errors = [error for _, error in sorted(self._errors().items())]
+        for error in errors:
+            if isinstance(error, KeysError):
+                return f"It can follow no voter. Voter {error.helper} answers, but {error.reason}"
+        if not errors:
+            return ""
+        reasons = "".join(f"Voter {error.helper}: {error.reason}. " for error in errors)
+        return (
+            f"It can follow no voter. {reasons}If the voters were changed or moved, bring the new "
+            "cluster file and new credentials to this machine, and restart the listener"
+        )
+
+
+def _has_entries(found: Answered) -> bool:
+    return isinstance(found.answer, CatchupEntries) and bool(found.answer.values)
+
+
+def _continues(found: Answered, first: int) -> bool:
+    """Whether ``first`` follows the entries of ``found``, whose sender has more."""
+    answer = found.answer
+    return isinstance(answer, CatchupEntries) and answer.end.slot + 1 == first <= answer.tip.slot
