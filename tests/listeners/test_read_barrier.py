@@ -282,7 +282,10 @@ async def test_a_slot_that_a_voter_has_dropped_since_is_not_waited_for(world: Wo
     monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 0.001)
     world[1].says(9, 5)
     world[2].says(5)
-    assert await world.barrier.passed() == 5
+    slot = None
+    with anyio.move_on_after(SOON_S / 3):
+        slot = await world.barrier.passed()
+    assert slot == 5
 
 
 async def test_who_fails_is_asked_again(world: World, monkeypatch):

@@ -167,9 +167,11 @@ async def play(seed: int) -> tuple[int, int]:
     listener = Listener(cluster)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(listener.barrier.run)
+        weights = (5, 2, 1, 7, 7, draw.choice((0, 4, 8)), draw.choice((1, 2)), 3)
+        slow = draw.sample(VOTERS, 2)
         for _ in range(STEPS):
             voter = draw.choice(VOTERS)
-            match draw.choices("wcdraAs", (5, 2, 1, 7, 7, 2, 3))[0]:
+            match draw.choices("wcdrapAs", weights)[0]:
                 case "w":
                     cluster.write()
                 case "c":
@@ -180,6 +182,11 @@ async def play(seed: int) -> tuple[int, int]:
                     cluster.read(voter)
                 case "a":
                     cluster.answer(voter)
+                case "p":  # all read their disks, and all but the slow ones answer promptly
+                    for each in VOTERS:
+                        cluster.read(each)
+                        if each not in slow:
+                            cluster.answer(each)
                 case "A":
                     listener.apply(draw.randint(listener.applied, cluster.fixed))
                 case _:

@@ -108,8 +108,8 @@ MUTANTS = (
         "slot-of-a-past-era-passes",
         "a read passes by the answers of the era that is in force then",
         READ_BARRIER,
-        "                if question.slot == slot:\n                    break\n",
-        "                question.slot = slot\n                break\n",
+        "        for question in self._open():\n            self._decide",
+        "        for question in filter(None, [self._asked]):\n            self._decide",
         "listeners/test_read_barrier_swarm.py::test_no_read_misses_what_was_acknowledged_before_it",
     ),
     one(
@@ -141,7 +141,7 @@ MUTANTS = (
         "a removed voter is asked only if no known one answers",
         "listeners/source/detours.py",
         "errors if errors.keys() >= set(self._voters().ids) else {}",
-        "dict.fromkeys(self._voters().ids) | errors",
+        "errors and {each: next(iter(errors.values())) for each in self._voters().ids} | errors",
         "listeners/source/test_detours.py::test_a_removed_voter_is_not_asked_while_a_known_one_answers",
     ),
     one(
