@@ -210,6 +210,7 @@ async def play(seed: int) -> tuple[int, int]:
 @pytest.mark.parametrize("share", range(4))
 async def test_no_read_misses_what_was_acknowledged_before_it(share: int, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 60)
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "RETRY_S", 0)
     played = [await play(seed) for seed in range(share * SCHEDULES, (share + 1) * SCHEDULES)]
     reads, eras = map(sum, zip(*played, strict=True))
     assert reads > 5 * SCHEDULES and eras > 2 * SCHEDULES
