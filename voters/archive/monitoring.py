@@ -72,6 +72,8 @@ class Monitoring:
                     self._revoked,
                     tokens,
                     is_local=tls is None,
+                    hosts=site.hosts,
+                    origins=site.origins,
                 )
                 await stack.enter_async_context(serving(guard, sock, tls))
             yield
