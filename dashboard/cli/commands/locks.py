@@ -2,38 +2,19 @@
 
 from __future__ import annotations
 
-import os
-import signal
-import subprocess
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from trex_paxos.dashboard.cli.common import (
-    NO_QUORUM,
-    USAGE,
-    Call,
-    end,
-    on_cluster,
-)
+from trex_paxos.dashboard.cli.common import Call, on_cluster
 
 if TYPE_CHECKING:
+    from trex_paxos.dashboard.cli.wrapper.keeper import Hold
     from trex_paxos.voters.client import Client
-    from trex_paxos.voters.client.locks import HeldClaim
 
 app = typer.Typer()
 
-LOST: Final = 118
-"""Exit code: the lock was lost while the command ran."""
-NOT_EXECUTABLE: Final = 126
-NOT_FOUND: Final = 127
-SIGNALLED: Final = 128
-"""The exit code of a command that a signal ended is this plus the number of the signal."""
-PR_SET_PDEATHSIG: Final = 1
-VARIABLE: Final = "TREX_FENCING_TOKEN"
+KILL_AFTER_S: Final = 10.0
 
 Name = Annotated[str, typer.Argument(metavar="NAME")]
 Command = Annotated[list[str], typer.Argument(metavar="-- COMMAND [ARGUMENT]...")]
@@ -56,21 +37,52 @@ Ttl = Annotated[
         help="Seconds that others must wait if this machine fails.",
     ),
 ]
+KillAfter = Annotated[
+    float,
+    typer.Option(
+        "--kill-after",
+        envvar="TREX_LOCK_KILL_AFTER",
+        min=0,
+        help="Seconds from SIGTERM to SIGKILL when COMMAND must end, as when the lock is lost "
+        "(inf: never).",
+    ),
+]
+LeaveBackground = Annotated[
+    bool,
+    typer.Option(
+        "--leave-background",
+        envvar="TREX_LOCK_LEAVE_BACKGROUND",
+        help="Release the lock when COMMAND exits, even if processes that it started still run.",
+    ),
+]
 
 
 @app.command()
 @on_cluster(deadline=None, json=False)
-def lock(call: Call, name: Name, command: Command, deadline: Wait = None, ttl: Ttl = 10.0) -> None:
+def lock(
+    call: Call,
+    name: Name,
+    command: Command,
+    deadline: Wait = None,
+    ttl: Ttl = 10.0,
+    kill_after: KillAfter = KILL_AFTER_S,
+    leave_background: LeaveBackground = False,
+) -> None:
     """Run a command while holding the lock NAME. Waiting clients get the lock in request order.
 
-    COMMAND finds its fencing token in TREX_FENCING_TOKEN. SIGINT and SIGTERM are forwarded to it,
-    and without a terminal to its whole process group. The lock is released when COMMAND ends.
+    COMMAND finds its fencing token in TREX_FENCING_TOKEN. It gets the signals, open files and
+    terminal of `trex`. The lock is released when COMMAND and all processes that it started have
+    ended.
 
-    Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was sent SIGTERM. 4: COMMAND was
+    Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was ended. 4: COMMAND was
     not started, because the lock was not free in time or too few voters answer.
     """
     ttl_ms = round(ttl * 1000)
-    _run(call, command, lambda client: client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline))
+    _run(
+        call,
+        lambda client: client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline),
+        name, command, kill_after, leave_background,
+    )  # fmt: skip
 
 
 @app.command()
@@ -89,6 +101,8 @@ def elect(
     ] = None,
     deadline: Wait = None,
     ttl: Ttl = 10.0,
+    kill_after: KillAfter = KILL_AFTER_S,
+    leave_background: LeaveBackground = False,
 ) -> None:
     """Run a command as the elected leader for NAME. The next candidate takes over when the command
     ends or this machine fails.
@@ -101,9 +115,9 @@ def elect(
     shown = socket.gethostname() if value is None else value
     _run(
         call,
-        command,
         lambda client: client.election(name, shown, ttl_ms=ttl_ms, deadline_s=deadline),
-    )
+        name, command, kill_after, leave_background,
+    )  # fmt: skip
 
 
 @app.command()
@@ -125,105 +139,10 @@ async def locks(
 
 
 def _run(
-    call: Call,
-    command: list[str],
-    hold: Callable[[Client], AbstractAsyncContextManager[HeldClaim]],
+    call: Call, hold: Hold, name: str, command: list[str], kill_after: float, leave: bool
 ) -> None:
     """Run ``command`` while holding a lock or an election, and exit with its exit code."""
-    from trex_paxos.voters.client import Fenced, NotGranted
+    from trex_paxos.dashboard.cli.wrapper.front import run_job
+    from trex_paxos.dashboard.cli.wrapper.job import Job
 
-    code = 0
-
-    async def work(client: Client) -> None:
-        nonlocal code
-        code = await _while_held(hold(client), command, call.exported)
-
-    try:
-        call.run(work)
-    except NotGranted as error:
-        end(NO_QUORUM, f"{error}. The command was not started")
-    except Fenced:
-        raise typer.Exit(LOST) from None
-    except ValueError as error:  # --ttl is below the minimum that the cluster file sets
-        end(USAGE, f"{error}. The command was not started")
-    raise typer.Exit(code)
-
-
-async def _while_held(
-    hold: AbstractAsyncContextManager[HeldClaim], command: list[str], variables: dict[str, str]
-) -> int:
-    """Wait for ``hold``, run ``command`` and return its exit code as a shell would. A signal ends
-    the wait, or is passed on. Raises Fenced after the command if the hold was lost meanwhile."""
-    import asyncio
-
-    import anyio
-
-    process: subprocess.Popen[bytes] | None = None
-    alone = not _has_terminal()
-    stopped = 0
-    waiting = anyio.CancelScope()
-
-    def take(number: int) -> None:
-        nonlocal stopped
-        if process is None:
-            stopped = number
-            waiting.cancel()
-        elif alone or number != signal.SIGINT:
-            _send(process, number, alone=alone)
-
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, take, number)
-    with waiting:
-        async with hold as held:
-            process = _start(command, {**variables, VARIABLE: str(held.token)}, alone=alone)
-            try:
-                await anyio.to_thread.run_sync(process.wait, abandon_on_cancel=True)
-            except asyncio.CancelledError:
-                typer.echo(f"trex: {held.name!r} was lost. The command gets SIGTERM", err=True)
-                _send(process, signal.SIGTERM, alone=alone)
-                await anyio.to_thread.run_sync(process.wait)
-                raise
-    if process is None:
-        typer.echo("trex: stopped while it waited. The command was not started", err=True)
-        return SIGNALLED + stopped
-    code = process.returncode
-    return SIGNALLED - code if code < 0 else code
-
-
-def _send(process: subprocess.Popen[bytes], number: int, *, alone: bool) -> None:
-    """Send a signal to the command, or to its whole process group if it has its own."""
-    if not alone:
-        process.send_signal(number)
-    elif process.poll() is None:
-        os.killpg(process.pid, number)
-
-
-def _start(
-    command: list[str], variables: dict[str, str], *, alone: bool
-) -> subprocess.Popen[bytes]:
-    """Start the command, in its own process group if ``alone``. The kernel sends it SIGTERM if this
-    process is killed, because the lease is then no longer renewed."""
-    import ctypes
-
-    libc = ctypes.CDLL(None)
-    try:
-        return subprocess.Popen(
-            command,
-            env={**os.environ, **variables},
-            process_group=0 if alone else None,
-            preexec_fn=lambda: libc.prctl(PR_SET_PDEATHSIG, signal.SIGTERM),  # noqa: PLW1509
-        )
-    except OSError as error:
-        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        end(code, f"{command[0]} cannot be started: {error.strerror}")
-
-
-def _has_terminal() -> bool:
-    """Whether this process is in the foreground of a terminal. If so, the command must stay in the
-    same process group to read from it. Ctrl-C then reaches both, and must not be forwarded."""
-    try:
-        with Path("/dev/tty").open("rb") as terminal:
-            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:
-        return False
+    raise typer.Exit(run_job(call, Job(name, command, kill_after, leave), hold))

@@ -1,0 +1,193 @@
+"""The front: the process that the caller started. It passes signals on to the command, stops when
+the command stops, and ends with its exit code."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from trex_paxos.dashboard.cli.common import Call
+from trex_paxos.dashboard.cli.wrapper import processes
+from trex_paxos.dashboard.cli.wrapper.job import (
+    LOST,
+    SIGNALLED,
+    TO_GROUP,
+    CallerSignals,
+    Job,
+    JobEvent,
+    say,
+)
+from trex_paxos.dashboard.cli.wrapper.keeper import Hold, JobKeeper
+
+_ALL: Final = frozenset(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
+_UNDONE_BY: Final[dict[int, frozenset[int]]] = {
+    signal.SIGCONT: processes.STOPS,
+    **dict.fromkeys(processes.STOPS, frozenset({signal.SIGCONT})),
+}
+"""The signals that make the kernel forget a pending one."""
+_FROM_TERMINAL: Final = 0x80
+"""SI_KERNEL, the ``si_code`` of a signal that a key has caused."""
+_MESSAGE_BYTES_MAX: Final = 1 << 16
+
+
+def run_job(call: Call, job: Job, hold: Hold) -> int:
+    """Run ``job`` while holding its lock, and return the exit code. This takes over the signals and
+    files of the process, which must have one thread and exit afterwards."""
+    ignored = frozenset(each for each in _ALL if signal.getsignal(each) == signal.SIG_IGN)
+    # Until the command runs, Ctrl-Z stops the front and the keeper, so a stopped job gets no lock.
+    signals = CallerSignals(
+        signal.pthread_sigmask(signal.SIG_BLOCK, _ALL - processes.STOPS), ignored
+    )
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    strangers = processes.descendants()  # such as the writer of `<(...)`
+    processes.adopt_orphans()
+    front = os.getpid()
+    keeper, channel = _fork(lambda end: JobKeeper(job, signals, end, front).run(call, hold))
+    processes.drop_files(set(processes.inherited_files()) - {2})
+    return _JobFront(job, keeper, channel, strangers).run()
+
+
+def _fork(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
+    """Run ``work`` in a child process. Returns its id and a connection to it."""
+    here, there = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    if pid := os.fork():
+        there.close()
+        return pid, here
+    try:
+        here.close()
+        work(there)
+    finally:
+        os._exit(0)
+
+
+class _SignalWitness:
+    """An idle process in the job's process group. A signal that it has received too was sent to the
+    whole group, as by Ctrl-C or ``kill %1``. The command then has it already. Linux signals the
+    newest member of a group first, so the witness has it before the front can ask."""
+
+    def __init__(self, unwanted: socket.socket) -> None:
+        def answer(front: socket.socket) -> None:
+            signal.pthread_sigmask(signal.SIG_BLOCK, _ALL)
+            unwanted.close()
+            processes.drop_files({2})
+            processes.rename(b"signal-witness")
+            while asked := front.recv(1):
+                received = signal.sigtimedwait(asked, 0) is not None
+                undone = _UNDONE_BY.get(asked[0], frozenset()) & signal.sigpending()
+                front.send(bytes([received or bool(undone)]))
+
+        self.pid, self._channel = _fork(answer)
+
+    def has_received(self, number: int) -> bool:
+        """Whether it has received this signal since the last question, or one that undoes it."""
+        if stopped := processes.is_stopped(self.pid):  # and only the front was continued
+            processes.send(self.pid, signal.SIGCONT)
+        try:
+            self._channel.send(bytes([number]))
+            return self._channel.recv(1) == b"\1" and not stopped
+        except OSError:
+            return False
+
+    def close(self) -> None:
+        """End the process."""
+        with suppress(ChildProcessError):
+            if not os.waitpid(self.pid, os.WNOHANG)[0]:
+                os.kill(self.pid, signal.SIGKILL)
+                os.waitpid(self.pid, 0)
+        self._channel.close()
+
+
+class _JobFront:
+    """The front of one job. ``strangers`` are descendants that are no part of the command."""
+
+    def __init__(self, job: Job, keeper: int, channel: socket.socket, strangers: list[int]) -> None:
+        self._job = job
+        self._keeper = keeper
+        self._channel = channel
+        self._strangers = strangers
+        self._command = 0
+        self._witness = _SignalWitness(channel)
+
+    def run(self) -> int:
+        """Serve until the keeper reports a result or dies. Returns the exit code."""
+        interrupted = False
+        code = None
+        while code is None:
+            received = signal.sigwaitinfo(_ALL if self._command else _ALL - processes.STOPS)
+            number = received.si_signo
+            interrupted |= number == signal.SIGINT and received.si_code == _FROM_TERMINAL
+            if number == signal.SIGCHLD:
+                code = self._read_reports()
+            elif received.si_pid not in (self._keeper, os.getpid()):
+                self._pass_on(number)
+            else:  # a signal to the group may have merged with it
+                self._witness.has_received(number)
+        self._witness.close()
+        self._channel.close()
+        if code == -signal.SIGINT and interrupted:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)  # only then does a shell leave its loop
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+            signal.raise_signal(signal.SIGINT)
+        return SIGNALLED - code if code < 0 else code
+
+    def _pass_on(self, number: int) -> None:
+        mark = TO_GROUP if self._witness.has_received(number) else 0
+        with suppress(OSError):
+            self._channel.send(bytes([number + mark]))
+
+    def _read_reports(self) -> int | None:
+        """Act on the messages of the keeper. Returns the result, if there is one."""
+        if processes.is_stopped(self._keeper):  # it could neither renew the lock nor see it lost
+            processes.send(self._keeper, signal.SIGCONT)
+        while True:
+            try:
+                message = self._channel.recv(_MESSAGE_BYTES_MAX, socket.MSG_DONTWAIT)
+            except BlockingIOError:
+                return None
+            except ConnectionResetError:  # it left a signal unread; its messages follow
+                continue
+            if not message:
+                return self._end_command()
+            event, value = JobEvent(message[0]), message[1:].decode()
+            match event:
+                case JobEvent.STARTED:
+                    signal.pthread_sigmask(signal.SIG_BLOCK, _ALL)
+                    self._command = int(value)
+                case JobEvent.STOPPED:
+                    self._stop_too(int(value))
+                case JobEvent.NOTICE:
+                    say(value)
+                case JobEvent.ENDED:
+                    os.waitpid(self._keeper, 0)
+                    return int(value)
+                case JobEvent.LEFT:
+                    return int(value)
+
+    def _stop_too(self, number: int) -> None:
+        """Stop as the command did, so that the shell sees the job stop. The signal is raised before
+        the command is looked at: a SIGCONT that comes in between then cancels it."""
+        signal.sigtimedwait({number}, 0)  # if the group got it, it has had its effect
+        self._witness.has_received(number)
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+        if processes.is_stopped(self._command):
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
+            signal.pthread_sigmask(signal.SIG_BLOCK, {number})
+
+    def _end_command(self) -> int:
+        """End the command, because its keeper has died."""
+
+        def have_ended() -> bool:
+            with suppress(ChildProcessError):
+                while os.waitpid(-1, os.WNOHANG)[0]:
+                    pass
+            return not processes.descendants(self._strangers)
+
+        self._witness.close()
+        processes.end_descendants(self._job.kill_after_s, have_ended, self._strangers)
+        say(f"{self._job.name!r} was lost: the process that held it died. The command was ended")
+        return LOST

@@ -1,0 +1,109 @@
+"""A command to run under a lock, how it is started, and what the keeper reports about it."""
+
+from __future__ import annotations
+
+import enum
+import errno
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from trex_paxos.dashboard.cli.common import end
+from trex_paxos.dashboard.cli.wrapper.processes import STOPS, end_with_parent
+from trex_paxos.dashboard.fmt import visible
+
+LOST: Final = 118
+"""Exit code: the lock was lost while the command ran."""
+NOT_EXECUTABLE: Final = 126
+NOT_FOUND: Final = 127
+SIGNALLED: Final = 128
+"""The exit code of a command that a signal ended is this plus the number of the signal."""
+TO_GROUP: Final = 0x80
+"""Added to the number of a signal from the front, if the whole process group has received it."""
+_CHANGED: Final = STOPS | {signal.SIGCHLD}
+"""The signals whose handling the keeper changes for itself."""
+
+
+class Job(NamedTuple):
+    """A command, the name of its lock, and the options that say how it ends."""
+
+    name: str
+    command: list[str]
+    kill_after_s: float
+    leave_background: bool
+
+
+class JobEvent(enum.IntEnum):
+    """The first byte of a message from the keeper to the front. The rest is a number or text."""
+
+    STARTED = 1
+    """The command runs, with this process id."""
+    STOPPED = 2
+    """This signal has stopped the command."""
+    NOTICE = 3
+    """A line for standard error."""
+    ENDED = 4
+    """The lock is released. The number is the exit code, or minus the number of a signal."""
+    LEFT = 5
+    """The command has ended with this code. The keeper stays for its background processes."""
+
+
+class CallerSignals(NamedTuple):
+    """The signals that the caller of ``trex`` has blocked and ignored."""
+
+    blocked: Iterable[int]
+    ignored: frozenset[int]
+
+    def restore(self) -> None:
+        """Give them to this process, which is about to become the command."""
+        end_with_parent()
+        for number in _CHANGED | {signal.SIGINT}:
+            signal.signal(number, signal.SIG_IGN if number in self.ignored else signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, self.blocked)
+
+
+def start(
+    command: list[str], variables: dict[str, str], signals: CallerSignals
+) -> subprocess.Popen[bytes]:
+    """Start the command as ``env`` would, or exit with the code of ``env``."""
+    environment = {**_caller_environment(), **variables}
+
+    def run(arguments: list[str]) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            arguments,
+            env=environment,
+            close_fds=False,
+            preexec_fn=signals.restore,  # noqa: PLW1509 - it takes no lock
+        )
+
+    try:
+        try:
+            return run(command)
+        except OSError as error:
+            if error.errno != errno.ENOEXEC:
+                raise
+            return run(["/bin/sh", shutil.which(command[0]) or command[0], *command[1:]])  # no #!
+    except OSError as error:
+        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        end(code, f"{command[0]} cannot be started: {error.strerror}")
+
+
+def say(text: str) -> None:
+    """Write a line to standard error, which may be a closed pipe or terminal by now."""
+    with suppress(OSError):
+        os.write(2, f"trex: {visible(text)}\n".encode(sys.stderr.encoding, "backslashreplace"))
+
+
+def _caller_environment() -> dict[str, str]:
+    """The environment without the LC_CTYPE that Python sets for itself in the C locale."""
+    found = {name: value for name, value in os.environ.items() if name != "LC_CTYPE"}
+    for entry in Path("/proc/self/environ").read_bytes().split(b"\0"):
+        if entry.startswith(b"LC_CTYPE="):
+            found["LC_CTYPE"] = os.fsdecode(entry.partition(b"=")[2])
+    return found

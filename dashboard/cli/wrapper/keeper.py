@@ -1,0 +1,219 @@
+"""The keeper: the process that holds the lock for as long as any process of the command exists."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import subprocess
+import traceback
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Final, TypeAlias
+
+import anyio
+import typer
+
+from trex_paxos.dashboard.cli.common import NO_QUORUM, USAGE, Call, end, reports_errors
+from trex_paxos.dashboard.cli.wrapper import processes
+from trex_paxos.dashboard.cli.wrapper.job import (
+    LOST,
+    TO_GROUP,
+    CallerSignals,
+    Job,
+    JobEvent,
+    say,
+    start,
+)
+from trex_paxos.voters.client import Client, Fenced, NotGranted
+from trex_paxos.voters.client.locks import HeldClaim
+
+VARIABLE: Final = "TREX_FENCING_TOKEN"
+LINGER_S: Final = 0.5
+"""Seconds that processes may outlive the command before they count as its background."""
+_HARMLESS: Final = processes.STOPS | {
+    signal.SIGCHLD,
+    signal.SIGCONT,
+    signal.SIGURG,
+    signal.SIGWINCH,
+}
+"""The signals that do not end a process without a handler."""
+
+Hold: TypeAlias = Callable[[Client], AbstractAsyncContextManager[HeldClaim]]
+
+
+class JobKeeper:
+    """The keeper of one job. It reads the numbers of signals from ``channel`` and reports to it.
+    ``front`` is the process at the other end."""
+
+    def __init__(
+        self, job: Job, signals: CallerSignals, channel: socket.socket, front: int
+    ) -> None:
+        self._job = job
+        self._signals = signals
+        self._channel = channel
+        self._front = front
+        self._process: subprocess.Popen[bytes] | None = None
+        self._code: int | None = None
+        """The result for the front, as soon as there is one."""
+        self._must_end = False
+        """Whether what the command leaves behind is to be ended."""
+        self._abandoned = False
+        self._childless = False
+        self._changed = asyncio.Event()
+
+    def run(self, call: Call, hold: Hold) -> None:
+        """Wait for the lock, run the job, and report its result."""
+        processes.rename(b"lock-keeper")
+        processes.adopt_orphans()
+        try:
+            reports_errors(self._run)(call, hold)
+        except typer.Exit as ended:
+            self._code = ended.exit_code
+        except Exception:  # noqa: BLE001 - the front ends the command, because no result comes
+            traceback.print_exc()
+            return
+        if self._process is None or self._childless or self._job.leave_background:
+            self._report(JobEvent.ENDED, self._code)
+        if self._abandoned and self._process is not None:
+            say(f"trex was killed while it held {self._job.name!r}. The command was ended")
+
+    def _run(self, call: Call, hold: Hold) -> None:
+        try:
+            call.run(lambda client: self._hold(hold(client), call.exported))
+        except NotGranted as error:
+            end(NO_QUORUM, f"{error}. The command was not started")
+        except Fenced:
+            if self._process is None:
+                name = self._job.name
+                end(NO_QUORUM, f"{name!r} was lost at once. The command was not started")
+            self._code = LOST
+        except ValueError as error:  # --ttl is below the minimum that the cluster file sets
+            end(USAGE, f"{error}. The command was not started")
+
+    async def _hold(
+        self, hold: AbstractAsyncContextManager[HeldClaim], variables: dict[str, str]
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGCHLD, self._reap)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
+        with anyio.CancelScope() as waiting:
+            loop.add_reader(self._channel, self._read_signal, waiting)
+            async with hold as held:
+                for number in signal.sigpending():  # sent to the group, and not reported yet
+                    self._end_wait(number, waiting)
+                if not waiting.cancel_called:
+                    await self._supervise(held, variables)
+        if self._process is None:
+            self._report(JobEvent.NOTICE, "stopped while it waited. The command was not started")
+
+    async def _supervise(self, held: HeldClaim, variables: dict[str, str]) -> None:
+        """Run the command, and return when the lock may be released."""
+        self._start({**variables, VARIABLE: str(held.ensure())})
+        try:
+            await self._until(lambda: self._code is not None or self._abandoned)
+            if self._abandoned or self._must_end:
+                await self._end_all()
+            elif not self._job.leave_background:
+                await self._stay_for_background(held)
+        except (asyncio.CancelledError, Fenced):
+            self._report(JobEvent.NOTICE, f"{held.name!r} was lost. The command gets SIGTERM")
+            await self._end_all()
+            raise
+
+    def _start(self, variables: dict[str, str]) -> None:
+        """Start the command in the caller's process group, then leave that group."""
+        for number in processes.STOPS:
+            signal.signal(number, signal.SIG_IGN)
+        self._process = start(self._job.command, variables, self._signals)
+        os.setsid()
+        processes.drop_files(set(processes.inherited_files()) - {2})
+        self._report(JobEvent.STARTED, self._process.pid)
+
+    async def _stay_for_background(self, held: HeldClaim) -> None:
+        """Wait for what the command has left running. Its caller need not, as with ``flock``."""
+        with anyio.move_on_after(LINGER_S):
+            await self._until(lambda: self._childless)
+        if not self._childless and (left := processes.descendants()):
+            held.ensure()
+            self._report(
+                JobEvent.NOTICE,
+                f"the command has left processes running ({', '.join(map(str, left[:10]))}). "
+                f"{held.name!r} stays held until they end. If they do not need it, use "
+                "--leave-background",
+            )
+            processes.drop_files({2})
+            self._report(JobEvent.LEFT, self._code)
+        await self._until(lambda: self._childless)
+
+    async def _end_all(self) -> None:
+        after_s = self._job.kill_after_s
+        with anyio.CancelScope(shield=True):
+            if await anyio.to_thread.run_sync(
+                processes.end_descendants, after_s, lambda: self._childless
+            ):
+                notice = f"the command still ran {after_s:g} s after SIGTERM, and was killed"
+                self._report(JobEvent.NOTICE, notice)
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._changed.clear()
+            await self._changed.wait()
+
+    def _read_signal(self, waiting: anyio.CancelScope) -> None:
+        """Pass on a signal from the front. Before the start, it ends the wait instead."""
+        try:
+            message = self._channel.recv(1)
+        except ConnectionError:
+            message = b""
+        if not message:
+            asyncio.get_running_loop().remove_reader(self._channel)
+            self._abandoned = True
+            self._changed.set()
+        number = message[0] if message else signal.SIGKILL
+        if self._process is None:
+            self._end_wait(number % TO_GROUP, waiting)
+        elif message and number < TO_GROUP and self._code is None:
+            self._must_end |= number in (signal.SIGINT, signal.SIGTERM)
+            processes.send(self._process.pid, number)
+
+    def _end_wait(self, number: int, waiting: anyio.CancelScope) -> None:
+        """Give up waiting, if the signal would have ended the command."""
+        if number not in {*_HARMLESS, *self._signals.ignored, *self._signals.blocked}:
+            self._code = -number
+            waiting.cancel()
+
+    def _reap(self) -> None:
+        """Collect the children that have ended, and report what the command does."""
+        if self._process is None:
+            return
+        try:
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
+                if not pid:
+                    break
+                if pid != self._process.pid or self._code is not None:
+                    continue
+                if not os.WIFSTOPPED(status):
+                    self._signal_front(signal.SIGCONT)  # it may have stopped with the command
+                elif os.WSTOPSIG(status) == signal.SIGSTOP:
+                    self._signal_front(signal.SIGSTOP)
+                else:
+                    self._report(JobEvent.STOPPED, os.WSTOPSIG(status))
+                if os.WIFEXITED(status) or os.WIFSIGNALED(status):
+                    self._code = self._process.returncode = os.waitstatus_to_exitcode(status)
+                    self._must_end |= self._code < 0
+        except ChildProcessError:
+            self._childless = True
+        self._changed.set()
+
+    def _report(self, event: JobEvent, value: int | str | None) -> None:
+        """Send the front a message, without ever waiting for it. SIGCHLD makes it look."""
+        with suppress(OSError):
+            self._channel.send(bytes([event]) + str(value).encode(), socket.MSG_DONTWAIT)
+        self._signal_front(signal.SIGCHLD)
+
+    def _signal_front(self, number: int) -> None:
+        if os.getppid() == self._front:
+            processes.send(self._front, number)
