@@ -6,6 +6,7 @@ metadata:
   name: trex-admin
   labels: {app: trex, part: admin}
 spec:
+  terminationGracePeriodSeconds: 1  # as the first process, sleep ignores SIGTERM
   securityContext:
     runAsNonRoot: true
     runAsUser: 10001
@@ -15,7 +16,9 @@ spec:
     - name: admin
       image: trex:0.2.0
       command: [sleep, infinity]
+      workingDir: /var/lib/trex
       env:
+        - {name: HOME, value: /var/lib/trex}
         - {name: TREX_CONFIG, value: /etc/trex/cluster/cluster.toml}
         - {name: TREX_CREDENTIALS, value: /etc/trex/credentials/admin}
       securityContext:
@@ -25,9 +28,16 @@ spec:
       resources:
         requests: {cpu: 10m, memory: 64Mi}
       volumeMounts:
+        - {name: home, mountPath: /var/lib/trex}
+        - {name: tmp, mountPath: /tmp}
         - {name: cluster, mountPath: /etc/trex/cluster}
         - {name: admin, mountPath: /etc/trex/credentials/admin}
   volumes:
+    # Backups and recordings are lost with the pod: copy them out.
+    - name: home
+      emptyDir: {}
+    - name: tmp
+      emptyDir: {}
     - name: cluster
       configMap: {name: trex-cluster}
     - name: admin

@@ -22,9 +22,11 @@ spec:
           command:
             - trex-listener
             - run
-            - --dir=/var/lib/trex
+            # Not the root of the volume, which belongs to root and is open to all.
+            - --dir=/var/lib/trex/listener
             - --credentials=/etc/trex/credentials/listener
             - --http=0.0.0.0:8270
+            - --http-certificate=/etc/trex/https/tls-combined.pem
             - --health=0.0.0.0:9080
           env:
             - {name: TREX_CONFIG, value: /etc/trex/cluster/cluster.toml}
@@ -49,12 +51,18 @@ spec:
             requests: {cpu: 100m, memory: 256Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trex}
+            - {name: tmp, mountPath: /tmp}
+            - {name: https, mountPath: /etc/trex/https}
             - {name: cluster, mountPath: /etc/trex/cluster}
             - {name: listener, mountPath: /etc/trex/credentials/listener}
       volumes:
         # What a listener stores can be deleted: it fetches all of it again.
         - name: data
           emptyDir: {}
+        - name: tmp
+          emptyDir: {}
+        - name: https
+          secret: {secretName: trex-https, defaultMode: 0440}
         - name: cluster
           configMap: {name: trex-cluster}
         - name: listener
@@ -68,6 +76,8 @@ metadata:
   labels: {app: trex}
 spec:
   internalTrafficPolicy: Local
+  # Without voters a listener is not ready, but still answers reads. Its node has no other.
+  publishNotReadyAddresses: true
   selector: {app: trex, part: listener}
   ports:
     - {name: http, port: 8270}

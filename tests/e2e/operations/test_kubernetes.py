@@ -1,14 +1,17 @@
 """The manifests for Kubernetes: their schemas, and their shape on this machine.
 
-Each pod is a process with the very commands of the manifest. Names are found in a file of hosts,
-and a pod gets another address at each start, as in a cluster.
+Each container is a process with the command, environment, user and volumes of the manifest, on a
+read-only root. Names are found in a file of hosts, and a pod gets another address at each start.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import shlex
 import shutil
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
@@ -27,6 +30,17 @@ MANIFESTS = sorted((ROOT / "deploy" / "kubernetes").glob("*.yaml"))
 BIN = ROOT / ".venv" / "bin"
 DEADLINE_S = 120
 PODS = ("trex-0", "trex-1", "trex-2")
+LISTENER, ADMIN = "trex-listener", "trex-admin"
+GUIDE = ROOT / "docs" / "kubernetes.md"
+KUBECTL = """kubectl() {
+  [ "$3" = create ] || return 0
+  if [ "$4" = secret ]; then name=$6 from=$7; else name=$5 from=$6; fi
+  case $from in --from-file=*) from=${from#*=} ;; *) return 0 ;; esac
+  mkdir -p "objects/$name"
+  if [ -d "$from" ]; then cp "$from"/* "objects/$name"; else cp "$from" "objects/$name"; fi
+}
+"""
+"""Stores each Secret and ConfigMap that is made from files, in a folder ``objects/NAME``."""
 
 
 def documents(path):
@@ -39,6 +53,38 @@ def test_manifests_fit_the_schemas(path):
         kubernetes_validate.validate(each, "1.31", strict=True)
 
 
+def manifest(kind, name):
+    found = (each for path in MANIFESTS for each in documents(path))
+    return next(each for each in found if (each["kind"], each["metadata"]["name"]) == (kind, name))
+
+
+def spec_of(pod):
+    if pod == ADMIN:
+        return manifest("Pod", ADMIN)["spec"]
+    owner = manifest("DaemonSet", pod) if pod == LISTENER else manifest("StatefulSet", "trex")
+    return owner["spec"]["template"]["spec"]
+
+
+def project(folder: Path, where: Path, mode: int) -> None:
+    """Lay the files of ``folder`` as the kubelet does: links to links."""
+    data = where / "..2026_12_22"
+    data.mkdir()
+    data.chmod(0o755)
+    (where / "..data").symlink_to(data.name)
+    for file in folder.glob("*"):
+        (data / file.name).write_bytes(file.read_bytes())
+        (data / file.name).chmod(mode)
+        (where / file.name).symlink_to(f"..data/{file.name}")
+
+
+def give_to_group(volume: Path, group: int, bits: int) -> None:
+    """Do what the kubelet does for ``fsGroup`` whenever it mounts a volume."""
+    for path in (volume, *volume.rglob("*")):
+        if not path.is_symlink():
+            os.chown(path, -1, group)
+            path.chmod(path.stat().st_mode | bits | (0o2110 if path.is_dir() else 0))
+
+
 class Cluster:
     """Pods in one network, whose names are in the file ``hosts``."""
 
@@ -47,105 +93,156 @@ class Cluster:
         self.hosts = place / "hosts"
         self.addresses: dict[str, str] = {}
         self.pods: dict[str, Child] = {}
+        self._volumes: dict[str, dict[str, Path]] = {}
         self._starts = 0
-        found = documents(ROOT / "deploy" / "kubernetes" / "voters.yaml")
-        pod = next(each for each in found if each["kind"] == "StatefulSet")["spec"]["template"]
-        self.format = pod["spec"]["initContainers"][0]["command"][-1]
-        self.run = pod["spec"]["containers"][0]["command"][-1]
+        (place / "root").mkdir()
 
-    def move(self, pod: str) -> None:
-        """Give ``pod`` a new address; nobody is at the old one."""
+    def create(self, pod: str) -> None:
+        """Give ``pod`` a new address, and its volumes. Only a claimed volume keeps its files."""
         if pod in self.addresses:
             ip(f"address del {self.addresses[pod]}/32 dev pods")
         self._starts += 1
         self.addresses[pod] = f"10.1.{self._starts}.1"
         ip(f"address add {self.addresses[pod]}/32 dev pods")
-        lines = [f"{address} {name}.trex.trex.svc\n" for name, address in self.addresses.items()]
+        self.publish()
+        spec, volumes = spec_of(pod), {}
+        group = spec["securityContext"]["fsGroup"]
+        if pod in PODS:
+            volumes["data"] = self.place / "claims" / pod
+            volumes["data"].mkdir(mode=0o755, parents=True, exist_ok=True)
+            give_to_group(volumes["data"], group, 0o660)
+        for volume in spec["volumes"]:
+            made = volumes[volume["name"]] = self.place / f"pod-{self._starts}" / volume["name"]
+            made.mkdir(parents=True)
+            made.chmod(0o777)
+            if source := volume.get("secret") or volume.get("configMap"):
+                folder = self.place / "objects" / (source.get("secretName") or source["name"])
+                assert folder.exists() or source.get("optional"), f"nothing creates {folder.name}"
+                project(folder, made, source.get("defaultMode", 0o644))
+            give_to_group(made, group, 0o440 if source else 0o660)
+        self._volumes[pod] = volumes
+
+    def publish(self) -> None:
+        """Write the names of the Services."""
+        names = {**{pod: f"{pod}.trex.trex.svc" for pod in PODS}, LISTENER: "trex-listener.trex"}
+        lines = [f"{at} {names[pod]}\n" for pod, at in self.addresses.items() if pod in names]
         self.hosts.write_text("127.0.0.1 localhost\n" + "".join(lines))
+        self.hosts.chmod(0o644)
 
-    def here(self, script: str, pod: str) -> tuple[list[str], dict[str, str]]:
-        """What runs ``script`` as in ``pod``, and its environment."""
-        for there, own in (
-            ("/etc/trex/credentials", self.place / "secrets"),
-            ("/etc/trex/format", self.place / "format"),
-            ("0.0.0.0:9080", f"0.0.0.0:{self.port(pod)}"),
-        ):
-            script = script.replace(there, str(own))
-        names = f'mount --bind "{self.hosts}" /etc/hosts\n'
-        environment = {
-            "HOSTNAME": pod,
-            "PATH": f"{BIN}:{os.environ['PATH']}",
-            "TREX_CONFIG": str(self.place / "k8s" / "cluster.toml"),
-            "TREX_DATA": str(self.place / "data" / pod),
-        }
-        return ["unshare", "--mount", "sh", "-euc", names + script], environment
+    def inside(self, pod: str, command: list[str] | None = None, kind: str = "containers"):
+        """What runs a container of ``pod``, or ``command`` in it."""
+        spec, root = spec_of(pod), self.place / "root"
+        (container,) = spec[kind]
+        assert container["securityContext"]["readOnlyRootFilesystem"]
+        script = [f"mount -t tmpfs -o mode=755 root {root}; cd {root}; umask 022"]
+        script += ["mkdir -p etc/trex tmp var/lib/trex dev proc; touch etc/hosts"]
+        script += ["echo trex:x:10001:10001::/home/trex:/bin/sh > etc/passwd"]
+        script += ["cp /etc/ld.so.cache etc; mount --rbind /dev dev; mount --rbind /proc proc"]
+        script += [f"mount --bind {self.hosts} etc/hosts"]
+        writable = {"data", *(each["name"] for each in spec["volumes"] if "emptyDir" in each)}
+        mounts = [
+            (self._volumes[pod][each["name"]], each["mountPath"], each["name"] in writable)
+            for each in container["volumeMounts"]
+        ]
+        image = {"/usr", "/bin", "/lib", "/lib64", str(ROOT), sys.prefix, sys.base_prefix}
+        mounts += [(each, each, False) for each in sorted(image) if Path(each).exists()]
+        for source, target, writes in mounts:
+            mode = "rw" if writes else "ro"
+            script += [f"mkdir -p .{target}; mount --bind -o {mode} {source} .{target}"]
+        script += [f"mount -o remount,ro {root}"]
+        variables = {"HOSTNAME": pod, "HOME": "/home/trex", "PATH": f"{BIN}:/usr/bin:/bin"}
+        variables |= {each["name"]: each.get("value", "node-1") for each in container["env"]}
+        user = spec["securityContext"]["runAsUser"]
+        words = ["chroot", f"--userspec={user}:{user}", ".", "/usr/bin/env", "-i", "-C"]
+        words += [container.get("workingDir", "/var/lib/trex"), *map("=".join, variables.items())]
+        own = f"{self.addresses[pod]}:9080"  # all pods share one network here
+        words += [each.replace("0.0.0.0:9080", own) for each in command or container["command"]]
+        script += [f"exec {shlex.join(words)}"]
+        return [shutil.which("unshare"), "--mount", "sh", "-euc", "\n".join(script)]
 
-    def port(self, pod: str) -> int:
-        return 9080 + int(pod[-1])
+    def initialise(self, pod: str) -> subprocess.CompletedProcess[str]:
+        """Create ``pod``, and run its init container."""
+        self.create(pod)
+        return finished(self.inside(pod, kind="initContainers"))
 
-    def command(self, script: str, pod: str = "trex-0") -> subprocess.CompletedProcess[str]:
-        """Run ``script`` to its end."""
-        command, environment = self.here(script, pod)
-        environment = {**os.environ, **environment}
-        return subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=DEADLINE_S
-        )
+    def allow_format(self, *pods: str) -> None:
+        folder = self.place / "objects" / "trex-format"
+        shutil.rmtree(folder, ignore_errors=True)
+        for pod in pods:
+            folder.mkdir(exist_ok=True)
+            (folder / pod).write_text("yes")
 
     def start(self, pod: str) -> None:
-        """Start ``pod`` somewhere else: first its init container."""
-        self.move(pod)
-        done = self.command(self.format, pod)
-        assert done.returncode == 0, done.stderr
-        command, environment = self.here(self.run, pod)
-        program = [shutil.which(command[0]), *command[1:]]
-        self.pods[pod] = Child(pod, program, self.place / f"{pod}.log", environment)
+        """Start ``pod`` somewhere else."""
+        if pod in PODS:
+            done = self.initialise(pod)
+            assert done.returncode == 0, done.stderr
+        else:
+            self.create(pod)
+        self.restart(pod)
 
-    def until_ready(self, pod: str) -> None:
-        """Wait as the readiness probe does."""
+    def restart(self, pod: str) -> None:
+        """Start the container of ``pod`` with the volumes that it has."""
+        self.pods[pod] = Child(pod, self.inside(pod), self.place / f"{pod}.log", {})
+
+    def execute(self, script: str, pod: str = ADMIN) -> str:
+        """The output of ``kubectl exec``."""
+        done = finished(self.inside(pod, ["sh", "-euc", script]))
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def why_not_ready(self, pod: str) -> str:
+        """Ask as the readiness probe does."""
+        path = spec_of(pod)["containers"][0]["readinessProbe"]["httpGet"]["path"]
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with opener.open(f"http://{self.addresses[pod]}:9080{path}", timeout=DEADLINE_S):
+                return ""
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.read().decode()
+        except OSError as error:
+            return str(error)
+
+    def until_ready(self, pod: str, ready: bool = True) -> None:
         until_s = time.monotonic() + DEADLINE_S
-        while True:
-            try:
-                with urllib.request.urlopen(f"http://127.0.0.1:{self.port(pod)}/readyz"):
-                    return
-            except urllib.error.HTTPError as error:
-                why = error.read().decode()
-            except OSError as error:
-                why = str(error)
-            assert time.monotonic() < until_s, f"{pod}: {why}\n{self.pods[pod].output}"
+        while bool(why := self.why_not_ready(pod)) == ready:
+            child = self.pods[pod]
+            assert child.running and time.monotonic() < until_s, f"{pod}: {why}\n{child.output}"
             time.sleep(0.05)
 
+    def install(self) -> None:
+        """Start the voters for the first time, and the admin pod."""
+        self.allow_format(*PODS)
+        for pod in (*PODS, ADMIN):
+            self.start(pod)
+        for pod in PODS:
+            self.until_ready(pod)
+        self.allow_format()
+        self.execute("trex config put colour green --deadline 30")
 
-def secret(folder: Path, where: Path) -> None:
-    """Lay the files of ``folder`` as the kubelet does: links to links, readable by a group."""
-    data = where / "..2026_12_22"
-    data.mkdir(parents=True)
-    (where / "..data").symlink_to(data.name)
-    for file in folder.iterdir():
-        (data / file.name).write_bytes(file.read_bytes())
-        (data / file.name).chmod(0o440)
-        (where / file.name).symlink_to(f"..data/{file.name}")
+    def follow(self, script: str) -> str:
+        """Run a part of the guide on the operator's machine."""
+        environment = {**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"}
+        done = finished(["sh", "-euc", script], cwd=self.place, env=environment)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+def finished(command, **options):
+    return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, **options)
 
 
 @pytest.fixture
 def cluster(tmp_path):
+    for program in ("openssl", "curl"):
+        if not shutil.which(program):
+            pytest.skip(f"{program} is not installed")
     made = Cluster(tmp_path)
-    install = blocks("sh", ROOT / "docs" / "kubernetes.md")[0]
-    install = install.replace("/var/lib/trex/", f"{tmp_path}/data/POD/")
     with own_network():
         ip("link add pods type veth peer name nodes")
         ip("link set pods up")
-        done = subprocess.run(
-            ["sh", "-euc", install], cwd=tmp_path, capture_output=True, text=True,
-            env={**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"},
-        )  # fmt: skip
-        assert done.returncode == 0, done.stderr
-        file = tmp_path / "k8s" / "cluster.toml"
-        text = file.read_text()
-        for pod in PODS:  # each has a volume of its own
-            text = text.replace("data/POD/", f"data/{pod}/", 1)
-        file.write_text(text)
-        for folder in (tmp_path / "k8s" / "credentials").iterdir():
-            secret(folder, tmp_path / "secrets" / folder.name)
+        made.follow(f"{blocks('sh', GUIDE)[0]}\n{KUBECTL}{blocks('text', GUIDE)[0]}")
         try:
             yield made
         finally:
@@ -156,23 +253,11 @@ def cluster(tmp_path):
 @pytest.mark.e2e
 @pytest.mark.slow
 def test_pods_find_each_other_at_new_addresses_and_a_lost_volume_is_replaced(cluster):
-    allowed = cluster.place / "format"
-    cluster.move("trex-1")
-    refused = cluster.command(cluster.format, "trex-1")
+    refused = cluster.initialise("trex-1")
     assert refused.returncode == 1 and "has no journal" in refused.stderr
-    allowed.mkdir()
-    broken = cluster.place / "data" / "trex-2" / "voter-3" / "journal"
-    broken.mkdir(parents=True)  # a first start that was interrupted
-    (broken / "format.tmp").write_bytes(b"")
-    for pod in PODS:
-        (allowed / pod).write_text("yes")
-        cluster.start(pod)
-    for pod in PODS:
-        cluster.until_ready(pod)
-    shutil.rmtree(allowed)
-    admin = f"--credentials {cluster.place}/k8s/credentials/admin --deadline 30"
-    done = cluster.command(f"trex config put colour green {admin}")
-    assert done.returncode == 0, done.stderr
+    cluster.create("trex-2")  # a first start that was interrupted
+    cluster.execute("mkdir -p voter-3/journal; touch voter-3/journal/format.tmp", "trex-2")
+    cluster.install()
     for pod in PODS:  # a new image
         assert cluster.pods[pod].terminate() == 0
         cluster.start(pod)
@@ -184,13 +269,38 @@ def test_pods_find_each_other_at_new_addresses_and_a_lost_volume_is_replaced(clu
     for pod in PODS:
         cluster.until_ready(pod)
     cluster.pods["trex-1"].kill()
-    shutil.rmtree(cluster.place / "data" / "trex-1")
-    assert cluster.command(cluster.format, "trex-1").returncode == 1, "nobody said that it is new"
-    allowed.mkdir()
-    (allowed / "trex-1").write_text("yes")
+    shutil.rmtree(cluster.place / "claims" / "trex-1")
+    assert cluster.initialise("trex-1").returncode == 1, "nobody said that it is new"
+    cluster.allow_format("trex-1")
     cluster.start("trex-1")
-    done = cluster.command(f"trex voters replace 2 {admin}")
-    assert done.returncode == 0, done.stderr
+    cluster.execute("trex voters replace 2 --deadline 30")
     cluster.until_ready("trex-1")
-    done = cluster.command(f"trex config get colour {admin}")
-    assert done.returncode == 0 and "green" in done.stdout, done.stderr
+    assert "green" in cluster.execute("trex config get colour --deadline 30")
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
+    cluster.install()
+    cluster.start(LISTENER)
+    assert "colour" in cluster.execute("trex watch --since 0 --count 1 --kind config --prefix col")
+    cluster.execute("trex snapshot save backup --deadline 30; trex snapshot verify backup")
+    cluster.execute("mktemp -d; mkdir -p ~/.local/state")  # where trex-dash writes
+    cluster.until_ready(LISTENER)
+    assert cluster.pods[LISTENER].terminate() == 0
+    cluster.restart(LISTENER)
+    cluster.until_ready(LISTENER)
+
+    (curl,) = (each for each in blocks("text", GUIDE) if each.startswith("curl"))
+    cluster.follow("cp k8s/https.crt .; cp -r k8s/credentials/admin app")
+    resolve = f"--resolve trex-listener.trex:8270:{cluster.addresses[LISTENER]} --noproxy '*'"
+    read = f"{curl} {resolve} --fail --retry 30 --retry-delay 1"
+    assert json.loads(cluster.follow(read))["value"] == "green"
+    for pod in PODS:
+        cluster.pods[pod].kill()
+    cluster.until_ready(LISTENER, ready=False)
+    assert manifest("Service", LISTENER)["spec"]["publishNotReadyAddresses"]
+    assert json.loads(cluster.follow(read))["value"] == "green"
+    for pod in (*PODS, LISTENER):
+        for line in (cluster.place / f"{pod}.log").read_text().splitlines():
+            assert "traceback" not in json.loads(line), line
