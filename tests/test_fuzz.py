@@ -75,6 +75,7 @@ KNOWN = {
     "trex_core/chain.py": "journal.survey",
     "trex_core/access.py": "access.",
     "trex_core/cluster.py": "cluster.",
+    "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "voters/config.py": "voters.decode_setup",
     "voters/storage/segments.py": "journal.",

@@ -70,3 +70,7 @@ async def test_a_start_waits_for_the_interface_of_a_stream_that_needs_one(mode):
         return
     with pytest.raises(AddressError, match="eth99"):
         await asked
+
+
+def test_a_read_only_folder_names_the_setting_of_systemd():
+    assert "ReadWritePaths" in missing(caused(errno.EROFS, "/mnt/journal")).otherwise

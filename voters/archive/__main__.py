@@ -149,6 +149,7 @@ def main(arguments: list[str] | None = None) -> int:
             voter_id, paths = options.id, voter_paths(cluster, options.id, base)
             folder = credentials_folder(base, options.credentials, voter_name(voter_id))
             site = Site()
+        log_to_stderr(LOG, voter=voter_id)
         if not paths.journal.is_dir():
             raise StartError(f"{paths.journal}: there is no journal here. Start the voter first")
         credentials = Credentials(folder, cluster.cluster_id_bytes)
@@ -163,7 +164,7 @@ def main(arguments: list[str] | None = None) -> int:
             backend_options=loop_options(),
         )
     except (ConfigError, StartError) as error:
-        print(f"trex-voter archive: {error}", file=sys.stderr)  # noqa: T201 - for a person
+        log(logging.ERROR, "archive.start.refused", why=str(error))
         return 1
     return 0
 

@@ -220,7 +220,7 @@ class ClientConnection(FrameConnection):
 
     def hold(self, inbox: Inbox[Any]) -> None:
         """Pause reading from this client until ``inbox`` has free capacity."""
-        if self.held_by is None and self.open:
+        if self.held_by is None and self.open and not self.transport.is_closing():
             self.held_by = inbox
             self.transport.pause_reading()
             self.server.held.append(self)
@@ -228,7 +228,7 @@ class ClientConnection(FrameConnection):
     def release(self) -> None:
         """Resume reading."""
         self.held_by = None
-        if self.open:
+        if self.open and not self.transport.is_closing():
             self.transport.resume_reading()
 
 

@@ -201,7 +201,7 @@ class FrameConnection(asyncio.Protocol):
 
     def write(self, data: bytes) -> None:
         """Send ``data``. If the other end reads too slowly, count that and close the connection."""
-        if not self.open:
+        if not self.open or self.transport.is_closing():
             return
         self.transport.write(data)
         if self.transport.get_write_buffer_size() > self.server.write_bytes_max:

@@ -160,8 +160,9 @@ class PeerLink(asyncio.Protocol):
 
     def greet(self) -> None:
         """Send the greeting again, ahead of the queue."""
-        if self._transport is not None and self._holder is not None:
-            self._transport.write(self._greeting(self._holder))
+        transport = self._transport
+        if transport is not None and self._holder is not None and not transport.is_closing():
+            transport.write(self._greeting(self._holder))
 
     def revoke(self, serials: frozenset[str]) -> None:
         """Send nothing to a peer with one of these certificates, and close the connection to it."""
@@ -201,6 +202,8 @@ class PeerLink(asyncio.Protocol):
 
     def _flush(self) -> None:
         while self._queue and self._writable and self._transport is not None:
+            if self._transport.is_closing():
+                return
             data = self._queue.popleft()
             self._queued_bytes -= len(data)
             self._transport.write(data)
@@ -415,6 +418,6 @@ def _unanswered(transport: asyncio.Transport) -> bool:
         return False
     try:
         info: bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)
-    except OSError:  # it was closed a moment ago
+    except (OSError, ValueError):  # it was closed a moment ago; uvloop raises ValueError
         return False
     return info[2] > RETRANSMITS_MAX  # tcpi_retransmits

@@ -10,12 +10,17 @@ import json
 import logging
 import os
 import sys
+import threading
 import time
 from collections.abc import Mapping
 from typing import Final
 
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
 """Valid values of TREX_LOG_LEVEL. Any other value means INFO."""
+_OURS: Final = "trex"
+_LATE_WRITES: Final = ("socket.send() raised exception.", "SSL connection is closed")
+"""What asyncio and uvloop log about writes to a connection that has just ended."""
+_who: Final[dict[str, object]] = {}
 
 
 def log_event(logger: logging.Logger, level: int, event: str, fields: dict[str, object]) -> None:
@@ -71,22 +76,89 @@ class TextLines(logging.Formatter):
         return text
 
 
-def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: object) -> None:
-    """Send the records of ``logger`` to standard error: as text to a terminal, otherwise as JSON
-    lines. ``level`` defaults to TREX_LOG_LEVEL. ``who`` are default fields of every JSON line; they
-    identify the process when many processes log to one place."""
-    if sys.stderr.isatty():
-        from rich.console import Console
-        from rich.logging import RichHandler
+class _StandardError(logging.Handler):
+    """The one handler of a TRex process. It gives the records of libraries the form of events."""
 
-        handler: logging.Handler = RichHandler(console=Console(stderr=True), show_path=False)
-        handler.setFormatter(TextLines())
-    else:
-        handler = logging.StreamHandler(sys.stderr)
-        handler.setFormatter(JsonLines(who))
-    logger.addHandler(handler)
-    if level is None:
-        wanted = os.environ.get("TREX_LOG_LEVEL", "").upper()
-        level = logging.getLevelName(wanted) if wanted in LEVELS else logging.INFO
-    logger.setLevel(level)
-    logger.propagate = False
+    def __init__(self, who: Mapping[str, object]) -> None:
+        super().__init__()
+        self._output: logging.Handler
+        if sys.stderr.isatty():
+            from rich.console import Console
+            from rich.logging import RichHandler
+
+            self._output = RichHandler(console=Console(stderr=True), show_path=False)
+            self._output.setFormatter(TextLines())
+        else:
+            self._output = logging.StreamHandler(sys.stderr)
+            self._output.setFormatter(JsonLines(who))
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.name.partition(".")[0] != _OURS:
+            if _is_about_closed_connection(record):
+                return
+            fields = {"logger": record.name, "why": record.getMessage().strip()}
+            changed = {"msg": "library.message.logged", "args": (), "trex_fields": fields}
+            record = logging.makeLogRecord({**vars(record), **changed})
+        self._output.handle(record)
+
+
+def _is_about_closed_connection(record: logging.LogRecord) -> bool:
+    """Whether the event loop reports that a peer has closed its connection. That is no fault, and
+    the loop can learn it some writes before TRex does."""
+    error = record.exc_info[1] if record.exc_info else None
+    return record.name == "asyncio" and (
+        record.msg in _LATE_WRITES or isinstance(error, ConnectionResetError | BrokenPipeError)
+    )
+
+
+def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: object) -> None:
+    """Send all that this process logs to standard error: as text to a terminal, otherwise as JSON
+    lines. That includes the warnings of libraries and of Python, and uncaught exceptions.
+
+    ``level`` is that of ``logger``; all loggers of TRex default to TREX_LOG_LEVEL. ``who`` are
+    default fields of every JSON line; they identify the process when many log to one place. A later
+    call replaces the handler, and keeps these fields unless it has its own.
+    """
+    root = logging.getLogger()
+    if who:
+        _who.clear()
+        _who.update(who)
+    for handler in root.handlers[:]:
+        if isinstance(handler, _StandardError):
+            root.removeHandler(handler)
+    root.addHandler(_StandardError(_who))
+    wanted = os.environ.get("TREX_LOG_LEVEL", "").upper()
+    logging.getLogger(_OURS).setLevel(wanted if wanted in LEVELS else logging.INFO)
+    if level is not None:
+        logger.setLevel(level)
+    logging.captureWarnings(True)
+    if sys.excepthook is sys.__excepthook__:
+        sys.excepthook = lambda _kind, error, _traceback: log_uncaught(error)
+    if threading.excepthook is threading.__excepthook__:
+        threading.excepthook = lambda failed: log_uncaught(failed.exc_value)
+    if sys.unraisablehook is sys.__unraisablehook__:
+        sys.unraisablehook = lambda failed: log_uncaught(failed.exc_value)
+
+
+def logs_to_stderr() -> bool:
+    """Whether :func:`log_to_stderr` was called. If not, TRex is embedded in another program."""
+    return any(isinstance(each, _StandardError) for each in logging.getLogger().handlers)
+
+
+def log_uncaught(error: BaseException | None) -> None:
+    """Log an exception that no code has handled, with its traceback."""
+    if not isinstance(error, SystemExit):  # which ends a thread quietly
+        extra = {"trex_fields": {"why": repr(error)}}
+        logging.getLogger(_OURS).error("process.error.uncaught", exc_info=error, extra=extra)
+
+
+def log_line(logger: logging.Logger, line: bytes, fields: Mapping[str, object]) -> None:
+    """Log a line from the standard error of a child process, as the event that it stands for."""
+    try:
+        entry = dict(json.loads(line))
+        level, event = logging.getLevelNamesMapping()[entry.pop("level")], entry.pop("event")
+        del entry["time"]
+    except (ValueError, TypeError, KeyError):  # written before its logging began, or by C code
+        level, event = logging.WARNING, "process.output.written"
+        entry = {"why": line.decode(errors="replace")}
+    log_event(logger, level, event, {**fields, **entry})

@@ -27,7 +27,6 @@ import ssl
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, NamedTuple, NoReturn
@@ -38,7 +37,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.files import drop_output
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.logs import log_event, log_uncaught
 from trex_paxos.runtime.net.sockets import AddressError, address_of, stream_address
 from trex_paxos.runtime.systemd import feed_watchdog, notify
 from trex_paxos.version import VERSION
@@ -71,11 +70,12 @@ class Missing(NamedTuple):
 
     ``comes`` is true if it usually appears without an operator; if it is still missing after the
     wait, the exit code is then NOT_YET. ``unless`` is text for the log: the condition under which
-    the operator need not act.
+    the operator need not act. ``otherwise`` says what to do if the error itself does not.
     """
 
     comes: bool
     unless: str
+    otherwise: str = ""
 
 
 _CLOCK: Final = Missing(True, "the clock is about to be set")
@@ -85,6 +85,10 @@ _SPACE: Final = Missing(True, "space on the disk is about to be freed")
 _BUSY: Final = Missing(True, "other programs are about to free memory or files")
 _PORT: Final = Missing(False, "the program that uses the port is about to end")
 _FILE: Final = Missing(False, "the disk with this file is about to be mounted")
+_WRITABLE: Final = _FILE._replace(
+    otherwise=". If the disk is writable and systemd runs this process, add the folder to "
+    "ReadWritePaths= with `systemctl edit`: the unit allows only /var/lib/trex"
+)
 _LOCK: Final = Missing(False, "the other process is about to end")
 _BY_NUMBER: Final[Mapping[int, Missing]] = {
     errno.ENOSPC: _SPACE,
@@ -96,7 +100,7 @@ _BY_NUMBER: Final[Mapping[int, Missing]] = {
     errno.ENOENT: _FILE,
     errno.ENOTDIR: _FILE,
     errno.EACCES: _FILE,
-    errno.EROFS: _FILE,
+    errno.EROFS: _WRITABLE,
     errno.ESTALE: _FILE,
     errno.ENOTCONN: _FILE,
     errno.ENODEV: _FILE,
@@ -205,7 +209,7 @@ async def _serve(
                 now_s = loop.time()
                 if runs or wanted is None or now_s >= until_s.setdefault(wanted, now_s + wait_s):
                     raise
-                why, left_s = str(cause), until_s[wanted] - now_s
+                why, left_s = f"{cause}{wanted.otherwise}", until_s[wanted] - now_s
             if why != logged or now_s >= next_log_s:
                 logged, next_log_s = why, now_s + 4 * pause_s
                 details = {
@@ -252,11 +256,15 @@ def serve(
         error = raised
     wanted = missing(error)
     code = NOT_YET if wanted is not None and wanted.comes else code_of(error)
+    part, why = logger.name.rpartition(".")[2], str(error) or type(error).__name__
+    why += wanted.otherwise if wanted is not None else ""
     if code == CRASHED:
-        part = logger.name.rpartition(".")[2]
         logger.error("%s.run.crashed", part, exc_info=error, extra={"trex_fields": fields})
-    with suppress(OSError):  # the reader of stderr may have exited
-        sys.stderr.write(f"{program}: {str(error) or type(error).__name__}\n")
+    if sys.stderr.isatty():
+        with suppress(OSError):  # the terminal may have been closed
+            sys.stderr.write(f"{program}: {why}\n")
+    else:
+        log_event(logger, logging.ERROR, f"{part}.run.ended", {**fields, "why": why, "code": code})
     return code
 
 
@@ -276,8 +284,8 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
         drop_output()
         sys.stderr.write(f"{program}: I/O error: {error}\n")
         code = BROKEN
-    except Exception:  # noqa: BLE001 - the traceback is printed
-        traceback.print_exc()
+    except Exception as error:  # noqa: BLE001 - the traceback is logged
+        log_uncaught(error)
         code = CRASHED
     if code in (CRASHED, NOT_YET):
         time.sleep(max(0.0, began_s + LIFE_S_MIN - time.monotonic()))

@@ -3,6 +3,9 @@
 The child gets its configuration as arguments, and prints ``ready`` once it works. However the owner
 ends, the child's standard input is closed, and the child then exits (:func:`watch_owner`). The
 owner keeps working while the child is down.
+
+The child of a TRex program shares its standard error. In any other program, what the child logs is
+passed to that program's ``logging``.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.logs import LEVELS, log_event, log_line, logs_to_stderr
 
 RESTART_S_MIN: Final = 0.5
 RESTART_S_MAX: Final = 10.0
@@ -53,15 +56,18 @@ class Supervisor:
 
     def report(self, line: bytes) -> None:
         """Write ``line`` once. Drop it if earlier lines are still buffered: another will follow."""
-        process = self._process
-        pipe = process.stdin if process is not None and process.returncode is None else None
+        pipe = self._open_pipe()
         if pipe is not None and not pipe.transport.get_write_buffer_size():
             pipe.write(line)
 
     def _write_line(self) -> None:
-        process = self._process
-        if process is not None and process.returncode is None and process.stdin is not None:
-            process.stdin.write(self._line)
+        if (pipe := self._open_pipe()) is not None:
+            pipe.write(self._line)
+
+    def _open_pipe(self) -> asyncio.StreamWriter | None:
+        """The child's standard input. It may close before the child's exit is known."""
+        pipe = self._process.stdin if self._process is not None else None
+        return None if pipe is None or pipe.is_closing() else pipe
 
     async def run(self) -> None:
         """Run the child until cancelled, and restart it whenever it exits."""
@@ -69,15 +75,19 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         while True:
             started_s = loop.time()
+            embedded = not logs_to_stderr()
             child = await asyncio.create_subprocess_exec(
                 sys.executable,
                 *("-P", "-m", *self._arguments),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE if embedded else None,
+                env={**os.environ, "TREX_LOG_LEVEL": self._level()} if embedded else None,
                 start_new_session=True,  # Ctrl-C is for the owner, which then ends the child
                 pass_fds=self._fds,
             )
             self._process = child
+            relay = asyncio.create_task(self._relay(child.stderr))
             self._write_line()
             try:
                 assert child.stdout is not None
@@ -86,29 +96,46 @@ class Supervisor:
                 code = await child.wait()
             finally:
                 self._process = None
-                await asyncio.shield(_end(child))
+                await asyncio.shield(_end(child, relay))
             if loop.time() - started_s > RESTART_S_MAX:
                 restart_s = RESTART_S_MIN
             self._log(logging.WARNING, "ended", code=code, again_s=restart_s)
             await asyncio.sleep(restart_s)
             restart_s = min(RESTART_S_MAX, 2 * restart_s)
 
+    def _level(self) -> str:
+        """The lowest level that the program wants to see."""
+        numbers = logging.getLevelNamesMapping()
+        return next((each for each in LEVELS if self._logger.isEnabledFor(numbers[each])), "ERROR")
+
+    async def _relay(self, output: asyncio.StreamReader | None) -> None:
+        """Log each line of ``output``, until it ends."""
+        rest = b""
+        while output is not None and (data := await output.read(1 << 16)):
+            *lines, rest = (rest + data).split(b"\n")
+            for line in filter(None, lines):
+                log_line(self._logger, line, self._fields)
+        if rest:
+            log_line(self._logger, rest, self._fields)
+
     def _log(self, level: int, event: str, **fields: object) -> None:
         log_event(self._logger, level, f"{self._name}.{event}", {**self._fields, **fields})
 
 
-async def _end(child: asyncio.subprocess.Process) -> None:
-    """Close the standard input of the child, and kill it if it does not end then."""
-    if child.returncode is not None:
-        return
+async def _end(child: asyncio.subprocess.Process, relay: asyncio.Task[None]) -> None:
+    """Close the standard input of the child, and kill it if it does not end then. ``relay`` logs
+    its last lines."""
     assert child.stdin is not None
     child.stdin.close()
     try:
         async with asyncio.timeout(END_S_MAX):
             await child.wait()
     except TimeoutError:
-        child.kill()
+        with suppress(ProcessLookupError):
+            child.kill()
         await child.wait()
+    with suppress(OSError):  # also TimeoutError
+        await asyncio.wait_for(relay, END_S_MAX)
 
 
 # --- in the child -------------------------------------------------------------------------------

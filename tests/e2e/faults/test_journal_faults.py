@@ -88,9 +88,10 @@ async def test_a_failed_call_ends_the_voter_in_one_line_and_loses_nothing(
             if traced.poll() is None:
                 os.killpg(traced.pid, signal.SIGKILL)
                 traced.wait()
-        told = [line for line in log.read_text().splitlines() if not _is_json(line)]
+        lines = log.read_text().splitlines()
+        assert all(map(_is_json, lines)), lines
+        told = [line for line in lines if "voter.run.ended" in line]
         assert len(told) == 1, told
-        assert told[0].startswith("trex-voter: ")
         assert str(cluster.directory / "voter-1" / "journal") in told[0]
         reason = {"error=EIO": "Input/output error", "error=ENOSPC": "No space left"}
         assert reason.get(fault, "short write: 1 of") in told[0]

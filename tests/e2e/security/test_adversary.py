@@ -473,11 +473,11 @@ async def test_two_voters_tips_that_contradict_stop_a_listener_and_the_evidence_
             slot = await put(driver, "after", "yes")
 
             def ends_in(output: str) -> str:
-                told = [line for line in output.splitlines() if line.startswith("trex-listener: ")]
+                told = [line for line in output.splitlines() if "listener.run.ended" in line]
                 assert len(told) == 1 and "Traceback" not in output, output
                 return told[0]
 
-            await anyio.to_thread.run_sync(listener.wait_for_line, "^trex-listener: ", 10)
+            await anyio.to_thread.run_sync(listener.wait_for_line, "listener.run.ended", 10)
             line = ends_in(listener.output)
             assert f"for slot {lie}" in line and "contradicts itself" in line
             assert chains[1].hex() in line and chains[2].hex() in line
@@ -503,7 +503,7 @@ async def test_two_voters_tips_that_contradict_stop_a_listener_and_the_evidence_
             for _ in range(2):  # not by trying again either
                 again = cluster.start_listener("watch")
                 assert await anyio.to_thread.run_sync(again.wait, 30) == REFUSED
-                await anyio.to_thread.run_sync(again.wait_for_line, "^trex-listener: ", 10)
+                await anyio.to_thread.run_sync(again.wait_for_line, "listener.run.ended", 10)
                 assert str(evidence) in ends_in(again.output)
                 assert json.loads(evidence.read_text()) == told
             evidence.unlink()
