@@ -183,4 +183,12 @@ MUTANTS = (
         "        inode = 0\n",
         "listeners/http/test_service.py::test_the_service_lives_beside_its_listener_and_ends_with_it",
     ),
+    one(
+        "keepalive-on-a-closed-socket",
+        "a connection that has just ended raises nothing",
+        "src/trex_paxos/runtime/net/keepalive.py",
+        "    with suppress(OSError, ValueError):",
+        "    with suppress(OSError):",
+        "voters/net/test_closed.py::test_a_connection_may_be_used_until_its_end_is_reported",
+    ),
 )
