@@ -136,7 +136,7 @@ class Cluster:
         assert container["securityContext"]["readOnlyRootFilesystem"]
         script = [f"mount -t tmpfs -o mode=755 root {root}; cd {root}; umask 022"]
         script += ["mkdir -p etc/trex tmp var/lib/trex dev proc; touch etc/hosts"]
-        script += ["echo trex:x:10001:10001::/home/trex:/bin/sh > etc/passwd"]
+        script += ["echo trex:x:10001:10001::/nonexistent:/bin/sh > etc/passwd"]
         script += ["cp /etc/ld.so.cache etc; mount --rbind /dev dev; mount --rbind /proc proc"]
         script += [f"mount --bind {self.hosts} etc/hosts"]
         writable = {"data", *(each["name"] for each in spec["volumes"] if "emptyDir" in each)}
@@ -150,7 +150,7 @@ class Cluster:
             mode = "rw" if writes else "ro"
             script += [f"mkdir -p .{target}; mount --bind -o {mode} {source} .{target}"]
         script += [f"mount -o remount,ro {root}"]
-        variables = {"HOSTNAME": pod, "HOME": "/home/trex", "PATH": f"{BIN}:/usr/bin:/bin"}
+        variables = {"HOSTNAME": pod, "HOME": "/nonexistent", "PATH": f"{BIN}:/usr/bin:/bin"}
         variables |= {each["name"]: each.get("value", "node-1") for each in container["env"]}
         user = spec["securityContext"]["runAsUser"]
         words = ["chroot", f"--userspec={user}:{user}", ".", "/usr/bin/env", "-i", "-C"]
