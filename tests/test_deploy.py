@@ -63,6 +63,12 @@ def test_units_are_sound_and_protected(unit, tmp_path):
     assert exposed and float(exposed[1]) <= EXPOSED_MAX, ran.stdout
 
 
+@pytest.mark.parametrize("file", ["trex-listener@.service", "kubernetes/listeners.yaml"])
+def test_listeners_limit_their_history(file):
+    setting = r"^(Environment=TREX_LISTENER_HISTORY| +- --history)=2GiB$"
+    assert re.search(setting, (DEPLOY / file).read_text(), re.MULTILINE)
+
+
 def test_images_have_the_version_of_the_source():
     named = {
         found

@@ -24,6 +24,7 @@ spec:
             - run
             # Not the root of the volume, which belongs to root and is open to all.
             - --dir=/var/lib/trex/listener
+            - --history=2GiB
             - --credentials=/etc/trex/credentials/listener
             - --http=0.0.0.0:8270
             - --http-certificate=/etc/trex/https/tls-combined.pem
