@@ -223,6 +223,8 @@ class Relay:
         data = frame(self._identity, Channel.CATCHUP, encode_body(answer))
         async with self._pace:
             await asyncio.sleep(len(data) / BYTES_PER_S + ANSWER_S)
+        if writer.is_closing():
+            raise ConnectionResetError
         writer.write(data)
         async with asyncio.timeout(WRITE_S):
             await writer.drain()

@@ -212,6 +212,8 @@ class Archive:
             reading = self._offers.get(slot)
             if reading is None or (reading.done() and reading.exception() is not None):
                 reading = self._offers[slot] = asyncio.create_task(self._examined(slot))
+                # All requests may have timed out when it fails. The next one tries again.
+                reading.add_done_callback(lambda done: done.cancelled() or done.exception())
             async with asyncio.timeout(OFFER_S):
                 # The snapshot is read once, even if more requests come or all of them time out.
                 offer = await asyncio.shield(reading)
