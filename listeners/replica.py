@@ -79,7 +79,7 @@ from trex_paxos.listeners.changes import (
     SlotChanges,
     difference,
 )
-from trex_paxos.listeners.options import ListenerOptions, Observer
+from trex_paxos.listeners.options import ListenerOptions, Observer, store_limits
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.detours import Detours
@@ -686,7 +686,7 @@ async def open_listener_replica(
 ) -> AsyncIterator[ListenerReplica]:
     """Open a replica, with a store if ``directory`` is given. The caller must run it. ``public``
     are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
-    history_slots = _history_slots(options.history)
+    limits = store_limits(options)
     store: Store | None = None
     workers = Workers("trex-listener")
     try:
@@ -707,7 +707,9 @@ async def open_listener_replica(
                 partial(
                     Store.open,
                     voters=in_files(cluster, public),
-                    history_slots=history_slots,
+                    history_slots=limits.history_slots,
+                    history_bytes=limits.history_bytes,
+                    memory_bytes=limits.memory_bytes,
                     fills=isinstance(network, Remembering),
                 ),
                 directory / STORE_FILE,
@@ -729,17 +731,6 @@ async def open_listener_replica(
         if store is not None:
             await workers.run(store.close)
         workers.close()
-
-
-def _history_slots(wanted: int | str) -> int | None:
-    """The number of slots that ``commits`` and ``history`` keep; None for all."""
-    if wanted == "all":
-        return None
-    if wanted == "none":
-        return 0
-    if not str(wanted).isdecimal():
-        raise ConfigError(f'history is "all", "none" or a number of slots, not {wanted!r}')
-    return int(wanted)
 
 
 def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
