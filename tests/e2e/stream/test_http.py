@@ -1,4 +1,4 @@
-"""A program in plain JavaScript follows a real cluster over HTTP, whatever is restarted."""
+"""Other programs follow a real cluster over HTTP: one in plain JavaScript, and nginx."""
 
 from __future__ import annotations
 
@@ -6,17 +6,22 @@ import json
 import re
 import shutil
 import threading
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 import trex_paxos
+from tests.e2e.docs.test_http_manual import connected
 from tests.e2e.harness import kill_all
+from tests.listeners.backbone import free_ports
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 NODE = shutil.which("node") or ""
+NGINX = shutil.which("nginx") or ""
 ROOT = Path(__file__).parents[3]
 DEADLINE_S = 60
 
@@ -108,3 +113,64 @@ def test_javascript_reports_who_came_and_left_within_a_reset(tmp_path):
             node.kill()
             server.shutdown()
     assert (line["came"], line["left"], line["members"]) == (["changes", "new"], ["leaves"], 3)
+
+
+NGINX_CONF = """
+daemon off; master_process off; pid nginx.pid; error_log stderr notice;
+events {{}}
+http {{
+  access_log off;
+  client_body_temp_path 1; proxy_temp_path 2; fastcgi_temp_path 3; uwsgi_temp_path 4;
+  scgi_temp_path 5;
+  server {{
+    listen unix:{front};
+    proxy_set_header Host trex.example;
+    location /v1/ {{ proxy_pass http://127.0.0.1:{listener}; }}
+    location /status {{ proxy_pass http://127.0.0.1:{voter}; }}
+  }}
+}}
+"""
+
+
+@pytest.mark.skipif(not NGINX, reason="needs nginx")
+def test_events_and_status_pass_nginx_under_its_own_name(tmp_path):
+    listener_port, voter_port = free_ports()[:2]
+    page, front = "https://trex.example", tmp_path / "front"
+    conf = tmp_path / "nginx.conf"
+    conf.write_text(NGINX_CONF.format(front=front, listener=listener_port, voter=voter_port))
+    with LocalCluster(tmp_path / "rex", 1) as here:
+        here.start(
+            "voter",
+            *("trex_paxos.voters", "run", "--id", "1", "--http", f"127.0.0.1:{voter_port}"),
+            extra={
+                "TREX_VOTER_HTTP_ALLOW_HOST": "other.example trex.example",
+                "TREX_VOTER_HTTP_ALLOW_ORIGIN": page,
+            },
+        )
+        here.start(
+            "web",
+            *("trex_paxos.listeners", "run", "--name", "web", "--dir", tmp_path / "web"),
+            *("--http", f"127.0.0.1:{listener_port}"),
+            *("--http-allow-host", "trex.example", "--http-allow-origin", page),
+        ).wait_for_line("listener.http.ready", DEADLINE_S)
+        command = [NGINX, "-p", tmp_path, "-e", "stderr", "-c", conf]
+        nginx = Child("nginx", command, tmp_path / "nginx.log", {})
+        try:
+            nginx.wait_for_line("getrlimit", DEADLINE_S)  # it listens by then
+            with (
+                trex_paxos.connect_blocking(
+                    here.config_path, here.credentials(), deadline_s=DEADLINE_S
+                ) as client,
+                closing(connected(front)) as follows,
+                closing(connected(front)) as asks,
+            ):
+                slot = client.put("colour", "red").slot
+                follows.request("GET", f"/v1/changes?since={slot}", headers={"Origin": page})
+                stream = follows.getresponse()
+                assert stream.status == 200
+                client.put("colour", "green")
+                assert any(b"green" in line for line in islice(stream, 20))
+                asks.request("GET", "/status", headers={"Origin": page})
+                assert asks.getresponse().getheader("access-control-allow-origin") == page
+        finally:
+            nginx.kill()
