@@ -62,7 +62,10 @@ def delete(key: str) -> ConfigDelete:
 
 def delete_all(prefix: str, *, start: str = "", end: str = "") -> ConfigDeleteRange:
     """Remove all keys that begin with ``prefix``, optionally only from ``start`` up to but
-    excluding ``end``. There may be none. The result's ``keys`` is their number."""
+    excluding ``end``. There may be none. The result's ``keys`` is their number.
+
+    The voters refuse a range that would take the cluster's own keys (``trex/``, ``ring/``) along
+    with others, as an empty prefix does."""
     return ConfigDeleteRange(*range_of(prefix, start, end))
 
 

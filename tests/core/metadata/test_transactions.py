@@ -74,7 +74,9 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.queries import ring_of
+from trex_paxos.core.metadata.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.wire.messages import Kind, Submit
@@ -411,11 +413,27 @@ def test_no_range_of_a_writer_holds_the_clusters_own_keys():
     for bounds in (("", ""), ("t", "u"), ("trex/a", "trex/b"), ("trex", ""), ("a", "trex/z")):
         own = ConfigDeleteRange(*bounds)
         assert "needs the role admin" in denied(Grant("ann", "writer"), own)
-        assert denied(Grant("root", "admin"), own) == ""
-    for bounds in (("a", "t"), ("a", "trex/"), ("trex0", ""), ("u", "v")):
+    for bounds in (("s", "t"), ("s", "trex/"), ("trex0", ""), ("u", "v")):
         assert denied(Grant("ann", "writer"), ConfigDeleteRange(*bounds)) == ""
     raised = Submit(1, Kind.COMMAND, 0, 1, 1, encode_command(LevelRaise(2)))
     assert why_denied(Grant("bob", "writer", ("a",)), raised, what_changes)
+
+
+def test_no_range_takes_the_clusters_keys_along_with_others():
+    """Every range between these bounds, against keys on each side of each bound."""
+    guarded = ("trex/", SETTING_PREFIX, PLAN_PREFIX, FETCHED_PREFIX)
+    bounds = {"", "a", "r", "ring", "s", "trex", "z"}
+    bounds |= {each for it in guarded for each in (it, it + "m", range_of(it)[1])}
+    keys = bounds | {bound + "!" for bound in bounds}
+    root, ann = Grant("root", "admin"), Grant("ann", "writer")
+    for start, end in ((a, b) for a in bounds for b in bounds if not b or a < b):
+        gone = [key for key in keys if start <= key and (not end or key < end)]
+        mixed = any(len({key.startswith(it) for key in gone}) == 2 for it in guarded)
+        deletion = ConfigDeleteRange(start, end)
+        assert ("on purpose" in denied(root, ConfigPut("a", ""), deletion)) == mixed, deletion
+        assert bool(denied(root, BytesPut("a", b"\xff"), otherwise=[deletion])) == mixed
+        own = any(key.startswith("trex/") for key in gone)
+        assert bool(denied(ann, deletion)) == (mixed or own), deletion
 
 
 # --- against a naive model

@@ -357,3 +357,13 @@ def test_a_guard_remembers_the_newest_holder():
     with pytest.raises(Fenced, match="token 6 is out of date"):
         guard.check(6)
     assert guard.highest == 7
+
+
+async def test_an_empty_prefix_leaves_the_clusters_keys_and_their_own_prefix_does_not(here):
+    async with client_of(here) as client:
+        await client.txn(then=[do.put("ring/replication_factor", "2"), do.put("trex/note", "")])
+        with pytest.raises(Unauthorized, match="would also delete the cluster's keys"):
+            await client.txn(then=[do.delete_all("")])
+        assert len(await client.list()) == 2
+        await client.txn(then=[do.delete_all("ring/"), do.delete_all("trex/")])
+        assert len(await client.list()) == 0
