@@ -32,6 +32,7 @@ from trex_paxos.core.metadata.commands import (
     ConfigPage,
     Done,
     Lease,
+    LeaseExpire,
     LeaseGet,
     LeaseGrant,
     LeaseList,
@@ -74,7 +75,9 @@ from trex_paxos.voters.driver.errors import (
     Fenced,
     OutcomeUnknown,
     Rejected,
+    TooLarge,
     TrexError,
+    Unauthorized,
 )
 
 if TYPE_CHECKING:
@@ -366,7 +369,7 @@ class Client:
     ) -> AsyncIterator[HeldLease]:
         """Hold a lease for the block: it is renewed meanwhile and revoked at the end. If the block
         raises, or no voter can be reached at the end, the lease is left to expire. Check ``held``
-        or wait for ``lost``."""
+        or wait for ``lost``. After the block, ``held`` is false."""
         self._keeper.check_ttl(ttl_ms)
         sent_s = clock_s()
         granted = await self.grant(ttl_ms, deadline_s=deadline_s)
@@ -383,12 +386,14 @@ class Client:
         self, lease: int, ttl_ms: int, sent_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
         """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before its
-        grant was requested. Without that, the lease is renewed first. Raises Fenced if it is gone.
-        """
+        grant was requested. Without that, the lease is renewed first, and its own time to live
+        applies if that is shorter than ``ttl_ms``. Raises Fenced if it is gone."""
         if sent_s is None:
             sent_s = clock_s()
             if lease not in await self.driver.renew((lease,)):
                 raise Fenced(f"lease {lease} does not exist any more. Grant a new one")
+            if (granted := await self.lease_info(lease)) is not None:
+                ttl_ms = min(ttl_ms, granted.ttl_ms)
         async with self._keeper.keep(lease, ttl_ms, sent_s) as held:
             yield held
 
@@ -496,7 +501,22 @@ class Client:
         """Replicate any command of the metadata service. Raises ``TypeError`` for an argument of
         the wrong type."""
         data = _encoded(command, encode_command, decode_command)
-        return done(await self.driver.submit(data, deadline_s))
+        branches = (command.then, command.otherwise) if isinstance(command, Txn) else ((command,),)
+        revoked = [_revoked(branch) for branch in branches]
+        if not any(revoked):
+            return done(await self.driver.submit(data, deadline_s))
+        with self._keeper.revoking(revoked[0] | revoked[-1]) as ended:
+            try:
+                result = done(await self.driver.submit(data, deadline_s))
+            except TrexError as error:
+                is_gone = isinstance(error, Rejected) and error.reason == "lease_not_found"
+                is_refused = isinstance(error, Rejected | Unauthorized | TooLarge)
+                if error.retry_safe or (is_refused and (len(branches) > 1 or not is_gone)):
+                    ended.clear()
+                raise
+            if isinstance(result, TxnDone):
+                ended.intersection_update(revoked[0 if result.held else 1])
+            return result
 
     async def resolve(self, error: OutcomeUnknown, *, deadline_s: float | None = None) -> Done:
         """Wait for the result of a command after OutcomeUnknown. Raises OutcomeUnknown again if it
@@ -566,6 +586,11 @@ class Client:
             if not page.more:
                 return Rows(at_least, tuple(found))
             question = msgspec.structs.replace(question, after=cursor_of(rows_of(page)[-1]))
+
+
+def _revoked(commands: Iterable[object]) -> set[int]:
+    """The leases that ``commands`` end."""
+    return {each.lease for each in commands if isinstance(each, LeaseRevoke | LeaseExpire)}
 
 
 def _encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:

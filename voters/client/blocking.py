@@ -24,6 +24,7 @@ from trex_paxos.voters.client.recipes import BlockingBarrier, BlockingCounter
 from trex_paxos.voters.driver.connection_state import ConnectionState, States
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
 from trex_paxos.voters.driver.errors import (
+    Fenced,
     TrexError,
     Unavailable,
 )
@@ -46,9 +47,16 @@ def _blocking_block(
         self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractContextManager[T]:
         thread = self._thread()
-        return thread.within(method(thread.value, *args, **kwargs))
+        return thread.within(method(thread.value, *args, **kwargs), _closed_too_early)
 
     return call
+
+
+def _closed_too_early() -> Fenced:
+    return Fenced(
+        "the client was closed during this block, so another client may hold the lock now. Close "
+        "the client after its blocks have ended"
+    )
 
 
 class Facade(Protocol[A_co]):

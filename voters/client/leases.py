@@ -10,8 +10,9 @@ answer extends it.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+import threading
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
 import anyio
@@ -32,15 +33,30 @@ machine sleeps, so a longer timer would notice an expiry late."""
 class HeldLease:
     """A lease that this client keeps alive. ``id`` is the slot of its grant, and its fencing token.
     The event ``lost`` is set as soon as the client can no longer be sure that it holds the lease.
+    It is not set by the end of the block.
     """
 
     def __init__(self, lease: int, ttl_ms: int, sure_until_s: float) -> None:
         self.id: Final = lease
         self.ttl_ms: Final = ttl_ms
-        self.lost: Final = anyio.Event()
         self.sure_until_s = sure_until_s
         self.renew_at_s = 0.0
+        self.is_kept = True
+        """False once its block has ended."""
+        self.revocations = 0
+        """The number of this client's unanswered commands that may end it."""
+        self._lost: Final = anyio.Event()
         self._process = os.getpid()
+        self._thread = threading.get_ident()
+
+    @property
+    def lost(self) -> anyio.Event:
+        """The event of its loss. Reading this asks the clock, because no timer runs while a call
+        blocks the event loop."""
+        on_loop = (os.getpid(), threading.get_ident()) == (self._process, self._thread)
+        if on_loop and self.is_kept and clock_s() >= self.sure_until_s:
+            self._lost.set()
+        return self._lost
 
     @property
     def held(self) -> bool:
@@ -48,14 +64,14 @@ class HeldLease:
         still belongs to its parent."""
         if self.lost.is_set() or os.getpid() != self._process:
             return False
-        return clock_s() < self.sure_until_s
+        return self.is_kept and not self.revocations and clock_s() < self.sure_until_s
 
     def ensure(self) -> int:
         """The fencing token, if :attr:`held`. Raises :class:`Fenced`."""
         if not self.held:
             raise Fenced(
-                f"lease {self.id} may have expired, or belongs to the process that this one was "
-                "forked from. Stop what it protects, then grant a new lease"
+                f"lease {self.id} may have expired or was given up, or belongs to the process that "
+                "this one was forked from. Stop what it protects, then grant a new lease"
             )
         return self.id
 
@@ -66,7 +82,7 @@ class LeaseKeeper:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._margin_s = driver.cluster.timing.lease_drift_ms / 1000
-        self._held: dict[int, HeldLease] = {}
+        self._held: set[HeldLease] = set()
         self._wake = anyio.Event()
 
     def check_ttl(self, ttl_ms: int) -> None:
@@ -91,17 +107,36 @@ class LeaseKeeper:
             with suppress(TrexError):
                 if lease in await self._driver.renew((lease,), ttl_ms / 1000):
                     self._extend(held, now_s)
-        self._held[lease] = held
+        self._held.add(held)
         self._wake.set()
         try:
             yield held
         finally:
-            self._held.pop(lease, None)
+            if held.lost.is_set():
+                self.lose(held)
+            held.is_kept = False
+            self._held.discard(held)
+
+    @contextmanager
+    def revoking(self, leases: Collection[int]) -> Iterator[set[int]]:
+        """A block for a command that may end ``leases``. They do not count as held meanwhile. They
+        are lost afterwards, except those that the block removes from the yielded set."""
+        ended = set(leases)
+        affected = [each for each in self._held if each.id in ended]
+        for lease in affected:
+            lease.revocations += 1
+        try:
+            yield ended
+        finally:
+            for lease in affected:
+                if lease.id in ended:
+                    self.lose(lease)
+                lease.revocations -= 1
 
     def drop_overdue(self) -> float:
         """Mark each lease as lost that has expired by this client's clock. Returns the time."""
         now_s = clock_s()
-        for lease in list(self._held.values()):
+        for lease in list(self._held):
             if now_s >= lease.sure_until_s:
                 self.lose(lease)
         return now_s
@@ -114,8 +149,7 @@ class LeaseKeeper:
                 await self._wake.wait()
                 self._wake = anyio.Event()
                 continue
-            leases = self._held.values()
-            due_s = min(min(each.renew_at_s, each.sure_until_s) for each in leases)
+            due_s = min(min(each.renew_at_s, each.sure_until_s) for each in self._held)
             if due_s > now_s:
                 with anyio.move_on_after(min(due_s - now_s, SLEPT_S)):
                     await self._wake.wait()
@@ -124,17 +158,18 @@ class LeaseKeeper:
             await self._renew(now_s)
 
     async def _renew(self, now_s: float) -> None:
-        asked = list(self._held.values())
+        asked = list(self._held)
         patience_s = min(
             min(each.sure_until_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
         )
         try:
-            ids = tuple(each.id for each in asked)
+            ids = tuple(sorted(each.id for each in asked))
             alive = frozenset(await self._driver.renew(ids, max(0.0, patience_s)))
         except TrexError:
             for lease in asked:
                 lease.renew_at_s = clock_s() + lease.ttl_ms / 1000 * RETRY_AT
             return
+        self.drop_overdue()  # a lease that has stopped counting as held never does so again
         for lease in asked:
             if lease.id not in alive:
                 self.lose(lease)
@@ -149,5 +184,6 @@ class LeaseKeeper:
     def lose(self, lease: HeldLease) -> None:
         """Record that ``lease`` is gone, or may be."""
         lease.lost.set()
-        if self._held.pop(lease.id, None) is not None:  # else its block has ended
+        if lease in self._held:  # else its block has ended
+            self._held.remove(lease)
             self._driver.lose()

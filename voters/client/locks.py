@@ -48,9 +48,13 @@ class HeldClaim:
     def __init__(self, name: str, token: int, lease: HeldLease) -> None:
         self.name: Final = name
         self.token: Final = token
-        self.lost: Final = lease.lost
         self._lease = lease
         self._released = False
+
+    @property
+    def lost(self) -> anyio.Event:
+        """The event of its loss."""
+        return self._lease.lost
 
     @property
     def held(self) -> bool:
@@ -131,7 +135,7 @@ async def hold(
                 raise _not_granted(name, since) from error
             raise
         claim = 0
-        patience_s, shield = RELEASE_S, True
+        patience_s, shield, is_done = RELEASE_S, True, False
         try:
             async with keeper.keep(lease, ttl_ms, sent_s) as kept:
                 put = ClaimPut(kind, name, lease, shared, permits, value)
@@ -152,7 +156,7 @@ async def hold(
                     token = await _granted(client, claim, kept, left_s)
                     if token == claim:
                         raise _not_granted(name, since)
-                if token:
+                if token and kept.held:
                     async with anyio.create_task_group() as group:
                         group.start_soon(_watch, client, keeper, name, claim, token, kept)
                         held = HeldClaim(name, token, kept)
@@ -160,15 +164,18 @@ async def hold(
                             yield held
                         finally:
                             held.release()
-                        is_lost = kept.lost.is_set()
+                        is_lost = not kept.held
                         group.cancel_scope.cancel()
                     if is_lost:  # and the watch was cancelled before it could raise
                         raise _fenced(name)
-                    patience_s, shield = client.driver.deadline_s, False
-                    return
+                    patience_s, shield, is_done = client.driver.deadline_s, False, True
         finally:
             with anyio.CancelScope(shield=shield):
-                await _release(client, name, lease, claim, patience_s)
+                was_gone = await _release(client, name, lease, claim, patience_s)
+        if is_done:
+            if was_gone:  # another client revoked it, and the block ended before the notice came
+                raise _fenced(name)
+            return
         # The lease ended before the claim came, or while it waited: queue again.
 
 
@@ -213,16 +220,17 @@ async def _watch(
     raise _fenced(name)
 
 
-async def _release(client: Client, name: str, lease: int, claim: int, deadline_s: float) -> None:
+async def _release(client: Client, name: str, lease: int, claim: int, deadline_s: float) -> bool:
     """End the lease, and with it the claim, whether or not that has arrived. Without an answer, or
-    without permission, the lease is left to expire."""
+    without permission, the lease is left to expire. Returns whether it had ended already."""
     try:
-        await client.revoke(lease, deadline_s=deadline_s)
-    except Unauthorized:  # a writer that is limited to prefixes may not revoke
-        if claim:
-            try:
+        try:
+            await client.revoke(lease, deadline_s=deadline_s)
+        except Unauthorized:  # a writer that is limited to prefixes may not revoke
+            if claim:
                 await client.execute(ClaimEnd(claim, name), deadline_s=deadline_s)
-            except TrexError:
-                return
+    except Rejected as error:
+        return error.reason in (Reason.LEASE_NOT_FOUND, Reason.NOT_FOUND)
     except TrexError:
-        return
+        pass
+    return False

@@ -131,10 +131,15 @@ class LoopThread(Generic[T]):
             raise self._broken_off()
         return call.result()
 
-    def within(self, manager: AbstractAsyncContextManager[R]) -> AbstractContextManager[R]:
+    def within(
+        self,
+        manager: AbstractAsyncContextManager[R],
+        cut_short: Callable[[], Exception] | None = None,
+    ) -> AbstractContextManager[R]:
         """A blocking context manager that enters and exits ``manager`` on the loop. If the loop
-        ends during the block, it exits ``manager`` with :class:`LoopEndedError`."""
-        return _Within(self, manager)
+        ends during the block, it exits ``manager`` with :class:`LoopEndedError`, and the end of
+        the block raises ``cut_short()``, if that is given."""
+        return _Within(self, manager, cut_short)
 
     async def enter(self, manager: AbstractAsyncContextManager[R]) -> R:
         """Enter ``manager``. It is exited at the latest when the loop ends."""
@@ -225,16 +230,25 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 
 
 class _Within(AbstractContextManager[R], Generic[R]):
-    def __init__(self, thread: LoopThread[Any], manager: AbstractAsyncContextManager[R]) -> None:
+    def __init__(
+        self,
+        thread: LoopThread[Any],
+        manager: AbstractAsyncContextManager[R],
+        cut_short: Callable[[], Exception] | None,
+    ) -> None:
         self._thread = thread
+        self._cut_short = cut_short
         self._manager = manager
 
     def __enter__(self) -> R:
         return self._thread.run(lambda: self._thread.enter(self._manager))
 
     def __exit__(self, _: object, error: BaseException | None, _traceback: object) -> None:
-        with suppress(LoopEndedError):
+        try:
             self._thread.run(lambda: self._thread.leave(self._manager, error))
+        except LoopEndedError as ended:
+            if self._cut_short and error is None and not (ended.begun or self._thread.inherited):
+                raise self._cut_short() from ended
 
 
 def loop_options() -> dict[str, bool]:
