@@ -15,6 +15,7 @@ import signal
 import anyio
 
 from trex_paxos.core.credentials import FOLDER
+from trex_paxos.core.metadata.commands import Done
 from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges
 from trex_paxos.listeners.listener import Listener, open_listener
 from trex_paxos.runtime.cluster_file import read_cluster
@@ -28,7 +29,7 @@ LISTENER = "listener"
 """Name of the credentials with which members follow the stream."""
 PREFIX = "member-"
 """Prefix of the members' ids."""
-DEADLINE_S = 30.0
+DEADLINE_S = 120.0
 """How long a command of a member may take, in seconds: longer than any change of leader."""
 
 
@@ -49,17 +50,26 @@ async def first_of(*events: anyio.Event) -> None:
             group.start_soon(end_with, event)
 
 
+async def join(client: Client, name: str, lease: int) -> Done:
+    """Join the ring on ``lease``. If the member still exists, move it to that lease."""
+    try:
+        return await client.join(name, zone=ZONE, lease=lease)
+    except Rejected as error:
+        if error.reason != "exists":
+            raise
+    return await client.update(name, lease=lease)
+
+
 async def be_member(client: Client, name: str, lease_ms: int, stop: anyio.Event) -> None:
-    """Stay a member of the ring until ``stop``. A lost lease is replaced; if the member still
-    exists, it is moved to the new lease."""
+    """Stay a member of the ring until ``stop``. A lost lease is replaced."""
     while not stop.is_set():
         async with client.lease(lease_ms) as held:
             try:
-                done = await client.join(name, zone=ZONE, lease=held.id)
+                done = await join(client, name, held.id)
             except Rejected as error:
-                if error.reason != "exists":
+                if error.reason not in ("lease_not_found", "not_found"):
                     raise
-                done = await client.update(name, lease=held.id)
+                continue  # the new lease or the old one has just lapsed
             report("joined", id=name, slot=done.slot, lease=held.id)
             await first_of(held.lost, stop)
 

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
 from subprocess import CalledProcessError, TimeoutExpired
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
 import anyio.abc
@@ -37,7 +37,6 @@ from rich.table import Table
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.demo.member import PREFIX, WRITER, ZONE
 from trex_paxos.dashboard.health.view import Did, Event, Trouble
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
@@ -47,7 +46,7 @@ from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.cluster_file import ADMIN
-from trex_paxos.voters.client import Client, OutcomeUnknown, TrexError, connect
+from trex_paxos.voters.client import Client, OutcomeUnknown, TrexError, Unavailable, connect
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.tui.feed import Feed
@@ -62,8 +61,11 @@ VOTER_CHOICES: Final = (3, 5, 7)
 MEMBERS_MIN: Final = 2
 LEASE_MS: Final = 5_000
 """Lease of a member, in milliseconds: longer than any change of leader here."""
-START_S: Final = 30.0
-"""Timeout for a start, an election or a catch-up, in seconds."""
+START_S: Final = 120.0
+"""Timeout for a start, an election, a catch-up or a query, in seconds. It leaves a wide margin for
+a busy machine."""
+STOP_S: Final = 30.0
+"""Seconds that the demo gets to end, when it runs as a child of the dashboard."""
 IMPORT_ROWS_BEFORE: Final = 5_000
 """Rows of a trace that are imported before the leader is killed."""
 IMPORT_IN_FLIGHT: Final = 256
@@ -83,8 +85,12 @@ DONE, HARM = "✓", "✗"
 STARTED: Final = "voters started"
 JOINED: Final = '"event": "joined"'
 LISTENING: Final = "listener.started"
+MEMBERS: Final = '"event": "members"'
 WITHOUT: Final = r'"event": "members".*"members": \[(?!.*"{}")'
 """Patterns of the children's output that the demo waits for."""
+
+Joined: TypeAlias = tuple[str, str, str, int, int]
+"""A member's id, zone, state, lease and slot."""
 
 
 class DemoFailedError(Exception):
@@ -207,7 +213,7 @@ def demo_on_screen(
         except ChildProcessError:
             failed = True  # it closed its output, so it is ending
             with suppress(TimeoutExpired):
-                child.wait(START_S)
+                child.wait(STOP_S)
         except TimeoutError as error:
             code = 1
             _aside(f"trex: {error}\n")
@@ -217,7 +223,7 @@ def demo_on_screen(
         finally:
             failed = failed or not child.running
             _aside("every process stops …")
-            child.terminate(START_S)
+            child.terminate(STOP_S)
             _aside("")
         if failed:
             code = max(1, child.process.returncode)
@@ -515,19 +521,27 @@ class _Scenario:
         self._cluster.start_voter(voter)
         self._live.update(f"voter {voter} reads its journal and catches up")
         goal = self._known.slot
-        with anyio.fail_after(START_S):
+        seen = "it has not answered"
+        with anyio.move_on_after(START_S) as waited:
             while True:
-                statuses = await client.driver.statuses(1.0)
-                status = statuses[voter]
-                if isinstance(status, Status) and status.fixed >= goal:
-                    break
+                try:
+                    fixed = (await client.status(voter)).fixed
+                except Unavailable as error:
+                    seen = str(error)
+                else:
+                    if fixed >= goal:
+                        break
+                    seen = f"it is at slot {fixed:,} of {goal:,}"
                 await anyio.sleep(REFRESH_S)
+        if waited.cancelled_caught:
+            raise DemoFailedError(f"voter {voter} has not caught up in {START_S:g} s: {seen}")
         self._done(f"voter {voter} started again and caught up to slot {goal:,}", began_s)
 
     async def _kill_member(self) -> None:
         victim, *others = self._names
         witnesses = [self._cluster.children[name] for name in others]
-        seen = [witness.line_count for witness in witnesses]
+        # Begin with their newest list: on a busy machine the lease may have lapsed already.
+        seen = [_newest(witness, MEMBERS) for witness in witnesses]
         self._cluster.children[victim].kill()
         began_s = time.monotonic()
         self._print_failure(f"{victim} killed (SIGKILL): nobody renews its lease now")
@@ -543,18 +557,13 @@ class _Scenario:
         config = await self._sql(
             "SELECT key, value, slot FROM config WHERE starts_with(key, 'demo/') ORDER BY key"
         )
-        members = await self._sql(
-            "SELECT id, zone, state, lease, updated_slot FROM members WHERE zone = 'demo'"
-            " ORDER BY id"
-        )
+        members, ring, alive = await self._members()
         recorded = await self._sql(
             "SELECT id, attributes->>'platform', attributes->>'cpus', attributes->>'memory'"
             " FROM members WHERE zone IS NULL ORDER BY CAST(id AS BIGINT)"
         )
-        ring = await self._sql("SELECT DISTINCT unnest(replicas) AS id FROM ring ORDER BY id")
         commits = await self._sql("SELECT count(*), min(slot), max(slot) FROM commits")
         wanted = tuple((key, *known.config[key]) for key in sorted(known.config))
-        alive = self._joined()
         self._console.print(_shown(members, "SELECT … FROM members, as the listener has it"))
         count, first, last = commits.rows[0]
         checks = {
@@ -589,6 +598,23 @@ class _Scenario:
         )
         return 0
 
+    async def _members(self) -> tuple[QueryResult, QueryResult, tuple[Joined, ...]]:
+        """The demo's members and the ring as the listener has them, and the members' own reports.
+        On a busy machine a member can lose its lease and join again, so this retries until they
+        agree, for at most START_S."""
+        sql = (
+            "SELECT id, zone, state, lease, updated_slot FROM members WHERE zone = 'demo'"
+            " ORDER BY id"
+        )
+        ends_s = time.monotonic() + START_S
+        while True:
+            before = await self._sql(sql)
+            ring = await self._sql("SELECT DISTINCT unnest(replicas) AS id FROM ring ORDER BY id")
+            members, alive = await self._sql(sql), self._joined()
+            if before.rows == members.rows == alive or time.monotonic() >= ends_s:
+                return members, ring, alive
+            await anyio.sleep(REFRESH_S)
+
     async def _stay(self) -> None:
         cluster = self._cluster
         self._console.print(
@@ -606,10 +632,12 @@ class _Scenario:
 
     async def _sql(self, sql: str) -> QueryResult:
         path = self._cluster.directory / OBSERVER / SOCKET_FILE
-        return await query_socket_async(path, sql, at_least_slot=self._known.slot)
+        return await query_socket_async(
+            path, sql, deadline_ms=round(START_S * 1000), at_least_slot=self._known.slot
+        )
 
-    def _joined(self) -> tuple[tuple[str, str, str, int, int], ...]:
-        """The last acknowledged row of each surviving member: id, zone, state, lease, slot."""
+    def _joined(self) -> tuple[Joined, ...]:
+        """The last acknowledged row of each surviving member."""
         rows = []
         for name in self._names[1:]:
             lines = self._cluster.children[name].output.splitlines()
@@ -630,7 +658,7 @@ class _Scenario:
         error: BaseException = errors
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        return str(error) or type(error).__name__
+        return str(error) or f"{type(error).__name__} during this step: {self._live.status}"
 
 
 _TROUBLE: Final = (
@@ -651,6 +679,12 @@ async def _line(child: Child, pattern: str, since: int = 0) -> re.Match[str]:
     return await anyio.to_thread.run_sync(
         child.wait_for_line, pattern, START_S, since, abandon_on_cancel=True
     )
+
+
+def _newest(child: Child, text: str) -> int:
+    """The number of the newest line of ``child`` that contains ``text``; 0 if there is none."""
+    lines = child.output.splitlines()
+    return max((number for number, line in enumerate(lines) if text in line), default=0)
 
 
 async def _on_signal(interrupted: anyio.Event, scope: anyio.CancelScope) -> None:
