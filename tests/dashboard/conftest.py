@@ -9,7 +9,7 @@ import asyncio
 import pytest
 from textual.pilot import Pilot
 
-from trex_paxos.dashboard.cli.commands import cluster, voters
+from trex_paxos.dashboard.cli.commands import cluster
 
 PASSES_MAX = 1000
 PASS_S = 0.005
@@ -38,8 +38,7 @@ def _settled(app) -> bool:
 @pytest.fixture(autouse=True)
 def voters_are_given_time(monkeypatch):
     """Where they all answer, a busy machine must not make one look silent."""
-    for verbs in (cluster, voters):
-        monkeypatch.setattr(verbs, "STATUS_S", PATIENCE_S)
+    monkeypatch.setattr(cluster, "STATUS_S", PATIENCE_S)
 
 
 @pytest.fixture(autouse=True)

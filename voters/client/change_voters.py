@@ -23,7 +23,7 @@ from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
 CHANGE_S: Final = 30.0
 """Default for how long a change may go without any progress, in seconds."""
 ANSWER_S: Final = 2.0
-"""Deadline of one request to a new voter."""
+"""Deadline of the first request to a new voter. It doubles each time that it is reached."""
 LOOK_S: Final = 0.2
 """Interval at which a new voter's progress is polled."""
 SAY_S: Final = 1.0
@@ -133,7 +133,7 @@ async def _new_voter(
 ) -> Status:
     """The status of the new voter at ``place``. Checks that it also answers at the address that it
     reports."""
-    met = await _status(driver, place, deadline_s, waits)
+    met, took_s = await _status(driver, place, deadline_s, waits)
     if met.seat is None:
         raise _refused(
             f"Voter {met.voter} at {with_port(*place)} runs an older version. Upgrade it first"
@@ -141,7 +141,7 @@ async def _new_voter(
     its = (met.seat.host, met.seat.client_port)
     if its != place:
         try:
-            there = await _status(driver, its, min(deadline_s, ANSWER_S))
+            there, _ = await _status(driver, its, min(deadline_s, ANSWER_S + 2 * took_s))
         except TrexError:
             there = None
         if there is None or there.incarnation != met.incarnation:
@@ -158,21 +158,31 @@ async def _status(
     place: tuple[str, int],
     deadline_s: float,
     waits: Callable[[str], None] | None = None,
-) -> Status:
-    """Poll the voter at ``place`` until it returns its status."""
+) -> tuple[Status, float]:
+    """Poll the voter at ``place`` until it returns its status. Also returns the seconds that the
+    last request took."""
     ends = anyio.current_time() + deadline_s
     report_at = anyio.current_time() + SAY_S
+    answer_s = ANSWER_S
     while True:
-        left_s = ends - anyio.current_time()
+        asked_at = anyio.current_time()
+        left_s = ends - asked_at
         try:
-            return await driver.status_at(*place, min(max(left_s, LOOK_S), ANSWER_S))
+            status = await driver.status_at(*place, min(max(left_s, LOOK_S), answer_s))
+            return status, anyio.current_time() - asked_at
         except Unavailable as error:
+            answer_s = _next_answer_s(answer_s, asked_at, deadline_s)
             if left_s <= LOOK_S:
                 raise
             if waits is not None and anyio.current_time() >= report_at:
                 waits(str(error))
                 waits = None
             await anyio.sleep(LOOK_S)
+
+
+def _next_answer_s(answer_s: float, asked_at: float, deadline_s: float) -> float:
+    """The deadline of the next request, after one that was sent at ``asked_at`` has failed."""
+    return max(answer_s, min(2 * (anyio.current_time() - asked_at), deadline_s))
 
 
 async def _caught_up(
@@ -184,15 +194,16 @@ async def _caught_up(
 ) -> list[tuple[Seat, int]]:
     """Wait until each of ``new`` has copied the log, except at most the newest ERA_SLOTS. Returns
     their seats, and the newest slot of each."""
-    first, latest = new, dict(new)
+    first, latest, answer_s = new, dict(new), ANSWER_S
     moved = dict.fromkeys(new, anyio.current_time())
     while True:
         leader = await driver.find_leader(deadline_s)
         for voter, before in latest.items():
-            seat = _seat(before)
+            seat, asked_at = _seat(before), anyio.current_time()
             try:
-                status = await driver.status_at(seat.host, seat.client_port, ANSWER_S)
+                status = await driver.status_at(seat.host, seat.client_port, answer_s)
             except Unavailable as error:
+                answer_s = _next_answer_s(answer_s, asked_at, deadline_s)
                 status, trouble = before, str(error)
             else:
                 trouble = f"voter {voter} has copied no slot for {deadline_s:g} s"

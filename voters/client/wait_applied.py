@@ -15,6 +15,7 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX, VOTERS_MAX
+from trex_paxos.voters.driver.connection import ROUND_TRIPS
 from trex_paxos.voters.driver.errors import Behind, Rejected, Unavailable
 
 if TYPE_CHECKING:
@@ -26,7 +27,8 @@ voter is asked for twice as long."""
 ASK_S_MAX: Final = 8.0
 """The limit of that doubling."""
 ANSWER_S: Final = 1.0
-"""Extra time for a voter's answer after the wait. Then the next voter is tried."""
+"""Extra time for a voter's answer after the wait, besides the time on the network. Then the next
+voter is tried."""
 ANSWER_S_MIN: Final = 0.2
 """The same when the deadline is reached."""
 PAUSE_S: Final = 0.2
@@ -95,10 +97,10 @@ async def _behind(
         voter = voters[(turn + number) % len(voters)]
         left_s = max(0.0, ends - anyio.current_time())
         wait_s = min(wait_s, left_s)
+        answer_s = min(ANSWER_S, max(left_s, ANSWER_S_MIN))
+        answer_s += ROUND_TRIPS * client.driver.round_trip_s
         try:
-            return await client.driver.behind(
-                voter, slot, names, wait_s, wait_s + min(ANSWER_S, max(left_s, ANSWER_S_MIN))
-            )
+            return await client.driver.behind(voter, slot, names, wait_s, wait_s + answer_s)
         except Unavailable as failure:
             error = error or failure
         except Rejected:

@@ -8,7 +8,9 @@ errors.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
 
 import anyio
 import msgspec
@@ -32,19 +34,24 @@ from trex_paxos.core.wire.messages import (
     VoterRequest,
 )
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.connection import _ask_at, answer_of
-from trex_paxos.voters.driver.contact import Contact, too_late
+from trex_paxos.voters.driver.connection import _ask_at, answer_of, unreachable
+from trex_paxos.voters.driver.contact import Contact, revoked, too_late
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing, loop_time
 from trex_paxos.voters.driver.errors import (
     NoQuorum,
     OutcomeUnknown,
     Rejected,
     TrexError,
+    Unauthorized,
     Unavailable,
 )
 from trex_paxos.voters.driver.leader_connection import PendingRequest
 from trex_paxos.voters.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.voters.driver.topology import Topology
+
+POLL_S: Final = 1.0
+"""The first deadline for the voters' statuses in a search for the leader. It doubles while too few
+of them answer in time."""
 
 
 class Admin:
@@ -93,12 +100,15 @@ class Admin:
         assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
         return reply
 
-    async def statuses(self, deadline_s: float) -> dict[int, Status | Unavailable]:
+    async def statuses(
+        self, deadline_s: float, enough_s: float = math.inf
+    ) -> dict[int, Status | Unavailable]:
         """The status of each current voter, or the reason why it cannot be reached."""
         self._contact.check_process()
         topology = self._topology
         found: dict[int, Status | Unavailable] = {}
         asked: set[tuple[VoterEntry, ...]] = set()
+        began, refusal = loop_time(), ""
 
         def ask_all() -> None:
             for entry in topology.cluster.voters:
@@ -108,9 +118,13 @@ class Admin:
                     group.start_soon(ask, entry)
 
         async def ask(entry: VoterEntry) -> None:
+            nonlocal refusal
             voter = entry.id
             try:
                 found[voter] = await self.status(voter, deadline_s)
+            except Unauthorized as error:  # every role may ask for a status
+                refusal = str(error)
+                group.cancel_scope.cancel()
             except (TrexError, ConfigError) as error:  # ConfigError: it no longer votes
                 if not isinstance(error, Unavailable):
                     error = Unavailable(f"voter {voter} refused to answer: {error}")
@@ -120,24 +134,46 @@ class Admin:
                 ):
                     found[voter] = error
             ask_all()  # it may have named other voters, or other addresses
+            if not self._is_enough(found):
+                group.cancel_scope.deadline = math.inf
+            elif group.cancel_scope.deadline == math.inf:
+                group.cancel_scope.deadline = began + max(enough_s, 2 * (loop_time() - began))
 
         async with anyio.create_task_group() as group:
             ask_all()
-        return {voter: found[voter] for voter in topology.cluster.voter_ids}
+        if refusal:
+            raise revoked(refusal)
+        late = f"no answer in {loop_time() - began:.1f} s"
+        return {
+            entry.id: found[entry.id] if entry.id in found else unreachable(entry, late)
+            for entry in topology.cluster.voters
+        }
+
+    def _is_enough(self, found: dict[int, Status | Unavailable]) -> bool:
+        """Whether a majority of the voters has answered, and so has each leader that they name."""
+        voters = self._topology.cluster.voter_ids
+        known = [each for voter in voters if isinstance(each := found.get(voter), Status)]
+        leaders = {each.leader for each in known}.intersection(voters)
+        return 2 * len(known) > len(voters) and leaders <= {each.voter for each in known}
 
     async def find_leader(self, deadline_s: float) -> Status:
         """Poll all voters until one leads, and return its status."""
         contact = self._contact
         contact.check_process()
         since = loop_time()
-        pause_s = self._pacing.pause_s_min
+        pause_s, poll_s = self._pacing.pause_s_min, POLL_S
         with anyio.move_on_after(deadline_s):
             while True:
-                answers = (await self.statuses(min(1.0, deadline_s))).values()
-                known = [answer for answer in answers if isinstance(answer, Status)]
+                asked_at = loop_time()
+                found = await self.statuses(min(poll_s, deadline_s), POLL_S)
+                if loop_time() - asked_at > poll_s / 2 and not self._is_enough(found):
+                    poll_s *= 2
+                known = [answer for answer in found.values() if isinstance(answer, Status)]
                 if known:
                     contact.answered_at = loop_time()
                     contact.trouble = "no voter leads"
+                else:
+                    contact.trouble = str(next(iter(found.values()))).partition(". ")[0]
                 leaders = [status for status in known if status.role == "leader"]
                 if leaders:
                     leader = max(leaders, key=lambda status: status.ballot)
@@ -272,7 +308,7 @@ class Admin:
         request = PendingRequest(make)
         try:
             return answer_of(await self._ask_leader(request, deadline_s))
-        except (NoQuorum, Unavailable) as error:
+        except (NoQuorum, Unavailable, Unauthorized) as error:
             if not request.maybe_done:
                 raise
             raise OutcomeUnknown(

@@ -52,6 +52,8 @@ from trex_paxos.voters.driver.errors import (
 
 NEVER_S: Final = 86_400.0
 """Longer than any deadline."""
+ROUND_TRIPS: Final = 4
+"""A voter gets at least the time of this many round trips to answer a request."""
 READ_BYTES: Final = 512 << 10
 """Size of a connection's read buffer. Without one, the event loop allocates 256 KiB for each read,
 which glibc may map and unmap each time. It is larger than what TLS takes from the socket at once:
@@ -62,6 +64,10 @@ OnReplies = Callable[[list[ClientReply], float], None]
 
 class _LinkLost(Exception):  # noqa: N818 - named after the event
     """The connection can no longer be used. The message gives the reason."""
+
+
+class _TurnedAway(_LinkLost):
+    """The voter refuses every request of this client, because its certificate was revoked."""
 
 
 class _Link(asyncio.BufferedProtocol):
@@ -85,6 +91,8 @@ class _Link(asyncio.BufferedProtocol):
         self._drained = asyncio.Event()
         self._drained.set()
         self._abort: Callable[[], None] = lambda: None
+        self.round_trip_s = 0.0
+        """The time that the voter needs to answer, as measured when the connection was made."""
         self._on_replies: OnReplies | None = None
         self._on_writable: Callable[[], None] = lambda: None
 
@@ -95,6 +103,11 @@ class _Link(asyncio.BufferedProtocol):
         replies, self._replies = self._replies, []
         if replies:
             on_replies(replies, self.now())
+
+    def silence_s(self, least_s: float) -> float:
+        """How long this voter may be silent while an answer is due: ``least_s``, or longer if it is
+        far away."""
+        return max(least_s, ROUND_TRIPS * self.round_trip_s)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport: asyncio.Transport = transport  # type: ignore[assignment]  # uvloop's own
@@ -160,8 +173,10 @@ class _Link(asyncio.BufferedProtocol):
         return self._drained.is_set() and not self._lost
 
     def write(self, requests: list[ClientRequest]) -> None:
-        """Write ``requests`` now. Requires :attr:`is_writable`."""
-        self._transport.write(b"".join(map(self._framer.frame, requests)))
+        """Write ``requests`` now. Requires :attr:`is_writable`. If the connection is closing, they
+        are dropped, and :meth:`receive` soon reports its end."""
+        if not self._transport.is_closing():
+            self._transport.write(b"".join(map(self._framer.frame, requests)))
 
     async def receive(self, timeout_s: float = NEVER_S) -> list[ClientReply] | None:
         """The replies that came since the last call: an empty list if only a part of one came, None
@@ -220,7 +235,7 @@ async def _connect_in_time(
         with anyio.fail_after(timeout_s):
             await _connect(link, entry, credentials)
     except TimeoutError as error:
-        raise _LinkLost(f"no connection in {timeout_s:g} s") from error
+        raise _LinkLost(f"no connection in {timeout_s:.3g} s") from error
     except AddressError as error:
         raise _LinkLost(str(error)) from error
     except RuntimeError as error:  # resolving needs a thread, which cannot start during exit
@@ -230,20 +245,37 @@ async def _connect_in_time(
         raise _LinkLost(tls_trouble(error) or known or str(error) or "it hung up") from error
 
 
+def _why_not_of(link: _Link, entry: VoterEntry, cluster_id: bytes) -> str:
+    """Why the other end of ``link`` is not the voter of ``entry``; "" if it is."""
+    try:
+        who = other_end(link.session, cluster_id)
+    except ConfigError as error:
+        return str(error)
+    return why_not_voter(who.grant, entry.id or voter_of(who.grant))
+
+
+async def _link_to(
+    entry: VoterEntry, cluster_id: bytes, credentials: Credentials, timeout_s: float
+) -> _Link:
+    """A connection to the voter at ``entry``, which the caller must close. Raises
+    :class:`_LinkLost`."""
+    link = _Link(cluster_id)
+    try:  # a caller that is cancelled while it connects may leave a connection, too
+        await _connect_in_time(link, entry, credentials, timeout_s)
+        if why := _why_not_of(link, entry, cluster_id):
+            raise _LinkLost(why)
+    except BaseException:
+        link.close()
+        raise
+    return link
+
+
 @asynccontextmanager
 async def _linked(
     entry: VoterEntry, cluster_id: bytes, credentials: Credentials, timeout_s: float
 ) -> AsyncIterator[_Link]:
-    link = _Link(cluster_id)
-    try:  # a caller that is cancelled while it connects may leave a connection, too
-        await _connect_in_time(link, entry, credentials, timeout_s)
-        try:
-            who = other_end(link.session, cluster_id)
-            why = why_not_voter(who.grant, entry.id or voter_of(who.grant))
-        except ConfigError as error:
-            why = str(error)
-        if why:
-            raise _LinkLost(why)
+    link = await _link_to(entry, cluster_id, credentials, timeout_s)
+    try:
         yield link
     finally:
         link.close()
@@ -276,21 +308,25 @@ async def _ask_at(
             async with _linked(entry, cluster_id, credentials, deadline_s) as link:
                 reply = await link.ask(request)
     except (_LinkLost, TimeoutError) as error:
-        why = str(error) or f"no answer in {deadline_s:g} s"
-        who, advice = f"voter {entry.id}", ""
-        if not entry.id:
-            who = "the new voter"
-            advice = (
-                ", and that this is its client_port. A new disk must be formatted first "
-                "(`trex-voter format`)"
-            )
-        raise Unavailable(
-            f"{who} at {with_port(entry.host, entry.client_port)} cannot be reached: {why}. "
-            f"Check that it is running (`trex-voter run`){advice}"
-        ) from error
+        raise unreachable(entry, str(error) or f"no answer in {deadline_s:.3g} s") from error
     if isinstance(reply, Refusal):
         raise _refused(reply)
     return reply
+
+
+def unreachable(entry: VoterEntry, why: str) -> Unavailable:
+    """The error for the voter at ``entry``, which did not answer. Id 0 stands for a new voter."""
+    who, advice = f"voter {entry.id}", ""
+    if not entry.id:
+        who = "the new voter"
+        advice = (
+            ", and that this is its client_port. A new disk must be formatted first "
+            "(`trex-voter format`)"
+        )
+    return Unavailable(
+        f"{who} at {with_port(entry.host, entry.client_port)} cannot be reached: {why}. "
+        f"Check that it is running (`trex-voter run`){advice}"
+    )
 
 
 def answer_of(reply: ClientReply) -> Answer:

@@ -17,7 +17,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.voters.driver.connection_state import StateRecord
 from trex_paxos.voters.driver.deadlines import loop_time
-from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unavailable
+from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unauthorized, Unavailable
 
 _READS: Final = (AppliedWait, LevelQuery, Query, SessionQuery, StatusRequest)
 """Requests that change nothing."""
@@ -34,6 +34,10 @@ class Contact:
     """When a voter last answered."""
     trouble: str = "not connected yet"
     """The last obstacle, for error messages."""
+    turned_away: tuple[float, str] = (-1.0, "")
+    """When a voter last reported that this client's certificate was revoked, and its message."""
+    round_trip_s: float = 0.0
+    """The time that a voter needed to answer, on the newest connection."""
     look_at: float = 0.0
     """When to ask for a status again; 0 before the first one."""
     uncertain: bool = False
@@ -55,10 +59,14 @@ class Contact:
 
     def not_done(self, since: float) -> TrexError:
         """The error for a request that has waited from ``since`` and surely was not proposed:
-        NoQuorum if a voter was reachable in that time, otherwise Unavailable."""
+        Unauthorized if a voter refused the certificate in that time, NoQuorum if one was reachable,
+        otherwise Unavailable."""
         waited_s = loop_time() - since
         if self.closed:
             return Unavailable("the client was closed before this request was sent")
+        refused_at, why = self.turned_away
+        if refused_at >= since:
+            return revoked(why)
         if self.has_leader or self.answered_at >= since:
             return NoQuorum(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
@@ -69,6 +77,11 @@ class Contact:
             "voters are running, and that `host`, `client_port` and `cluster_id` in the cluster "
             "file are theirs"
         )
+
+
+def revoked(why: str) -> Unauthorized:
+    """The error for a client whose certificate was revoked. ``why`` is the voter's message."""
+    return Unauthorized(f"{why}. An admin can issue a new one: `trex cert issue`")
 
 
 def too_late(left_s: float) -> Unavailable:

@@ -15,19 +15,20 @@ track of the voters even if all of them are replaced one after the other.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from typing import Final
 
 import anyio
+import msgspec
 
 from trex_paxos.core.cluster import VoterEntry
-from trex_paxos.core.wire.messages import Refusal, Status, StatusRequest
+from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, StatusRequest
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.connection import NEVER_S, _Link, _linked, _LinkLost
+from trex_paxos.voters.driver.connection import NEVER_S, _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
+from trex_paxos.voters.driver.dialer import Dialer
 from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
 from trex_paxos.voters.driver.topology import Topology
@@ -35,12 +36,17 @@ from trex_paxos.voters.driver.topology import Topology
 REST_S_MIN: Final = 0.5
 """First pause after finding no leader, while the leader is needed only for the connection's state.
 The pause grows until the driver visits each voter once in ``look_s``."""
+ATTEMPT_S: Final = 60.0
+"""The longest time for one attempt to connect, and again for the voter's first answer."""
+STRETCH_MAX: Final = 32
+"""The largest factor by which the wait for a slow leader grows."""
 
 
 class Dispatcher:
     """Delivers the commands of ``pipeline``, and other requests, to whichever voter leads.
 
-    :meth:`run` is its task. Call ``schedule_send`` after changing the pipeline.
+    :meth:`run` is its task. Call ``schedule_send`` after changing the pipeline. ``end_waits``
+    wakes the callers of all commands.
     """
 
     def __init__(
@@ -50,7 +56,9 @@ class Dispatcher:
         contact: Contact,
         credentials: Credentials,
         pacing: Pacing,
+        end_waits: Callable[[], None],
     ) -> None:
+        self._end_waits = end_waits
         self._pipeline = pipeline
         self._topology = topology
         self._contact = contact
@@ -61,6 +69,9 @@ class Dispatcher:
         self._wake = anyio.Event()
         self._cut_off = False
         """Whether the last connection has ended, and no voter has been asked since."""
+        self._stretch = 1
+        """The factor for the next connection's silence. It doubles each time a leader sends its
+        status and nothing else, as when a large command crosses a slow network."""
         self.leader = 0
         """The voter that last answered as the leader; 0 if none has."""
         self.schedule_send: Callable[[], None] = self._wake_up
@@ -91,15 +102,29 @@ class Dispatcher:
         for request in (*self._queue, *in_flight):
             request.done.set()
 
-    @asynccontextmanager
-    async def connect(self, place: VoterEntry) -> AsyncIterator[tuple[_Link, Status]]:
-        """A connection to the voter at ``place``, and its status. Raises ``_LinkLost``."""
-        cluster_id = self._topology.cluster.cluster_id_bytes
-        async with _linked(place, cluster_id, self._credentials, self._pacing.silence_s) as link:
-            yield link, await self._first_status(link)
+    async def greet(self, place: VoterEntry) -> tuple[_Link, Status]:
+        """A connection to the voter at ``place``, which the caller must close, and the voter's
+        status. Raises ``_LinkLost``."""
+        cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
+        link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
+        connected = loop_time()
+        try:
+            status = await self._first_status(link)
+        except BaseException:
+            link.close()
+            raise
+        # Each of the two takes a round trip or more, and a single pause stretches only one.
+        link.round_trip_s = min(connected - began, loop_time() - connected)
+        self._contact.round_trip_s = link.round_trip_s
+        return link, status
 
     async def run(self) -> None:
         """Visit one voter after another until cancelled. Returns only in a forked process."""
+        async with anyio.create_task_group() as group:
+            await self._visit(Dialer(group, self.greet, self._pacing.silence_s))
+            group.cancel_scope.cancel()
+
+    async def _visit(self, dialer: Dialer) -> None:
         pacing, topology, contact = self._pacing, self._topology, self._contact
         place = pacing.random.choice(topology.places)
         pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
@@ -107,10 +132,12 @@ class Dispatcher:
             wanted = await self._wait_for_work()
             if why_not_here("client", contact.process):
                 return
-            voter, hint = place.id, 0
+            attempt = await dialer.dial(place)
+            place, voter, hint = attempt.place, attempt.place.id, 0
             try:
-                async with self.connect(place) as (link, status):
+                with attempt as (link, status):
                     if status.role == "leader":
+                        dialer.cancel()
                         pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
                         self.leader = voter
                         if wanted:
@@ -118,6 +145,11 @@ class Dispatcher:
                     else:
                         hint = status.leader
                         contact.trouble = f"voter {voter} ({status.role}) knows no leader"
+            except _TurnedAway as refusal:
+                self._lost(place, str(refusal))
+                contact.turned_away = (loop_time(), str(refusal))
+                self._end_waits()
+                self.close()
             except _LinkLost as lost:
                 self._lost(place, str(lost))
             if hint and hint != voter and (named := topology.usable_place(hint, loop_time())):
@@ -136,8 +168,10 @@ class Dispatcher:
         """Work with the leader until it stops leading or is lost. Returns the next leader, if it
         names one. If this is cancelled, :meth:`close` ends what is in flight."""
         contact = self._contact
+        silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
+        pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
         connection = self._connection = LeaderConnection(
-            link, place.id, self._pipeline, self._queue, self._topology, contact, self._pacing
+            link, place.id, self._pipeline, self._queue, self._topology, contact, pacing
         )
         self.schedule_send = connection.schedule_send
         contact.has_leader = True
@@ -147,6 +181,7 @@ class Dispatcher:
         except _LinkLost as lost:
             self._lost(place, str(lost))
             hint = 0
+        self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
         self._connection, self.schedule_send = None, self._wake_up
         contact.has_leader = False
         contact.states.suspended()
@@ -175,8 +210,10 @@ class Dispatcher:
         return bool(self._queue) or self._pipeline.busy
 
     async def _first_status(self, link: _Link) -> Status:
-        with anyio.move_on_after(self._pacing.silence_s):
+        with anyio.move_on_after(ATTEMPT_S):
             reply = await link.ask(StatusRequest(self._pipeline.new_id()))
+            if isinstance(reply, Refusal) and reply.reason == RefusalReason.UNAUTHORIZED:
+                raise _TurnedAway(reply.detail)  # every role may ask for a status
             if not isinstance(reply, Status):
                 why = reply.detail if isinstance(reply, Refusal) else type(reply).__name__
                 raise _LinkLost(f"it refuses to send its status: {why}")

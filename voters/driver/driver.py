@@ -4,6 +4,7 @@ The driver does not interpret commands; ``client.api`` uses it for the metadata 
 
 - ``pipeline`` decides which command is sent or sent again, and in which order.
 - ``dispatcher`` finds the leader, and ``leader_connection`` exchanges messages with it.
+- ``dialer`` connects to voters.
 - ``local_reads`` reads from any voter, and ``admin`` makes the administrative requests.
 - ``topology`` tracks the voters, and ``contact`` whether they answer.
 
@@ -167,8 +168,10 @@ class Driver:
         topology = self._topology = Topology(cluster)
         contact = self._contact = Contact(StateRecord(sure_s=LOOK_S + 2 * silence_s))
         self._pipeline = Pipeline(session, next_sequence)
-        self._dispatcher = Dispatcher(self._pipeline, topology, contact, identity, pacing)
-        self._local = LocalReads(self._readers, self._dispatcher.connect, silence_s)
+        self._dispatcher = Dispatcher(
+            self._pipeline, topology, contact, identity, pacing, self._end_waits
+        )
+        self._local = LocalReads(self._readers, self._dispatcher.greet, silence_s)
         self._admin = Admin(topology, contact, identity, pacing, self._ask)
         self._in_flight_max = in_flight_max
         self._command_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
@@ -202,6 +205,11 @@ class Driver:
     def leader(self) -> int:
         """The voter that last answered as the leader; 0 if none has."""
         return self._dispatcher.leader
+
+    @property
+    def round_trip_s(self) -> float:
+        """The time that a voter needed to answer, on the newest connection; 0 before the first."""
+        return self._contact.round_trip_s
 
     @property
     def uncertain(self) -> bool:
@@ -276,6 +284,11 @@ class Driver:
             ticket.done.set()
             self._command_permits.release()
 
+    def _end_waits(self) -> None:
+        """End the wait for each command now, as its deadline would."""
+        for ticket in self._tickets.values():
+            ticket.done.set()
+
     async def finish(self, ticket: Ticket, deadline_s: float | None = None) -> Outcome:
         """Wait for the outcome of a command from :meth:`begin`. Raises as :meth:`submit`. A command
         that may have been proposed goes on even after a cancellation or the deadline."""
@@ -299,6 +312,9 @@ class Driver:
         OutcomeUnknown again if it is still unknown at the deadline or can never be known."""
         self._contact.check_process(begun=True)
         ticket = error.token
+        if ticket is None:
+            advice = "only the process that sent it can resolve it. Read the state to find out"
+            raise OutcomeUnknown(error.summary, None, advice)
         await ticket.done.wait(self._deadlines, loop_time() + self._given_s(deadline_s))
         return self._settled(ticket)
 
@@ -511,9 +527,13 @@ class Driver:
         place = VoterEntry(0, host, 0, port, 0, "")
         return await self._admin.status_at(place, self._left_s(deadline_s))
 
-    async def statuses(self, deadline_s: float | None = None) -> dict[int, Status | Unavailable]:
-        """The status of each current voter, or the reason why it cannot be reached, by voter id."""
-        return await self._admin.statuses(self._given_s(deadline_s))
+    async def statuses(
+        self, deadline_s: float | None = None, enough_s: float = math.inf
+    ) -> dict[int, Status | Unavailable]:
+        """The status of each current voter, or the reason why it cannot be reached, by voter id.
+        Once a majority and its leader have answered, the others get only ``enough_s`` in all, or
+        twice the time that this took. Raises Unauthorized if the certificate was revoked."""
+        return await self._admin.statuses(self._given_s(deadline_s), enough_s)
 
     async def find_leader(self, deadline_s: float | None = None) -> Status:
         """The status of the leader. In a new cluster, waits until the first slot has recorded the

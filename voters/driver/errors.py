@@ -18,6 +18,16 @@ class TrexError(Exception):
 
     retry_safe: ClassVar[bool] = False
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle the message and the attributes, whatever arguments a subclass takes."""
+        return _restored, (type(self), self.args), vars(self)
+
+
+def _restored(kind: type[TrexError], args: tuple[object, ...]) -> TrexError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
 
 class Unavailable(TrexError):
     """No voter could be reached by the deadline. Nothing was proposed."""
@@ -61,8 +71,8 @@ class TooLarge(TrexError):
 
 
 class Unauthorized(TrexError):
-    """The client's certificate does not allow the request. The message names the missing
-    permission. Nothing was proposed."""
+    """The client's certificate was revoked, or does not allow the request. The message names the
+    missing permission. Nothing was proposed."""
 
 
 class Compacted(TrexError):
@@ -93,9 +103,12 @@ class Behind(TrexError, TimeoutError):
 class OutcomeUnknown(TrexError):
     """The command was sent and may be applied, now or later. Repeating it could apply it twice: use
     ``await driver.resolve(error)`` to wait for its result. ``summary`` is the message without the
-    advice for programmers."""
+    advice for programmers. A pickled copy has no ``token``, and cannot be resolved."""
 
-    def __init__(self, summary: str, token: Ticket, advice: str) -> None:
+    def __init__(self, summary: str, token: Ticket | None, advice: str) -> None:
         super().__init__(f"{summary}; {advice}")
         self.summary = summary
         self.token = token
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _restored, (type(self), self.args), vars(self) | {"token": None}

@@ -103,6 +103,9 @@ class LeaderConnection:
         self._ping = 0
         """The id of a status request that waits to be sent; 0 if there is none."""
         self._pinged = False
+        self._has_answered = False
+        self.was_mute = False
+        """Whether the connection ended in silence, without a single answer."""
         self._unanswered = False
         """Whether an answer is due for which no caller waits: its caller gave up, or the driver
         itself asked. Without this, short deadlines would keep a client at a silent voter."""
@@ -140,6 +143,7 @@ class LeaderConnection:
             elif silent_s < silence_s:
                 wait_s = silence_s - silent_s
             else:
+                self.was_mute = not self._has_answered
                 raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
             await self._link.receive(wait_s)
 
@@ -239,6 +243,7 @@ class LeaderConnection:
     def _on_replies(self, replies: list[ClientReply], now: float) -> None:
         self._silent_since = self._contact.answered_at = now
         self._pinged = self._unanswered = False
+        self._has_answered = True
         for reply in replies:
             away = self._take(reply)
             if away is not None:
@@ -246,7 +251,7 @@ class LeaderConnection:
                 if not self._leaving:
                     self._contact.states.suspended()
                     self._leaving = True
-                    self._leave_at = now + DRAIN_S
+                    self._leave_at = now + self._link.silence_s(DRAIN_S)
         if self._leaving:
             self._link.wake()
         elif self._pipeline.unsent or self._queue:

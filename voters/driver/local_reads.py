@@ -8,15 +8,23 @@ again to the next one.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 import anyio
 
 from trex_paxos.core.cluster import VoterEntry
-from trex_paxos.core.wire.messages import Answer, ClientReply, ClientRequest, Query, Refusal, Status
-from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, answer_of
+from trex_paxos.core.wire.messages import (
+    Answer,
+    ClientReply,
+    ClientRequest,
+    Query,
+    Refusal,
+    RefusalReason,
+)
+from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _TurnedAway, answer_of
+from trex_paxos.voters.driver.dialer import Dialer, Greet
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.driver.pipeline import FINAL
 
@@ -35,17 +43,17 @@ class _LocalRead:
 
 class LocalReads:
     """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
-    ``linked`` connects to one and gets its status, or raises ``_LinkLost``. A voter counts as lost
-    if an answer is due and it sends nothing for ``silence_s``."""
+    A voter counts as lost if an answer is due and it sends nothing for ``silence_s``, or for longer
+    if it is far away."""
 
     def __init__(
         self,
         places: Callable[[], list[VoterEntry]],
-        linked: Callable[[VoterEntry], AbstractAsyncContextManager[tuple[_Link, Status]]],
+        greet: Greet,
         silence_s: float,
     ) -> None:
         self._places = places
-        self._linked = linked
+        self._greet = greet
         self._silence_s = silence_s
         self._reads: dict[int, _LocalRead] = {}
         self._last_id = 0
@@ -88,6 +96,10 @@ class LocalReads:
 
     async def run(self) -> None:
         """Stay with one voter while there are reads, until cancelled."""
+        async with anyio.create_task_group() as group:
+            await self._visit(Dialer(group, self._greet, self._silence_s))
+
+    async def _visit(self, dialer: Dialer) -> None:
         while True:
             while not self._reads:
                 self._wake = anyio.Event()
@@ -95,13 +107,17 @@ class LocalReads:
             for place in self._places():
                 if not self._reads:
                     break
+                attempt = await dialer.dial(place)
                 try:
-                    async with self._linked(place) as (link, status):
+                    with attempt as (link, status):
                         if status.role == "learner":
                             raise _LinkLost("it does not vote")
+                        dialer.cancel()
                         await self._serve(link)
+                except _TurnedAway as refusal:
+                    self._take(Refusal(0, RefusalReason.UNAUTHORIZED, 0, str(refusal)))
                 except _LinkLost as lost:
-                    self._trouble = f"voter {place.id}: {lost}"
+                    self._trouble = f"voter {attempt.place.id}: {lost}"
                 finally:
                     self._link = None
             else:
@@ -114,17 +130,18 @@ class LocalReads:
         if waiting:
             await link.send(waiting)
         self._answer_due, idle_s = bool(waiting), 0.0
+        silence_s = link.silence_s(self._silence_s)
         while idle_s < KEEP_S:
             was_due = self._answer_due
-            replies = await link.receive(self._silence_s)
+            replies = await link.receive(silence_s)
             if replies is not None:
                 for reply in replies:
                     self._take(reply)
                 self._answer_due, idle_s = bool(self._reads), 0.0
             elif was_due:
-                raise _LinkLost(f"it has sent nothing for {self._silence_s:.1f} s")
+                raise _LinkLost(f"it has sent nothing for {silence_s:.1f} s")
             else:
-                idle_s += self._silence_s
+                idle_s += silence_s
 
     def _take(self, reply: ClientReply) -> None:
         if isinstance(reply, Refusal) and reply.reason not in FINAL:

@@ -12,6 +12,7 @@ import typer
 
 from trex_paxos.dashboard.cli.common import (
     BROKEN,
+    DEADLINE,
     NO_QUORUM,
     REFUSED,
     USAGE,
@@ -33,10 +34,16 @@ if TYPE_CHECKING:
 app = typer.Typer()
 
 STATUS_S: Final = 1.0
-"""Seconds that a voter may take to answer a status request."""
+"""Seconds that a voter may take to answer a status request, once a majority has answered. With a
+longer ``--deadline`` than the default, it grows in proportion."""
 
 
 leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
+
+
+async def ask_statuses(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
+    """The status of each voter. A silent minority does not take the whole deadline."""
+    return await driver.statuses(deadline_s, STATUS_S * max(1.0, deadline_s / DEADLINE))
 
 
 @app.command()
@@ -152,7 +159,7 @@ def _confirm_loss() -> None:
 
 
 @app.command()
-@on_cluster(deadline=None, config_first=True)
+@on_cluster(config_first=True)
 def status(
     call: Call,
     watch: Annotated[
@@ -174,21 +181,25 @@ def status(
     """Show the leader, whether writes succeed, the problems of each voter, and which voter can be
     stopped safely.
 
-    Exit code 0: writes succeed; 4: they fail, or the leader does not answer.
+    Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
+    not answer.
+
+    Without credentials/admin, it uses the credentials of this machine's node.
     """
     import anyio
 
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.dashboard.health.revoked import revoked_voters
+    from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
 
     cluster, base = call.read_cluster()
-    folder = call.credentials_folder(base)
+    folder = reading_credentials(base, call.credentials)
     driver = Driver(cluster, folder)
 
     async def ask() -> tuple[dict[int, Status | Unavailable], Health]:
-        found = await driver.statuses(STATUS_S)
+        found = await ask_statuses(driver, call.deadline_s)
         revoked = await revoked_voters(driver.cluster, folder, found)
         return found, status_report.judge(driver.cluster, found, revoked)
 
@@ -263,12 +274,17 @@ def doctor(
     """Check the cluster, its stream and this machine, and report each problem with advice.
 
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
+
+    Without credentials/admin, it uses the credentials of this machine's node.
     """
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.health import doctor as checks
     from trex_paxos.dashboard.health.probes import gather
+    from trex_paxos.runtime.cluster_file import reading_credentials
+    from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.driver.errors import Unauthorized
 
     try:
         cluster, base = call.read_cluster()
@@ -276,11 +292,13 @@ def doctor(
         diagnosis = checks.no_cluster(str(error))
     else:
         source = call.config or "cluster.toml"
-        folder = call.credentials_folder(base)
+        folder = reading_credentials(base, call.credentials)
         try:
             evidence = anyio.run(gather, cluster, folder, str(source), base, directory, seconds)
+            if not evidence.statuses:  # this raises if the cause is a revoked certificate
+                anyio.run(Driver(cluster, folder).statuses, seconds)
             diagnosis = checks.examine(evidence)
-        except ConfigError as error:
+        except (ConfigError, Unauthorized) as error:
             diagnosis = checks.no_cluster(str(error), "credentials")
     if call.as_json:
         call.show(diagnosis.as_json())

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from trex_paxos.dashboard.cli.commands.cluster import ask_statuses
 from trex_paxos.dashboard.cli.common import (
+    DEADLINE,
     NO_QUORUM,
     REFUSED,
     UNKNOWN,
@@ -29,8 +31,6 @@ voters_app = typer.Typer(help="Show the voters, or add, replace and remove some.
 
 CHANGE_S: Final = 30.0
 """Default deadline of a change: that of ``change_voters``, which is too slow to import here."""
-STATUS_S: Final = 1.0
-"""Seconds that a voter may take to answer a status request."""
 LEADER_S: Final = 2.0
 """Seconds until a missing leader is reported. Trying a voter that drops packets takes one."""
 SHOWN: Final = "`trex voters` shows who votes. You may give the same command again"
@@ -38,7 +38,7 @@ Id = Annotated[int, typer.Argument(metavar="ID", min=1, max=65535, help="Id of t
 
 
 @voters_app.callback(invoke_without_command=True)
-@on_cluster(deadline=None, config_first=True)
+@on_cluster(config_first=True)
 def voters(
     call: Call,
     toml: Annotated[
@@ -59,13 +59,14 @@ def voters(
 
     from trex_paxos.dashboard import fmt
     from trex_paxos.dashboard.health import status_report
+    from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
 
     cluster, base = call.read_cluster()
-    driver = Driver(cluster, call.credentials_folder(base))
-    found = anyio.run(driver.statuses, STATUS_S)
+    driver = Driver(cluster, reading_credentials(base, call.credentials))
+    found = anyio.run(ask_statuses, driver, call.deadline_s)
     judged = status_report.judge(driver.cluster, found)
-    if judged.state == "unknown":
+    if all(each.is_silent for each in judged.voters):
         end(NO_QUORUM, f"unavailable: {next(iter(found.values()))}")
     if toml:
         with output():
@@ -171,7 +172,7 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
         eras = await change_voters(client.driver, add, gone, progress, deadline_s, progress.waits)
         done = True
         progress.end()
-        found = await client.driver.statuses(STATUS_S)
+        found = await ask_statuses(client.driver, min(deadline_s, DEADLINE))
         judged = status_report.judge(client.driver.cluster, found)
         if call.as_json:
             call.show(_rows(client.driver.cluster, found, judged, as_json=True))

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, parse_cluster
-from trex_paxos.core.credentials import FOLDER
+from trex_paxos.core.credentials import FOLDER, PRIVATE_FILE
 from trex_paxos.runtime.files import (
     SETTINGS_BYTES_MAX,
     check_depth,
@@ -65,6 +65,17 @@ def credentials_folder(base: Path, given: Path | str | None, name: str) -> Path:
     """The folder of credentials: ``given``, or else the one that TREX_CREDENTIALS names, or else
     ``credentials/name`` beside the cluster file, whose folder is ``base``."""
     return Path(given or os.environ.get("TREX_CREDENTIALS") or base / FOLDER / name)
+
+
+def reading_credentials(base: Path, given: Path | str | None) -> Path:
+    """The folder of credentials for a command that only reads the status. It is the default of
+    :func:`credentials_folder` if that exists. On a node's machine it does not: then it is the first
+    folder beside it whose key this user can read, a voter's before any other."""
+    folder = credentials_folder(base, given, ADMIN)
+    if given or os.environ.get("TREX_CREDENTIALS") or os.path.exists(folder):  # noqa: PTH110 - never raises
+        return folder
+    usable = [each for each in folder.parent.glob("*") if os.access(each / PRIVATE_FILE, os.R_OK)]
+    return min(usable, key=lambda each: (not each.name.startswith("voter-"), each), default=folder)
 
 
 def find_cluster(

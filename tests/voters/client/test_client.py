@@ -912,6 +912,9 @@ class Wire:
     def abort(self):
         self.aborted = True
 
+    def is_closing(self):
+        return self.aborted
+
 
 async def test_a_caller_that_is_cancelled_just_when_it_is_connected_leaves_no_connection(
     monkeypatch,

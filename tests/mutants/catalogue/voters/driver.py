@@ -29,6 +29,23 @@ MUTANTS = (
         dies_of="TimeoutError",
     ),
     one(
+        "a-slow-attempt-is-dropped",
+        "the oldest attempt to connect goes on, however slow the voter is",
+        "voters/driver/dialer.py",
+        "if each.place == place][1:]:",
+        "if each.place == place]:",
+        "voters/driver/test_reaching.py::test_a_slow_attempt_goes_on_and_at_most_two_run_for_a_voter",
+    ),
+    one(
+        "revoked-is-unavailable",
+        "a revoked certificate is not reported as a cluster that is down",
+        "voters/driver/contact.py",
+        "        if refused_at >= since:\n",
+        "        if refused_at < -1:\n",
+        "voters/driver/test_reaching.py::test_a_revoked_certificate_is_reported_at_once[none]",
+        dies_of="Unavailable",
+    ),
+    one(
         "unreadable-command-is-queued",
         "a command that no voter could read is refused before it is queued",
         DRIVER,

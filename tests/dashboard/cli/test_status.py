@@ -1,0 +1,52 @@
+"""``trex status``, ``doctor`` and ``voters``: their deadline and their credentials."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.credentials import folder
+from tests.dashboard.cli.test_cli import Ran, fake, portal  # noqa: F401 - fixtures
+from trex_paxos.runtime.cluster_file import reading_credentials
+
+# ruff: noqa: F811 - the fixtures
+DOCTOR = pytest.param(("doctor", "--seconds", "1.2"), marks=pytest.mark.slow)
+
+
+@pytest.mark.parametrize("command", ["status", "voters"])
+def test_the_deadline_limits_the_wait_for_silent_voters(fake, command):
+    fake.silent = {1, 2, 3, 4, 5}
+    ran = Ran(command, "--deadline", "0.05", "--json")
+    assert ran.code == 4 and " in 0.0" in ran.out + ran.err
+
+
+@pytest.mark.parametrize(
+    "command", [("status",), ("voters",), ("leader",), ("config", "get", "a"), DOCTOR]
+)
+def test_a_revoked_certificate_is_no_reason_to_retry(fake, portal, command):
+    portal.call(fake.stop, 2)
+    fake.revoked = True
+    ran = Ran(*command)
+    assert ran.code == 1 and "was revoked" in " ".join((ran.out + ran.err).split())
+
+
+@pytest.mark.parametrize("command", [("status",), ("voters",), DOCTOR])
+def test_on_a_voters_machine_its_credentials_are_used(fake, tmp_path, monkeypatch, command):
+    monkeypatch.delenv("TREX_CREDENTIALS")
+    assert "credentials/admin" in Ran("status").err
+    shutil.copytree(folder(fake.config, "voter-2"), tmp_path / "credentials" / "voter-2")
+    ran = Ran(*command, "--json")
+    assert "credentials/admin" not in ran.out + ran.err and "lead" in ran.out
+    assert "credentials/admin" in Ran("config", "put", "a", "1").err
+
+
+def test_credentials_that_were_named_are_never_replaced(tmp_path, monkeypatch):
+    monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
+    for name in ("listener", "voter-2", "admin"):
+        (made := tmp_path / "credentials" / name).mkdir(parents=True)
+        (made / "node.key").touch()
+        assert reading_credentials(tmp_path, None) == made
+    assert reading_credentials(tmp_path, tmp_path / "missing") == tmp_path / "missing"
+    monkeypatch.setenv("TREX_CREDENTIALS", str(tmp_path / "missing"))
+    assert reading_credentials(tmp_path, None) == tmp_path / "missing"

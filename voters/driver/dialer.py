@@ -1,0 +1,110 @@
+"""Connecting to voters, however far away or slow they are.
+
+A dead voter and a distant one look the same at first. So a client waits only ``silence_s`` for an
+attempt before it tries the next voter, but the attempt goes on, and is used when it succeeds. A
+dead voter therefore costs no more than ``silence_s``, and only the caller's deadline limits the
+time that a slow one may take.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from types import TracebackType
+from typing import TypeAlias
+
+import anyio
+from anyio.abc import TaskGroup
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.wire.messages import Status
+from trex_paxos.voters.driver.connection import _Link, _LinkLost
+
+Greet: TypeAlias = Callable[[VoterEntry], Awaitable[tuple[_Link, Status]]]
+"""A function that connects to a voter and gets its status. Raises ``_LinkLost``."""
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """One attempt to connect to ``place``. ``with`` gives the connection and the voter's status,
+    and closes it afterwards, or raises ``_LinkLost``."""
+
+    place: VoterEntry
+    result: tuple[_Link, Status] | _LinkLost
+    scope: anyio.CancelScope = field(default_factory=anyio.CancelScope)
+
+    def __enter__(self) -> tuple[_Link, Status]:
+        if isinstance(self.result, _LinkLost):
+            raise self.result
+        return self.result
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close its connection, if it has one."""
+        if not isinstance(self.result, _LinkLost):
+            self.result[0].close()
+
+
+class Dialer:
+    """The attempts of one task, which run in ``group``."""
+
+    def __init__(self, group: TaskGroup, greet: Greet, silence_s: float) -> None:
+        self._group = group
+        self._greet = greet
+        self._silence_s = silence_s
+        self._running: list[Attempt] = []
+        self._ended: deque[Attempt] = deque()
+        """Attempts that have ended recently, and were not returned yet."""
+        self._wake = anyio.Event()
+
+    async def dial(self, place: VoterEntry) -> Attempt:
+        """Try ``place``, and return the first attempt that ends. That may be an earlier one, for
+        another place. After ``silence_s``, return a failed attempt for ``place``."""
+        if not self._ended:
+            # The oldest may only be slow. A new one succeeds at once if the network was repaired.
+            for surplus in [each for each in self._running if each.place == place][1:]:
+                surplus.scope.cancel()
+            attempt = Attempt(place, _LinkLost("it was not tried"))
+            self._running.append(attempt)
+            self._group.start_soon(self._run, attempt)
+            self._wake = anyio.Event()
+            with anyio.move_on_after(self._silence_s):
+                await self._wake.wait()
+        if self._ended:
+            return self._ended.popleft()
+        return Attempt(place, _LinkLost("it does not answer"))
+
+    def cancel(self) -> None:
+        """End all attempts that were not returned."""
+        for attempt in self._running:
+            attempt.scope.cancel()
+        while self._ended:
+            self._ended.pop().close()
+
+    async def _run(self, attempt: Attempt) -> None:
+        try:
+            with attempt.scope:
+                attempt.result = await self._greet(attempt.place)
+        except _LinkLost as lost:
+            attempt.result = lost
+        finally:
+            self._running.remove(attempt)
+        if attempt.scope.cancel_called:
+            attempt.close()
+            return
+        self._ended.append(attempt)
+        self._wake.set()
+        try:
+            await anyio.sleep(self._silence_s)  # after that, its status is too old
+        finally:
+            if attempt in self._ended:
+                self._ended.remove(attempt)
+                attempt.close()
