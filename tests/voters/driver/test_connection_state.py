@@ -176,7 +176,7 @@ async def test_who_waited_long_for_a_grant_has_all_of_its_time(fake, monkeypatch
         return alive
 
     monkeypatch.setattr("trex_paxos.voters.client.leases.clock_s", lambda: 1000.0)
-    keeper = LeaseKeeper(SimpleNamespace(cluster=fake.config, renew=renew))
+    keeper = LeaseKeeper(SimpleNamespace(cluster=fake.config, renew=renew, lose=lambda: None))
     async with keeper.keep(7, 60_000, 900.0) as late, keeper.keep(7, 60_000, 1000.0) as soon:
         assert late.held and late.sure_until_s == soon.sure_until_s
     alive = ()

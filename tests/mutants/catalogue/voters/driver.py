@@ -46,6 +46,14 @@ MUTANTS = (
         dies_of="Unavailable",
     ),
     one(
+        "writes-to-a-closed-connection",
+        "a connection that has just ended leaves nothing in the program's log",
+        "voters/driver/connection.py",
+        "        if not self._transport.is_closing():\n",
+        "        if self._transport:\n",
+        "voters/driver/test_reaching.py::test_connections_that_end_at_any_moment_leave_no_traceback",
+    ),
+    one(
         "unreadable-command-is-queued",
         "a command that no voter could read is refused before it is queued",
         DRIVER,
