@@ -37,7 +37,8 @@ def test_on_a_voters_machine_its_credentials_are_used(fake, tmp_path, monkeypatc
     assert "credentials/admin" in Ran("status").err
     shutil.copytree(folder(fake.config, "voter-2"), tmp_path / "credentials" / "voter-2")
     ran = Ran(*command, "--json")
-    assert "credentials/admin" not in ran.out + ran.err and "lead" in ran.out
+    assert "credentials/admin" not in ran.out + ran.err
+    assert "follower" in ran.out or "leads, ballot" in ran.out
     assert "credentials/admin" in Ran("config", "put", "a", "1").err
 
 
