@@ -134,12 +134,17 @@ class Trust:
 
     def given(self, voter: int, tip: SignedTip) -> None:
         """Accept the address mark in ``tip``, which ``voter`` sent over TLS from its address in the
-        log or in the cluster file. That proves that the mark belongs to this cluster."""
+        log or in the cluster file. That proves that the mark belongs to this cluster. Without a
+        key of that voter its certificate must do: otherwise the voters would ignore the reports in
+        which this listener says that it lacks the key."""
         mark = mark_in(tip.ballot)
         if (
             mark != self.marks.given_by(voter)
             and tip.voter == voter
-            and self._verifier.tip(voter, tip.ballot, tip.slot, tip.chain, tip.signature)
+            and (
+                not self.has_key(voter)
+                or self._verifier.tip(voter, tip.ballot, tip.slot, tip.chain, tip.signature)
+            )
         ):
             self.marks.given(voter, mark)
 

@@ -21,6 +21,7 @@ from tests.listeners.source.test_voter_set import (
 )
 from tests.listeners.workload import put
 from trex_paxos.core.access import REVOKED_KEY, revoked_text
+from trex_paxos.core.cluster import address_mark
 from trex_paxos.core.credentials import KEYS_FILE, keys_text, parse_keys
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.listeners import DeadlineError, SlotChanges
@@ -140,10 +141,13 @@ async def test_with_a_new_cluster_file_and_old_credentials_it_says_so_until_it_g
     backbone, caplog
 ):
     last = exchanged(backbone, 4, 5, 6)
+    backbone.mark = address_mark(backbone.cluster)  # their own file names all six
+    backbone._signers.clear()
     today = replace(backbone.cluster, voters=backbone.cluster.voters[3:])
     async with following(backbone, today) as listener:
         await backbone.until(lambda: any(each.lost for each in backbone.reports))
         assert backbone.reports[-1].lacks_keys
+        assert listener._replica.source.trust.marks.spoken == 0, "else voters ignore its reports"
         assert str(backbone.papers / KEYS_FILE) in listener.status.trouble
         assert (listener.applied, listener.lag, listener.ready) == (0, last, False)
         with pytest.raises(DeadlineError, match="bring new credentials"):
