@@ -11,6 +11,7 @@ Iteration order depends on hashes and insertion order. Callers that need an orde
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 K = TypeVar("K")
@@ -23,6 +24,9 @@ BITS: Final = 5
 MASK: Final = (1 << BITS) - 1
 HASH_BITS: Final = 60
 """Total hash bits used. Keys that agree in all of them share a leaf."""
+
+CALL_ENTRIES: Final = 8192
+"""Maximum number of entries that :func:`map_of` adds in one call of C code."""
 
 Node: TypeAlias = "list[Any] | dict[Any, Any]"
 """A list of nodes, or a leaf."""
@@ -104,6 +108,17 @@ def _split(leaf: dict[Any, Any], depth: int) -> Node:
     for key, value in leaf.items():
         parts[hash(key) >> depth & MASK][key] = value
     return [_split(part, depth + BITS) for part in parts]
+
+
+def map_of(entries: Mapping[K, V]) -> Map[K, V]:
+    """``Map(entries)``. Other threads can run while a large one is built."""
+    if Map.__module__ == __name__:  # pragma: no cover - only without ``immutables``
+        return Map(entries)
+    built: Map[K, V] = Map()
+    items = iter(entries.items())
+    while some := dict(islice(items, CALL_ENTRIES)):
+        built = built.update(some)
+    return built
 
 
 if not TYPE_CHECKING:  # pragma: no branch - a type checker allows what both classes can do

@@ -178,15 +178,18 @@ class MachineReplica(Generic[_M]):
         self.sessions = sessions
         self.eras = eras
 
-    def apply(self, run: FixedRun) -> Iterator[tuple[int, bytes, Delivered | None]]:
+    def apply(
+        self, run: FixedRun, values: Iterable[Value] | None = None
+    ) -> Iterator[tuple[int, bytes, Delivered | None]]:
         """Apply the slots of ``run`` in order. After each one, yield the slot, its encoded value
         and the outcome for the client, if there is one. :attr:`value` is the decoded value.
+        ``values`` are those of the run, if the caller has decoded them already.
 
         Raises ``TooOld`` if this program must be upgraded. The earlier slots stay applied.
         """
         assert run.first == self.applied + 1, "slots are applied in order, without a gap"
         deliver = self._delivery.deliver
-        slots = zip(count(run.first), run.values, decode_values(run.values), run.chains)
+        slots = zip(count(run.first), run.values, values or decode_values(run.values), run.chains)
         for slot, value, decoded, chain in slots:
             self.value = decoded
             delivered = deliver(slot, decoded)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import msgspec
@@ -16,10 +16,13 @@ from trex_paxos.core.metadata.commands import (
     Lease,
     LevelRaise,
     encode_command,
+    is_put,
     plain_put,
 )
+from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.queries import KeptRing, answer
+from trex_paxos.core.metadata.quotas import used_by
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.metadata.transitions import apply
@@ -28,6 +31,7 @@ WRITTEN_MAX: Final = 1024
 """Maximum number of buffered key writes. Merging that many takes a few milliseconds."""
 
 _encoder: Final = msgspec.msgpack.Encoder()
+_Result = tuple[MetadataState, bytes, tuple[Change, ...]]
 
 
 class MetadataMachine:
@@ -48,7 +52,10 @@ class MetadataMachine:
     def __init__(self, state: MetadataState = EMPTY) -> None:
         self.state = state
         self.changes: tuple[Change, ...] = ()
-        self._ring = KeptRing()
+        self.kept_ring: Final = KeptRing()
+        self._prepared: tuple[MetadataState, int, bytes, _Result] | None = None
+        """The arguments and the result of :func:`apply`, from a :meth:`preparation`."""
+        self._decoded: tuple[bytes, MetadataState] | None = None
 
     @property
     def state(self) -> MetadataState:
@@ -109,9 +116,30 @@ class MetadataMachine:
         put = plain_put(command)
         if put is not None and self._collect(slot, put.key, put.value):
             return _encoder.encode(Done(slot))
-        self.state, result, self.changes = apply(self.state, slot, command)
-        self._ring.note(self.changes)
+        state, prepared, self._prepared = self.state, self._prepared, None
+        if prepared is not None and prepared[0] is state and prepared[1:3] == (slot, command):
+            self.state, result, self.changes = prepared[3]
+        else:
+            self.state, result, self.changes = apply(state, slot, command)
+        self.kept_ring.note(self.changes)
         return result
+
+    def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
+        """For a command that may take long: a function that computes its effect on the current
+        state, so that :meth:`apply` is quick. Any thread may call it. It changes no state."""
+        if is_put(command) or not may_take_long(self.state, command):
+            return None
+        state = self.state
+
+        def prepare() -> None:
+            self._prepared = state, slot, command, apply(state, slot, command)
+
+        return prepare
+
+    @property
+    def used(self) -> tuple[int, ...]:
+        """How much the state uses of each of ``quotas.QUOTAS``."""
+        return used_by(self.state)
 
     @property
     def level(self) -> int:
@@ -125,18 +153,24 @@ class MetadataMachine:
     @property
     def ring(self) -> Ring:
         """The ring at the newest state."""
-        return self._ring.of(self.state)
+        return self.kept_ring.of(self.state)
 
     def query(self, query: bytes) -> bytes:
         """Answer an encoded question; total."""
-        return answer(self.state, query, self._ring)
+        return answer(self.state, query, self.kept_ring)
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state. The chunks may be read later."""
         return state_chunks(self.state)
 
+    def prepare_restore(self, data: bytes | None) -> None:
+        """Decode ``data``, so that :meth:`restore` is quick; None: drop what was decoded. Any
+        thread may call it. It changes no state, and raises what ``restore`` would."""
+        self._decoded = None if data is None else (data, state_from(data))
+
     def restore(self, data: bytes) -> None:
         """Replace the state. Raises :class:`StateError`, and then leaves the state unchanged."""
-        self.state = state_from(data)
+        decoded, self._decoded = self._decoded, None
+        self.state = decoded[1] if decoded is not None and decoded[0] is data else state_from(data)
         self.changes = ()
-        self._ring.forget()
+        self.kept_ring.forget()

@@ -9,7 +9,8 @@ fastest for eight edits among 100,000 items; most of the cost is reference count
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, Generic, TypeVar
 
@@ -19,6 +20,8 @@ CHUNK_MAX: Final = 96
 """Maximum number of items in a chunk. One more splits it in two."""
 CHUNK_FILL: Final = 64
 """Items per chunk when a sequence is built all at once."""
+STEP_ITEMS: Final = 4096
+"""About this many items are handled in one step of work that is done in steps."""
 _FIRST: Final = itemgetter(0)
 
 T = TypeVar("T", bound=Any)
@@ -108,12 +111,57 @@ class Ordered(Generic[T]):
         for later in range(at + 1, len(self.chunks)):
             yield from self.chunks[later]
 
+    def count(self, start: T, end: T | None, enough: int) -> int:
+        """The number of items from ``start`` up to but excluding ``end`` (None: no upper bound).
+        Counting may stop once it exceeds ``enough``."""
+        at, index = self.find(start)
+        last, beyond = (len(self.chunks), 0) if end is None else self.find(end)
+        if (last, beyond) <= (at, index):
+            return 0
+        found = -index
+        while at < last and found <= enough:
+            found += len(self.chunks[at])
+            at += 1
+        return found + beyond if at == last else found
+
     def __iter__(self) -> Iterator[T]:
         for chunk in self.chunks:
             yield from chunk
 
     def __len__(self) -> int:
         return self.size
+
+
+def sorting(items: Iterable[T]) -> Generator[None, None, Ordered[T]]:
+    """Sort distinct ``items`` in short steps, and yield after each.
+
+    It sorts runs of STEP_ITEMS, cuts all runs at the same evenly spaced samples, and sorts each
+    part (sorting by regular sampling). So a part is small for any distribution of the items.
+    """
+    runs: list[tuple[T, ...]] = []
+    samples: list[T] = []
+    source = iter(items)
+    while run := tuple(sorted(islice(source, STEP_ITEMS))):
+        runs.append(run)
+        samples += run[CHUNK_FILL::CHUNK_FILL]
+        yield
+    samples.sort()
+    spacing = max(1, STEP_ITEMS // CHUNK_FILL)
+    chunks: list[tuple[T, ...]] = []
+    starts = [0] * len(runs)
+    for bound in (*samples[spacing::spacing], None):
+        part: list[T] = []
+        for at, run in enumerate(runs):
+            end = len(run) if bound is None else bisect_left(run, bound, starts[at])
+            part += run[starts[at] : end]
+            starts[at] = end
+        part.sort()
+        chunks += Ordered.of(part).chunks
+        yield
+    while runs:  # even dropping them all at once takes long
+        runs.pop()
+        yield
+    return Ordered(chunks, sum(starts))
 
 
 def _chunk_of(chunks: Sequence[tuple[T, ...]], item: T) -> int:

@@ -38,14 +38,20 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.ring import (
     SETTING_PREFIX,
+    STEP_TOKENS,
+    TOUCHED_SHARE,
     Ring,
+    RingSettings,
+    building,
     key_token,
     settings_of,
 )
-from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.metadata.state import MetadataState, token_counts
 
 RING_CHANGES_MAX: Final = 4096
-"""If more changes than this accumulate between two reads of the ring, it is rebuilt instead."""
+"""If more members than this change between two reads of the ring, it is rebuilt instead."""
+PARTS_PER_STEP: Final = 16
+"""One step frees this many ``Ring.parts`` of a ring that is rebuilt."""
 
 
 def version_of(state: MetadataState, kind: str, key: str) -> int:
@@ -79,39 +85,116 @@ class KeptRing:
     """A cache of the ring of a changing state, because a large ring is slow to build.
 
     The ring is built on first use. Each later use applies the changes since the previous one (about
-    10 µs each), or rebuilds the ring if that is cheaper. Changes cost almost nothing while the ring
-    is not used.
+    10 µs for each token), or rebuilds the ring if that is cheaper. Changes cost almost nothing
+    while the ring is not used. :meth:`of` does all that work at once, and :meth:`step` a few
+    milliseconds of it.
     """
 
     def __init__(self) -> None:
-        self._ring: Ring | None = None
-        self._changes: list[Change] = []
+        self.ring: Ring | None = None
+        """The ring of the state at ``slot``; None before it is built, and while it is updated."""
+        self.slot = 0
+        self._changed: dict[tuple[str, str], Change] | None = None
+        """The newest change of each row since the work on ``ring`` began; None: not known."""
+        self._work: Iterator[bool] = iter(())
+
+    @property
+    def is_current(self) -> bool:
+        """Whether ``ring`` has all changes that were noted."""
+        return self.ring is not None and self._changed == {}
 
     def note(self, changes: Iterable[Change]) -> None:
         """Record changes of the state."""
-        if self._ring is None:
+        if self._changed is None:
             return
         for change in changes:
             if change.kind == "member" or (
                 change.kind == "config" and change.key.startswith(SETTING_PREFIX)
             ):
-                self._changes.append(change)
-        if len(self._changes) > RING_CHANGES_MAX:
-            self.forget()
+                self._changed[change.kind, change.key] = change
+                if len(self._changed) > RING_CHANGES_MAX:
+                    self.forget()
+                    return
 
     def forget(self) -> None:
-        """Discard the cache, because the state was replaced."""
-        self._ring = None
-        self._changes = []
+        """Have the next use rebuild the ring, for example because the state was replaced."""
+        self._changed = None
 
     def of(self, state: MetadataState) -> Ring:
         """The ring of ``state``. All changes up to it must have been passed to :meth:`note`."""
-        if self._ring is None:
-            self._ring = ring_of(state)
-        elif self._changes:
-            self._ring = self._ring.with_changes(self._changes)
-        self._changes = []
-        return self._ring
+        while not self.is_current:
+            self.step(state)
+        assert self.ring is not None
+        return self.ring
+
+    def step(self, state: MetadataState) -> None:
+        """Do one short step of the work in progress, or else begin to work towards ``state``, which
+        is as in :meth:`of`. The work ends with a new ``ring`` and ``slot``."""
+        if not next(self._work, False):
+            changed, self._changed = self._changed, {}
+            self._work = (True for _ in self._working(state, changed))
+            next(self._work, False)
+
+    def _working(
+        self, state: MetadataState, changed: dict[tuple[str, str], Change] | None
+    ) -> Iterator[None]:
+        ring, self.ring = self.ring, None
+        settings = settings_of(state.config)
+        batches = None
+        if ring is not None and changed is not None:
+            batches = _batches(ring, settings, changed.values())
+        if ring is not None and batches is not None:
+            for batch in batches:
+                ring = ring.with_changes(batch)
+                yield
+        else:
+            parts, ring = [] if ring is None else ring.parts(), None
+            while parts:
+                del parts[-PARTS_PER_STEP:]
+                yield
+            ring = yield from building(settings, state.members)
+        self.ring, self.slot = ring, state.slot
+        yield
+
+
+def _batches(
+    ring: Ring, settings: RingSettings, changes: Iterable[Change]
+) -> list[list[Change]] | None:
+    """``changes`` in batches that each take one step; None if the ring should be rebuilt."""
+    if settings.tokens_per_weight != ring.settings.tokens_per_weight:
+        return None
+    batches: list[list[Change]] = []
+    total, in_batch = 0, STEP_TOKENS
+    for change in changes:
+        tokens = 1
+        if change.kind == "member":
+            weights, given = token_counts(change.new if isinstance(change.new, Member) else None)
+            new = weights * settings.tokens_per_weight + given
+            tokens = max(1, new, ring.tokens_held(change.key))
+        total += tokens
+        if tokens > STEP_TOKENS or total > STEP_TOKENS + ring.tokens // TOUCHED_SHARE:
+            return None
+        if in_batch + tokens > STEP_TOKENS:
+            batches.append([])
+            in_batch = 0
+        batches[-1].append(change)
+        in_batch += tokens
+    return batches
+
+
+def ring_key(question: bytes) -> str | None:
+    """The key of an encoded :class:`RingOwner`; None for any other bytes."""
+    try:
+        decoded = decode_question(question)
+    except CommandError:
+        return None
+    return decoded.key if isinstance(decoded, RingOwner) else None
+
+
+def placement(ring: Ring, key: str) -> Placement:
+    """The reply to a :class:`RingOwner`."""
+    token = key_token(key)
+    return Placement(key, token, ring.replicas_at(token))
 
 
 def answer(state: MetadataState, question: bytes, ring: KeptRing | None = None) -> bytes:
@@ -150,8 +233,7 @@ def _reply(state: MetadataState, question: Question, ring: KeptRing | None) -> R
             claims, more = _page(listed(state.claims, question), limit)
             return ClaimPage(claims, more)
         case RingOwner(key=key):  # pragma: no branch - there is no other question
-            replicas = (ring or KeptRing()).of(state).replicas(key)
-            return Placement(key, key_token(key), replicas)
+            return placement((ring or KeptRing()).of(state), key)
 
 
 def _after(names: Ordered[str], first: str, after: str) -> Iterator[str]:

@@ -245,7 +245,9 @@ def _check_has_condition(compare: Compare, names: int) -> None:
 
 def _config_holds(compare: ConfigCompare, entry: ConfigEntry | None) -> bool:
     value: str | bytes | None = None
-    if entry is not None:
+    if entry is not None and compare.value is not None:
+        if len(entry.value or "") > len(compare.value):  # without encoding a large value
+            return False
         value = entry.raw if isinstance(compare, BytesCompare) else entry.value
     return (
         compare.exists in (None, entry is not None)

@@ -54,12 +54,12 @@ from trex_paxos.core.metadata.commands import (
     text_or_bytes,
 )
 from trex_paxos.core.metadata.ordered import grouped, ungrouped
+from trex_paxos.core.metadata.quotas import tokens_of
 from trex_paxos.core.metadata.ring import (
     SETTING_PREFIX,
     TOKEN_MAX,
     TOKENS_PER_WEIGHT_KEY,
     setting_fault,
-    settings_of,
 )
 from trex_paxos.core.metadata.state import MetadataState, token_counts
 from trex_paxos.core.metadata.transactions import between, transact
@@ -485,14 +485,9 @@ def _checked_tokens(tokens: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def _check_tokens(before: MetadataState, after: MetadataState) -> None:
-    count = _tokens(after)
-    if count > limits.TOKENS_MAX and count > _tokens(before):
+    count = tokens_of(after)
+    if count > limits.TOKENS_MAX and count > tokens_of(before):
         raise Rejection(Reason.QUOTA, f"over {limits.TOKENS_MAX} tokens of all members")
-
-
-def _tokens(state: MetadataState) -> int:
-    """How many tokens all members have."""
-    return state.weights * settings_of(state.config).tokens_per_weight + state.given_tokens
 
 
 def _grown(old: Row | None, new: Row) -> int:

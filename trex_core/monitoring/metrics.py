@@ -136,6 +136,21 @@ VOTER: Final = (
         "With less free space it accepts no writes",
         lambda v, _: v.free_bytes_min,
     ),
+    Metric(
+        "trex_quota_used",
+        "gauge",
+        "How much the state uses of each [limit](limits.md#data): `bytes`, `keys`, `members`, "
+        "`tokens`, `leases`, `claims` (holders and waiters of locks and elections)",
+        lambda v, _: {name: used for name, (used, _limit) in v.quotas.items()},
+        "quota",
+    ),
+    Metric(
+        "trex_quota_limit",
+        "gauge",
+        "The limit itself. A write that would exceed it is rejected",
+        lambda v, _: {name: limit for name, (_used, limit) in v.quotas.items()},
+        "quota",
+    ),
     Metric("trex_clients", "gauge", "Connections of clients", lambda v, _: v.clients),
     Metric(
         "trex_sessions",

@@ -102,6 +102,8 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     snapshot_bytes: int = 0
     snapshot_ms: int = 0
     """When the newest snapshot was written, in milliseconds since 1970; 0: there is none."""
+    quotas: dict[str, tuple[int, int]] = {}
+    """For each quota of the state: how much is used, and the limit."""
 
 
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):

@@ -58,7 +58,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import answer, ring_of
-from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_KEY, Ring, key_token
+from trex_paxos.core.metadata.ring import Ring, key_token
 from trex_paxos.core.metadata.state import EMPTY, StateError, state_of
 from trex_paxos.core.metadata.transitions import apply
 
@@ -651,8 +651,8 @@ def test_the_machine_keeps_its_ring_up_to_date_and_drops_it_at_a_restore():
 def test_no_change_and_no_way_to_ask_derives_a_ring_that_need_not_be(monkeypatch):
     """A voter's loop applies and answers: of a large ring each derivation would stall it."""
     derived = []
-    real_of, real_changes = queries.ring_of, Ring.with_changes
-    monkeypatch.setattr(queries, "ring_of", lambda of: derived.append("whole") or real_of(of))
+    real, real_changes = queries.building, Ring.with_changes
+    monkeypatch.setattr(queries, "building", lambda *of: derived.append("whole") or real(*of))
     monkeypatch.setattr(
         Ring,
         "with_changes",
@@ -664,7 +664,7 @@ def test_no_change_and_no_way_to_ask_derives_a_ring_that_need_not_be(monkeypatch
     machine.query(ask)
     assert derived == ["whole"]
     for slot in range(2, 12):
-        machine.apply(slot, encode_command(ConfigPut(TOKENS_PER_WEIGHT_KEY, str(slot))))
+        machine.apply(slot, encode_command(ConfigPut("ring/replication_factor", str(slot))))
         machine.apply(slot, encode_command(MemberUpdate("m", weight=slot)))
     machine.apply(12, encode_command(ConfigPut("app/key", "no business of the ring")))
     machine.query(encode_question(ConfigGet("k")))
@@ -677,8 +677,8 @@ def test_no_change_and_no_way_to_ask_derives_a_ring_that_need_not_be(monkeypatch
     machine.query(ask)
     assert derived == ["whole", "changes"], "it is as it was"
     for slot in range(12, 14 + queries.RING_CHANGES_MAX):
-        machine.apply(slot, encode_command(MemberUpdate("m", weight=slot % 3 + 1)))
-    assert list(machine.ring.ranges()) == list(real_of(machine.state).ranges())
+        machine.apply(slot, encode_command(MemberJoin(f"m{slot}", state="joining")))
+    assert list(machine.ring.ranges()) == list(ring_of(machine.state).ranges())
     assert derived == ["whole", "changes", "whole"]
 
 

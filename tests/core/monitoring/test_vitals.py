@@ -37,6 +37,7 @@ VOTER_2 = VoterVitals(
     at_s=NOW_S, pid=7, status=STATUS, quorum_age_ms=10, votes=True, leader_changes=4, clients=2,
     sessions=1, listeners=3, free_bytes_min=5, syncs=Histogram().durations,
     commits=Histogram().durations, snapshot_bytes=99, snapshot_ms=50_000,
+    quotas={"keys": (3, 10)},
 )  # fmt: skip
 LISTENER_A = ListenerVitals(
     at_s=NOW_S, pid=7, name="a", version="1.0", uptime_s=1, applied=10, stored=9, tip=12, filled=4,
@@ -149,3 +150,9 @@ def test_names_follow_the_conventions_of_prometheus():
 async def test_before_the_first_report_no_other_process_is_taken_for_the_node():
     """Its start time would count as one more restart."""
     assert b"process_" not in (await Monitor().metrics(None)).body
+
+
+def test_each_quota_has_its_use_and_its_limit():
+    vitals = decode_vitals(encode_vitals(VOTER_2))
+    found = {each.name: each.of(vitals, NOW_S) for each in VOTER if each.label == "quota"}
+    assert found == {"trex_quota_used": {"keys": 3}, "trex_quota_limit": {"keys": 10}}

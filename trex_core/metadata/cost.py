@@ -1,0 +1,67 @@
+"""Which commands may take long to apply. The estimate never changes what a command does."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trex_paxos.core.machine import TooOld
+from trex_paxos.core.metadata.commands import (
+    ClaimEnd,
+    CommandError,
+    ConfigDeleteRange,
+    ConfigRange,
+    ConfigRangeCompare,
+    LeaseExpire,
+    LeaseRevoke,
+    MemberRange,
+    MemberRangeCompare,
+    Txn,
+    decode_command,
+)
+from trex_paxos.core.metadata.state import MetadataState
+
+QUICK_ROWS: Final = 256
+"""A command that touches at most this many rows takes a few milliseconds at most."""
+QUICK_BYTES: Final = 16 << 10
+"""A longer command is not decoded for an estimate, because that alone may take long."""
+
+
+def may_take_long(state: MetadataState, command: bytes) -> bool:
+    """Whether applying ``command`` to ``state`` may touch more than QUICK_ROWS rows."""
+    if len(command) > QUICK_BYTES:
+        return True
+    try:
+        decoded = decode_command(command)
+    except (CommandError, TooOld):
+        return False
+    is_txn = isinstance(decoded, Txn)
+    parts = (*decoded.compare, *decoded.then, *decoded.otherwise) if is_txn else (decoded,)  # type: ignore[union-attr]
+    rows = 0
+    for part in parts:
+        rows += 1 + _further_rows(state, part)
+        if rows > QUICK_ROWS:
+            return True
+    return False
+
+
+def _further_rows(state: MetadataState, part: object) -> int:
+    """The rows that ``part`` may touch without naming them. Counting may stop above QUICK_ROWS."""
+    match part:
+        case ConfigRangeCompare() | ConfigRange() | ConfigDeleteRange():
+            return state.keys.count(part.start, part.end or None, QUICK_ROWS)
+        case MemberRangeCompare() | MemberRange():
+            return state.ids.count(part.start, part.end or None, QUICK_ROWS)
+        case LeaseRevoke(lease=lease) | LeaseExpire(lease=lease):
+            claims = state.claims.on_lease.get(lease, ())
+            rows = len(state.held.get(lease, ())) + len(state.leased.get(lease, ())) + len(claims)
+            return rows if rows > QUICK_ROWS else rows + sum(_grants(state, id_) for id_ in claims)
+        case ClaimEnd(id=id_) if id_ in state.claims.rows:
+            return _grants(state, id_)
+        case _:
+            return 0
+
+
+def _grants(state: MetadataState, id_: int) -> int:
+    """The waiters that the end of a claim may grant: each of them, if they are all shared."""
+    claim = state.claims.rows[id_]
+    return len(state.claims.queues[claim.kind, claim.name].ids) - 1
