@@ -50,6 +50,7 @@ from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.clients import bytes_of
 from trex_paxos.voters.server.lease_clock import LeaseClock
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.ring_reads import RingReads
 from trex_paxos.voters.server.status import percentiles_us, wall_ms
 from trex_paxos.voters.server.watches import Watches
 
@@ -95,8 +96,12 @@ class Refuse(Protocol):
         """``reason`` is one of ``RefusalReason``."""
 
 
-def answer_query(replica: Replica, caller: Caller, request: Query, refuse: Refuse) -> None:
-    """Answer a read from the local replica."""
+def answer_query(
+    replica: Replica, caller: Caller, request: Query, refuse: Refuse, ring_reads: RingReads | None
+) -> None:
+    """Answer a read from the local replica, or leave it to ``ring_reads``."""
+    if ring_reads is not None and ring_reads.take(caller, request):
+        return
     try:
         body = replica.query(request.query)
     except QueryFailed as error:
@@ -128,6 +133,7 @@ class Leadership:
         refuse: Refuse,
         clock: Callable[[], float],
         took: Callable[[int, int], None] = lambda _us, _commits: None,
+        ring_reads: RingReads | None = None,
     ) -> None:
         """``took`` is called with a commit time in microseconds and the number of slots it
         covers."""
@@ -153,6 +159,7 @@ class Leadership:
         self._refuse = refuse
         self._clock = clock
         self._took = took
+        self._ring_reads = ring_reads
         self._lease_round = 0
         self._reconcile_ms = 0
         self._proposed: deque[tuple[int, int, float]] = deque()
@@ -241,8 +248,7 @@ class Leadership:
         """Handle ``value`` having been applied in ``slot``: reply to the caller that waits for the
         slot, and wake the watches on the rows that it changed."""
         if self.awaits:
-            for caller, request in self.awaits.changed(self._replica.rows_changed()):
-                self.reads.appendleft(_Read(caller, request, 0, slot))
+            self.awaits.changed(self._replica.rows_changed())
         waiting = self.pending.pop(slot, None)
         if waiting is None:
             return
@@ -302,6 +308,11 @@ class Leadership:
     def answer_reads(self, role: Leader, enough: Callable[[], bool]) -> bool:
         """Answer the reads that are ready, and call ``enough`` after each. If it returns True, stop
         and return True: the remaining reads need another turn."""
+        for caller, request in self.awaits.take_woken():
+            if caller.open:
+                self._answer(caller, request)
+            if enough():
+                return True
         counts = self.leases is not None or not self._replica.lease_times_ms()
         if counts:  # the renewals that waited for the lease clock arrived first
             self.reads.extendleft(reversed(self.renewals))
@@ -325,7 +336,7 @@ class Leadership:
     def _answer(self, caller: Caller, request: Read) -> None:
         match request:
             case Query():
-                answer_query(self._replica, caller, request, self._refuse)
+                answer_query(self._replica, caller, request, self._refuse, self._ring_reads)
                 return
             case SessionQuery(session=session):
                 owner = caller.holder.grant.name.encode()

@@ -7,17 +7,20 @@ of a user's machine, feature levels, and the leader's lookups of rows, sessions 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from trex_paxos.core.machine import Machine
+from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.commands import level_of, why_inadmissible
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
+from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import next_sequence
+from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.voters.logs import LOG
 
 LOG_EVERY_S: Final = 10.0
@@ -48,6 +51,10 @@ class Replica(MachineReplica[Machine]):
     def __init__(self, machine: Machine, chain: bytes) -> None:
         super().__init__(machine, chain, _ErrorLog().add)
         self._leveled = machine if isinstance(machine, Leveled) else None
+        self.preparation: Callable[[int, bytes], Callable[[], None] | None] = (
+            machine.preparation if isinstance(machine, MetadataMachine) else lambda *_: None
+        )
+        """As ``MetadataMachine.preparation``. A user's machine has none."""
         self._leases: object = None
         self._lease_times: dict[int, int] = {}
 
@@ -80,6 +87,17 @@ class Replica(MachineReplica[Machine]):
             f"this command needs feature level {needed}, and the cluster is at level {level}. An "
             "admin can raise it: `trex upgrade raise`"
         )
+
+    def prepare_restore(self, snapshot: Snapshot | None) -> None:
+        """As ``MetadataMachine.prepare_restore``. Errors are left to ``restore``."""
+        if isinstance(self.machine, MetadataMachine):
+            with suppress(StateError, TooOld):
+                self.machine.prepare_restore(None if snapshot is None else snapshot.machine)
+
+    @property
+    def used(self) -> tuple[int, ...]:
+        """How much the state uses of each quota; empty for a user's machine."""
+        return self.machine.used if isinstance(self.machine, MetadataMachine) else ()
 
     @property
     def has_rows(self) -> bool:

@@ -6,6 +6,7 @@ Commands have their own queue, from which the voter's loop proposes them.
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -44,6 +45,7 @@ from trex_paxos.voters.server.leadership import (
 )
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.ring_reads import RingReads
 
 ANSWERS_S_PER_TURN: Final = 0.005
 """Time, in seconds, that one turn may spend on requests, and again on linearizable reads. The rest
@@ -79,11 +81,14 @@ class RequestDispatcher:
         refuse: Refuse,
         fold: Callable[[Event], State],
     ) -> None:
-        self.deferred_reads: list[tuple[Caller, Read]] = []
+        self.deferred_reads: deque[tuple[Caller, Read]] = deque()
         """Reads that arrived during an election, or were left over when a leadership ended."""
         self.snapshot_requests: list[Reply] = []
         """The callbacks of requests for a snapshot, until the turn has applied what is fixed."""
+        self.ring_reads: Final = RingReads(replica, refuse)
         self._clients = clients
+        self._snapshots_due: tuple[int, int] | None = None
+        """How many of ``snapshot_requests`` wait for which slot to be applied."""
         self._replica = replica
         self._handovers = handovers
         self._reconfiguration = reconfiguration
@@ -106,7 +111,7 @@ class RequestDispatcher:
                 case StatusRequest():
                     client.reply(self._status(request.id))
                 case Query(linearizable=False):
-                    answer_query(self._replica, client, request, self._refuse)
+                    answer_query(self._replica, client, request, self._refuse, self.ring_reads)
                 case Query() | SessionQuery() | Renew() | Await() | AwaitEnd():
                     self._take_read(state, leadership, client, request)
                 case HandOverRequest():
@@ -128,15 +133,28 @@ class RequestDispatcher:
                 return True
         return False
 
-    def retry_reads(self, state: State, leadership: Leadership | None) -> None:
-        """Handle ``deferred_reads`` again, after the election has ended."""
-        reads, self.deferred_reads = self.deferred_reads, []
-        for caller, request in reads:
-            self._take_read(state, leadership, caller, request)
+    def retry_reads(self, state: State, leadership: Leadership | None) -> bool:
+        """Handle ``deferred_reads`` again, after the election has ended. Returns as
+        :meth:`dispatch`."""
+        used_up = answer_budget(self._clients)
+        for _ in range(len(self.deferred_reads)):
+            self._take_read(state, leadership, *self.deferred_reads.popleft())
+            if used_up():
+                return True
+        return False
 
-    def take_snapshot_requests(self) -> list[Reply]:
-        """Remove and return ``snapshot_requests``."""
-        waiting, self.snapshot_requests = self.snapshot_requests, []
+    def take_snapshot_requests(self, fixed: int) -> list[Reply]:
+        """Remove and return the ``snapshot_requests`` whose time has come: all that was ``fixed``
+        at the first call after their arrival is applied."""
+        count, slot = self._snapshots_due or (len(self.snapshot_requests), fixed)
+        if self._replica.applied < slot:
+            self._snapshots_due = count, slot
+            return []
+        self._snapshots_due = None
+        waiting, self.snapshot_requests = (
+            self.snapshot_requests[:count],
+            self.snapshot_requests[count:],
+        )
         return waiting
 
     def _take_read(

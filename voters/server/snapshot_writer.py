@@ -7,12 +7,14 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
 
 if TYPE_CHECKING:  # the archive process does without them
+    from trex_paxos.core.cluster import JournalConfig
     from trex_paxos.core.replica import Capture
     from trex_paxos.voters.server.replica import Replica
     from trex_paxos.voters.server.status import StatusReporter
@@ -33,9 +35,49 @@ captured meanwhile, only the newest is written. Otherwise a large state under fu
 written continuously."""
 SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
+STEP_BYTES_MIN: Final = 4 << 20
+"""Minimum of the mean bytes of values between two snapshots, however little is retained."""
+_GOLDEN: Final = 0x9E3779B97F4A7C15
+"""The fractional part of the golden ratio, times 2 ** 64."""
 
 Waiting: TypeAlias = list[Callable[[bool, str], None]]
 """Callbacks of snapshot requests. Each gets True and the slot, or False and the reason."""
+
+
+class Due(Enum):
+    """How urgently a snapshot is due."""
+
+    SKIPPABLE = auto()
+    FIRM = auto()
+
+
+class SnapshotSchedule:
+    """The slots after which a voter writes a snapshot: every ``snapshot_slots``, and more often
+    while values are large, so that the journal stays near ``retain_bytes``.
+
+    The decision depends only on the slot and the size of its value. A count of bytes would not
+    survive a restart or an installed snapshot, and the voters would then disagree. Instead a value
+    of 1/n of ``step_bytes`` triggers a snapshot in one of n slots: those whose multiple of the
+    golden ratio has a fractional part below 1/n. These are evenly spread, and unlike every n-th
+    slot they are not avoided by a regular pattern of large and small values.
+    """
+
+    def __init__(self, journal: JournalConfig) -> None:
+        self.every: Final = journal.snapshot_slots
+        spans = 2 * (SKIPPED_MAX + 1) * journal.snapshots_kept
+        self.step_bytes: Final = max(STEP_BYTES_MIN, journal.retain_bytes // spans)
+        """The mean bytes of large values between two snapshots."""
+        self.small_bytes: Final = self.step_bytes // self.every
+        """Values up to this size need no more snapshots than their slots trigger."""
+
+    def due(self, slot: int, size_bytes: int) -> Due | None:
+        """Whether a snapshot is due after ``slot``, whose value has ``size_bytes``."""
+        firm = SKIPPED_MAX + 1
+        spot = (slot * _GOLDEN % (1 << 64)) * self.step_bytes >> 64
+        large = size_bytes if size_bytes > self.small_bytes else 0
+        if slot % (firm * self.every) == 0 or firm * spot < large:
+            return Due.FIRM
+        return Due.SKIPPABLE if slot % self.every == 0 or spot < large else None
 
 
 class SnapshotWriter:
@@ -64,14 +106,13 @@ class SnapshotWriter:
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
 
-    def add(self, capture: Capture, every: int) -> None:
-        """Queue the state captured at a multiple of ``every`` slots. During a rest a newer state
-        may replace it. The slot number decides which states are written despite a rest, so all
-        voters have those snapshots."""
+    def add(self, capture: Capture, due: Due) -> None:
+        """Queue a state that the schedule asks for. During a rest a newer state may replace it,
+        unless it is FIRM. So all voters have the firm snapshots."""
         if self._deferred is not None:
             self._deferred = None
             self._report.count("snapshot.skipped")
-        if time.monotonic() < self._rest_until_s and capture.slot // every % (SKIPPED_MAX + 1):
+        if time.monotonic() < self._rest_until_s and due is not Due.FIRM:
             self._deferred = capture
             return
         self._captures.append((capture, []))

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.metadata.quotas import QUOTAS
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
 from trex_paxos.core.wire.messages import (
@@ -243,6 +244,7 @@ class StatusReporter:
             level=self._replica.level,
             level_known=self._replica.level_known,
             others=self._seats.others,
+            used=self._replica.used,
         )
 
     def vitals(
@@ -269,6 +271,10 @@ class StatusReporter:
             free_bytes_min=self._free_bytes_min,
             syncs=self._journal.sync_times.durations,
             commits=self.commits.durations,
+            quotas={
+                quota.name: (used, quota.limit)
+                for quota, used in zip(QUOTAS, self._replica.used, strict=False)
+            },
         )
 
     def digest(self, state: State, now_s: float, commit_us: tuple[int, int]) -> VoterDigest:
@@ -317,4 +323,5 @@ class StatusReporter:
             certificate_until_s=self._credentials.holder.not_after_s,
             greets=True,
             voters=voters,
+            used=self._replica.used,
         )

@@ -11,7 +11,7 @@ Then, in this order:
    becomes an event in the turn that sees the sync completed.
 3. Fixed runs are applied, waiting clients get their replies, and the runs are published to the
    stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to its next
-   request.
+   request. What would take too long is left to later turns (see ``applier``).
 
 The turn delegates to ``leadership`` (state that exists only while this voter leads), ``requests``
 (requests other than commands), ``admin``, ``publisher`` (the stream) and ``checks``.
@@ -87,6 +87,7 @@ from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.applier import Applier
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 from trex_paxos.voters.server.leadership import Caller, Leadership
@@ -94,7 +95,7 @@ from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
-from trex_paxos.voters.server.snapshot_writer import SnapshotWriter
+from trex_paxos.voters.server.snapshot_writer import SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -205,6 +206,11 @@ class Voter:
         self._logged_other_data = False
         """Whether it has been logged that another voter was formatted with different data."""
         self._installed: deque[Snapshot] = deque()
+        snapshots.on_downloaded = replica.prepare_restore
+        self._applier = Applier(replica, self._schedule)
+        self._catchup_due: tuple[int, int] | None = None
+        """The voter and first slot of a catch-up that waits until the earlier slots are applied."""
+        self._snapshot_schedule = SnapshotSchedule(cluster.journal)
         self._writer = SnapshotWriter(
             snapshots,
             cluster.journal.snapshots_kept,
@@ -439,8 +445,12 @@ class Voter:
             self._synced_ready = False
             self._release(self._journal.completed())
         heard_s = self._report.heard_s
+        is_full = self._applier.is_paused and self._applier.is_full
         for event in self._transport.drain(DATAGRAMS_PER_TURN):
             heard_s[event.sender] = now_s
+            if is_full and type(event.message) is Accept:
+                self.count("accept.backlog_full")  # like a lost datagram: the leader resends it
+                continue
             self._events.append(event)
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if self._tick_due:
@@ -464,8 +474,9 @@ class Voter:
             self._install_all()
         self._note_leadership()
         requests = self._requests
-        if requests.deferred_reads and not isinstance(self.state.role, Candidate):
-            requests.retry_reads(self.state, self._leadership)
+        retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
+        if retries and requests.retry_reads(self.state, self._leadership):
+            self._schedule()
         if self._clients.others and requests.dispatch(self.state, self._leadership):
             self._schedule()
         self._begin_round()
@@ -482,10 +493,16 @@ class Voter:
         self._apply()
         self._note_leadership()
         self._answer_reads()
+        if requests.ring_reads.waiting and requests.ring_reads.answer(answer_budget(self._clients)):
+            self._schedule()
+        if self._catchup_due is not None and not self._applier.runs:
+            self._ask_catchup(*self._catchup_due)
         if self._handovers.waiting:
             self._handovers.answer(self.state)
-        if requests.snapshot_requests:
-            self._writer.add_now(self.replica, requests.take_snapshot_requests())
+        if requests.snapshot_requests and (
+            due := requests.take_snapshot_requests(self.state.fixed)
+        ):
+            self._writer.add_now(self.replica, due)
         if writing := self._writer.start():
             self._tasks.append(writing)
         self._answer_commits()  # before publishing to the stream
@@ -568,11 +585,18 @@ class Voter:
             else:
                 self._batcher.send(send.to, message, self._now_s)
         for catchup in effects.catchups:
-            self._catchup.ask(catchup.voter, catchup.first)
+            self._ask_catchup(catchup.voter, catchup.first)
         if after.eras is not before.eras:  # after the sends, so that a removed voter is notified
             self._seats.use(after.eras)
             self._transport.use_seats()
             self._due_tick = 0  # sync now: new voters read the change from the journal
+
+    def _ask_catchup(self, voter: int, first: int) -> None:
+        """Start a catch-up. While there is a backlog to apply, it waits, so that the log is not
+        downloaded faster than it is applied."""
+        self._catchup_due = (voter, first) if self._applier.runs else None
+        if self._catchup_due is None:
+            self._catchup.ask(voter, first)
 
     def _compare_data(self, event: Receive) -> None:
         """Log once that the first election fails because another voter has different initial
@@ -648,29 +672,36 @@ class Voter:
     # --- fixed slots ------------------------------------------------------------------------
 
     def _apply(self, *, answer: bool = False) -> None:
-        """Apply the fixed runs and pass them to the publisher. Replies are queued. With ``answer``
-        they are also sent, before the publisher gets the runs."""
-        if not self._fixed:
+        """Apply the fixed runs, as far as one slice allows, and pass all of them to the publisher.
+        Replies are queued. With ``answer`` they are also sent, before the publisher gets the
+        runs."""
+        applier = self._applier
+        if not (self._fixed or applier.runs):
             return
         runs, self._fixed = self._fixed, []
+        had_backlog = bool(applier.runs)
+        applier.runs.extend(runs)
         leadership = self._leadership
-        every = self.cluster.journal.snapshot_slots
+        schedule = self._snapshot_schedule
+        every, small_bytes = schedule.every, schedule.small_bytes
         leading = isinstance(self.state.role, Leader)
         ballot = self.state.role.ballot if isinstance(self.state.role, Leader) else NO_BALLOT
         traced = LOG.isEnabledFor(logging.DEBUG)
-        for run in runs:
-            for slot, value, delivered in self.replica.apply(run):
-                if leadership is not None:
-                    leadership.applied(slot, value, delivered)
-                if traced:
-                    self._trace(slot, value)
-                if slot % every == 0:
-                    self._writer.add(self.replica.capture(), every)
+        for slot, value, delivered in applier.apply():
+            if leadership is not None:
+                leadership.applied(slot, value, delivered)
+            if traced:
+                self._trace(slot, value)
+            may_be_due = slot % every == 0 or len(value) > small_bytes
+            if may_be_due and (due := schedule.due(slot, len(value))):
+                self._writer.add(self.replica.capture(), due)
+        if had_backlog and not applier.runs:
+            self._schedule()  # for the commands that have waited
         if answer:
             self._answer_commits()
         for run in runs:
             self._publisher.fixed(run, ballot, leading)
-        if leading:
+        if leading and runs:
             self._stream.streamed_tick = self.state.tick
 
     def _answer_commits(self) -> None:
@@ -694,7 +725,9 @@ class Voter:
             overtaken = snapshot.slot <= self.state.fixed
             self._fold(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
             if overtaken:
+                self.replica.prepare_restore(None)
                 continue
+            self._applier.clear()
             self.replica.restore(snapshot)
             self._publisher.reset(snapshot.slot, snapshot.chain)
             self._report.snapshot_slot = max(self._report.snapshot_slot, snapshot.slot)
@@ -723,6 +756,7 @@ class Voter:
                 self._refuse,
                 self._loop.time,
                 self._report.commits.add,
+                self._requests.ring_reads,
             )
 
     def _refuse(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
@@ -764,7 +798,8 @@ class Voter:
         if slots == 0:
             return
         expired = expired[:slots]
-        submits = clients.take_submits(slots - len(expired), size)
+        # Commands wait in the inbox, which is fair to all clients, until the earlier are applied.
+        submits = [] if self._applier.runs else clients.take_submits(slots - len(expired), size)
         if proposal := leadership.propose(role, expired, submits):
             self._fold_proposal(role, proposal)
 
@@ -800,9 +835,8 @@ class Voter:
         role, leadership = self.state.role, self._leadership
         if leadership is None or not isinstance(role, Leader):
             return
-        if (leadership.reads or leadership.renewals) and leadership.answer_reads(
-            role, answer_budget(self._clients)
-        ):
+        waiting = leadership.reads or leadership.renewals or leadership.awaits.woken
+        if waiting and leadership.answer_reads(role, answer_budget(self._clients)):
             self._schedule()
 
     # --- administration ---------------------------------------------------------------------

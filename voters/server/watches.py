@@ -6,7 +6,8 @@ costs nothing per tick, and nothing for slots that change other rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator
 from typing import Final, Generic, TypeAlias, TypeVar
 
 from trex_paxos.core.wire.messages import Await
@@ -27,8 +28,11 @@ class Watches(Generic[C]):
 
     def __init__(self) -> None:
         self._rows: dict[Row, dict[tuple[C, int], Await]] = {}
-        self._callers: dict[C, dict[int, Await]] = {}
+        self._callers: dict[C, dict[int, dict[tuple[C, int], Await]]] = {}
+        """For each caller and request id, the group of watches that holds the request."""
         self._count = 0
+        self.woken: Final[deque[dict[tuple[C, int], Await]]] = deque()
+        """The groups whose row has changed."""
 
     def __len__(self) -> int:
         return self._count
@@ -42,30 +46,40 @@ class Watches(Generic[C]):
     def add(self, caller: C, request: Await) -> None:
         """Register a watch."""
         self.end(caller, request.id)
-        self._rows.setdefault((request.table, request.key), {})[caller, request.id] = request
-        self._callers.setdefault(caller, {})[request.id] = request
+        group = self._rows.setdefault((request.table, request.key), OrderedDict())
+        group[caller, request.id] = request
+        self._callers.setdefault(caller, {})[request.id] = group
         self._count += 1
 
-    def changed(self, rows: Iterable[Row]) -> list[tuple[C, Await]]:
-        """Remove and return the watches on ``rows``, which have changed."""
-        found = []
+    def changed(self, rows: Iterable[Row]) -> None:
+        """Wake the watches on ``rows``, which have changed. They stay registered until they are
+        taken, so the cost does not depend on their number."""
         for row in rows:
-            for (caller, number), request in tuple(self._rows.get(row, {}).items()):
-                self.end(caller, number)
-                found.append((caller, request))
-        return found
+            if group := self._rows.pop(row, None):
+                self.woken.append(group)
+
+    def take_woken(self) -> Iterator[tuple[C, Await]]:
+        """Remove and yield the woken watches, one at a time."""
+        while self.woken:
+            group = self.woken[0]
+            if not group:
+                self.woken.popleft()
+                continue
+            (caller, number), request = next(iter(group.items()))
+            self.end(caller, number)
+            yield caller, request
 
     def end(self, caller: C, number: int) -> None:
         """Remove the watch of ``caller`` with the request id ``number``, if there is one."""
-        requests = self._callers.get(caller, {})
-        request = requests.pop(number, None)
-        if request is None:
+        groups = self._callers.get(caller, {})
+        group = groups.pop(number, None)
+        if group is None:
             return
-        if not requests:
+        if not groups:
             del self._callers[caller]
+        request = group.pop((caller, number))
         row = (request.table, request.key)
-        del self._rows[row][caller, number]
-        if not self._rows[row]:
+        if not group and self._rows.get(row) is group:
             del self._rows[row]
         self._count -= 1
 
@@ -78,6 +92,6 @@ class Watches(Generic[C]):
         """All watches, each with its caller."""
         return [
             (caller, request)
-            for caller, requests in self._callers.items()
-            for request in requests.values()
+            for group in (*self.woken, *self._rows.values())
+            for (caller, _), request in dict.items(group)  # faster than an OrderedDict's own
         ]

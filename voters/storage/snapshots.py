@@ -16,7 +16,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import secrets
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
@@ -74,6 +74,8 @@ class Snapshots:
 
     def __init__(self, directory: Path, disk: Disk | None = None) -> None:
         self.directory = directory
+        self.on_downloaded: Callable[[Snapshot], None] = lambda _snapshot: None
+        """Called with each verified download, in the thread that finishes it."""
         self._disk = disk or Disk()
         directory.mkdir(parents=True, exist_ok=True)
         for name in self._disk.names(directory):
@@ -146,7 +148,7 @@ class Snapshots:
         path = self.directory / f"{offer.slot:016d}{_DOWNLOAD}"
         if path.exists():
             self._disk.unlink(path)
-        return Download(self.directory, path, self._disk, offer)
+        return Download(self, path, self._disk, offer)
 
 
 class Download:
@@ -154,9 +156,9 @@ class Download:
     size, then call ``finish``; or call ``abort``. The chunks may come from any voter that offers
     the same slot and digest."""
 
-    def __init__(self, directory: Path, path: Path, disk: Disk, offer: SnapshotOffer) -> None:
+    def __init__(self, snapshots: Snapshots, path: Path, disk: Disk, offer: SnapshotOffer) -> None:
         self.offer = offer
-        self._directory = directory
+        self._snapshots = snapshots
         self._disk = disk
         self._path = path
         self._writing = _Writing(path, disk)
@@ -184,9 +186,10 @@ class Download:
             snapshot = decode_snapshot(self._disk.read(self._path))
             if (snapshot.slot, snapshot.chain) != (self.offer.slot, self.offer.chain):
                 raise SnapshotError("it is of another slot or chain than was offered")
-            self._writing.publish(self._directory / snapshot_name(snapshot.slot))
+            self._writing.publish(self._snapshots.directory / snapshot_name(snapshot.slot))
         finally:
             self.abort()
+        self._snapshots.on_downloaded(snapshot)
         return snapshot
 
     def abort(self) -> None:

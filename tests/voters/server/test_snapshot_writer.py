@@ -8,8 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from trex_paxos.core.cluster import JournalConfig
 from trex_paxos.voters.server import snapshot_writer
-from trex_paxos.voters.server.snapshot_writer import SnapshotWriter
+from trex_paxos.voters.server.snapshot_writer import Due, SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 EVERY = 10
@@ -31,7 +32,10 @@ async def written(folder, pieces, last):
     files = Snapshots(folder)
     writer = SnapshotWriter(files, 99, Mock(), Mock(snapshot_slot=0), 1, Mock())
     for slot in range(EVERY, last + 1, EVERY):
-        writer.add(capture(slot, pieces), EVERY)
+        writer.add(
+            capture(slot, pieces),
+            SnapshotSchedule(JournalConfig(snapshot_slots=EVERY)).due(slot, 100),
+        )
         if task := writer.start():
             await task
     return files, writer
@@ -60,3 +64,28 @@ async def test_a_snapshot_that_is_asked_for_waits_for_no_rest_and_no_pause(tmp_p
     clock.monotonic.return_value = 60.0
     assert writer.start() is None
     assert files.slots == (10, 25) and not clock.sleep.called
+
+
+def test_small_values_are_cut_by_their_slots_alone():
+    schedule = SnapshotSchedule(JournalConfig())
+    due = {slot: schedule.due(slot, 4096) for slot in range(1, 70_000)}
+    assert {slot: each for slot, each in due.items() if each} == {
+        16384: Due.SKIPPABLE, 32768: Due.SKIPPABLE, 49152: Due.SKIPPABLE, 65536: Due.FIRM,
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize("size", [70_000, 1 << 20])
+@pytest.mark.parametrize("period", [1, 2, 3, 4, 5, 8, 10, 16, 100])
+def test_large_values_are_cut_by_their_bytes_in_any_regular_pattern(size, period):
+    """One of ``period`` slots has a large value. Only firm snapshots count, as under full load."""
+    journal = JournalConfig()
+    schedule, count = SnapshotSchedule(journal), 3 * journal.retain_bytes // size
+    firm, due = [0], 0
+    for number in range(count):
+        found = schedule.due(1 + period * number, size)
+        due += found is not None
+        if found is Due.FIRM or period * number % (4 * schedule.every) < period:
+            firm.append(number)
+    kept = max(later - earlier for earlier, later in zip(firm, [*firm[2:], count], strict=False))
+    assert kept * size <= 1.25 * journal.retain_bytes
+    assert due * schedule.step_bytes < 1.2 * count * size

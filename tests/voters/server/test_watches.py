@@ -141,6 +141,8 @@ def test_the_leader_bounds_how_many_wait(monkeypatch):
     assert awaits.is_full("y") and len(awaits) == 3
     awaits.gone("x")
     assert awaits.all() == [("y", third)]
-    assert awaits.changed([("config", "b"), ("member", "a")]) == []
-    assert awaits.changed([("config", "a")]) == [("y", third)]
+    awaits.changed([("config", "b"), ("member", "a")])
+    assert list(awaits.take_woken()) == []
+    awaits.changed([("config", "a")])
+    assert list(awaits.take_woken()) == [("y", third)]
     assert not awaits and not awaits._rows and not awaits._callers

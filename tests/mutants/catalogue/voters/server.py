@@ -12,6 +12,7 @@ LISTENER_WAITS = "voters/server/listener_waits.py"
 PUBLISHER = "voters/server/publisher.py"
 RECONFIGURATION = "voters/server/admin/reconfiguration.py"
 REQUESTS = "voters/server/requests.py"
+RING_READS = "voters/server/ring_reads.py"
 STARTUP = "voters/server/startup.py"
 VOTER = "voters/server/voter.py"
 
@@ -433,5 +434,37 @@ MUTANTS = (
         "and now_s < self._applied_s + APPLY_S",
         "",
         "voters/server/test_voter.py::test_a_follower_under_load_puts_off_little_and_not_for_long",
+    ),
+    one(
+        "owner-from-an-older-ring",
+        "an owner is read from a ring that has every earlier write",
+        RING_READS,
+        " or kept.slot < read.slot:",
+        ":",
+        "voters/server/test_applier.py::test_other_requests_are_answered_while_the_ring_is_built",
+    ),
+    one(
+        "snapshot-before-the-backlog",
+        "a snapshot on request has all that was fixed",
+        REQUESTS,
+        "if self._replica.applied < slot:",
+        "if slot < 0:",
+        "voters/server/test_applier.py::test_during_a_long_command_the_loop_runs_and_nothing_overtakes_it",
+    ),
+    one(
+        "backlog-without-bounds",
+        "a voter that cannot apply fast enough accepts no more",
+        VOTER,
+        "if is_full and type(event.message) is Accept:",
+        "if is_full and event.message is None:",
+        "voters/server/test_applier.py::test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up",
+    ),
+    one(
+        "bytes-trigger-no-snapshot",
+        "large values trigger snapshots",
+        VOTER,
+        " or len(value) > small_bytes",
+        "",
+        "voters/server/test_applier.py::test_large_values_are_cut_alike_after_a_restart_and_an_installed_snapshot",
     ),
 )

@@ -1,0 +1,98 @@
+"""Applying fixed slots without holding the voter's loop.
+
+A slot may take a few microseconds or, for the largest transaction, longer than a heartbeat. So the
+loop applies for at most SLICE_S at a time, and a command that may take long is computed in a thread
+first. Meanwhile the voter goes on voting, and its replica stays at the slot before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.sessions import Delivered
+from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, WINDOW_SLOTS_MAX, decode_values
+from trex_paxos.voters.server.replica import Replica
+
+SLICE_S: Final = 0.015
+"""After this many seconds of processor time, the next slot waits for another turn."""
+BACKLOG_SLOTS_MAX: Final = 8 * WINDOW_SLOTS_MAX
+"""A voter with more slots than this to apply accepts no further values until it has fewer."""
+BACKLOG_BYTES_MAX: Final = 8 * WINDOW_BYTES_MAX
+"""The same limit in bytes of values."""
+
+_Applied = tuple[int, bytes, Delivered | None]
+
+
+class Applier:
+    """The fixed runs that ``replica`` has yet to apply. It calls ``wake`` when :meth:`apply` can
+    continue after a pause."""
+
+    def __init__(self, replica: Replica, wake: Callable[[], None]) -> None:
+        self.is_paused = False
+        """Whether :meth:`apply` left slots for later, and does nothing until ``wake`` is called."""
+        self.runs: Final[deque[FixedRun]] = deque()
+        """The runs that are not applied completely. Append new ones here."""
+        self._replica = replica
+        self._wake = wake
+        self._loop = asyncio.get_running_loop()
+        self._steps: Iterator[_Applied | Callable[[], None]] | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the backlog exceeds a limit."""
+        runs = self.runs
+        return bool(runs) and (
+            runs[-1].last - self._replica.applied > BACKLOG_SLOTS_MAX
+            or sum(sum(map(len, run.values)) for run in runs) > BACKLOG_BYTES_MAX
+        )
+
+    def clear(self) -> None:
+        """Drop the backlog, because a snapshot replaces it."""
+        self.runs.clear()
+        self._steps = None
+
+    def apply(self) -> Iterator[_Applied]:
+        """Apply the slots that fit into one slice, and yield each as ``Replica.apply`` does."""
+        if self.is_paused:
+            return
+        until_s, busy_until_s = time.monotonic() + SLICE_S, time.thread_time() + SLICE_S
+        while self.runs:
+            self._steps = self._steps or self._steps_of(self.runs[0])
+            for step in self._steps:
+                if not isinstance(step, tuple):
+                    self.is_paused = True
+                    done = self._loop.run_in_executor(None, _quietly, step)
+                    done.add_done_callback(self._resume)
+                    return
+                yield step
+                # The wall clock is the cheaper one to read.
+                if time.monotonic() >= until_s and time.thread_time() >= busy_until_s:
+                    self.is_paused = True
+                    self._loop.call_soon(self._resume)
+                    return
+            self._steps = None
+            self.runs.popleft()
+
+    def _steps_of(self, run: FixedRun) -> Iterator[_Applied | Callable[[], None]]:
+        """Each applied slot of ``run``, after the work that a thread should do for it, if any."""
+        decoded = tuple(decode_values(run.values))
+        slots, preparation = self._replica.apply(run, decoded), self._replica.preparation
+        for slot, value in enumerate(decoded, run.first):
+            if work := preparation(slot, value.command):
+                yield work
+            yield next(slots)
+
+    def _resume(self, _done: object = None) -> None:
+        self.is_paused = False
+        self._wake()
+
+
+def _quietly(work: Callable[[], None]) -> None:
+    with suppress(Exception):  # the loop then applies the slot itself, and gets the same exception
+        work()

@@ -1,0 +1,83 @@
+"""Queries for the owner of a key, which wait while the ring is brought up to date in slices.
+
+Building a ring of a million tokens takes seconds. A query is answered from the first ring that is
+at least as new as the state in which it was ready to be answered. That keeps it linearizable, and
+it gets an answer however often the members change meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import encode_reply
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.queries import placement, ring_key
+from trex_paxos.core.wire.messages import Answer, Query, RefusalReason
+from trex_paxos.voters.server.replica import Replica
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.server.leadership import Caller, Refuse
+
+RING_READS_MAX: Final = 8192
+"""Maximum number of queries that wait for the ring. More are refused as busy."""
+RING_READS_BYTES_MAX: Final = 16 << 20
+"""The same limit in characters of their keys."""
+
+
+class _RingRead(msgspec.Struct):
+    """A query that became ready at slot ``applied``, when the newest command was in ``slot``."""
+
+    caller: Caller
+    id: int
+    key: str
+    applied: int
+    slot: int
+
+
+class RingReads:
+    """The queries that wait for the ring of ``replica``."""
+
+    def __init__(self, replica: Replica, refuse: Refuse) -> None:
+        self.waiting: Final[deque[_RingRead]] = deque()
+        self._replica = replica
+        self._refuse = refuse
+        self._bytes = 0
+
+    def take(self, caller: Caller, request: Query) -> bool:
+        """Queue or refuse a query that needs work on the ring. Returns False for any other."""
+        machine = self._replica.machine
+        if not isinstance(machine, MetadataMachine) or machine.kept_ring.is_current:
+            return False
+        key = ring_key(request.query)
+        if key is None:
+            return False
+        if len(self.waiting) >= RING_READS_MAX or self._bytes + len(key) > RING_READS_BYTES_MAX:
+            self._refuse(caller, request.id, RefusalReason.BUSY, "the ring is being built")
+        else:
+            applied, slot = self._replica.applied, machine.state.slot
+            self.waiting.append(_RingRead(caller, request.id, key, applied, slot))
+            self._bytes += len(key)
+        return True
+
+    def answer(self, enough: Callable[[], bool]) -> bool:
+        """Work on the ring and answer queries, until ``enough`` returns True. Returns whether
+        another turn is needed."""
+        machine = self._replica.machine
+        assert isinstance(machine, MetadataMachine), "only its queries wait"
+        kept = machine.kept_ring
+        while self.waiting:
+            read = self.waiting[0]
+            if kept.ring is None or kept.slot < read.slot:
+                kept.step(machine.state)
+            else:
+                self.waiting.popleft()
+                self._bytes -= len(read.key)
+                body = encode_reply(placement(kept.ring, read.key))
+                read.caller.reply(Answer(read.id, max(read.applied, kept.slot), body))
+            if enough():
+                break
+        return bool(self.waiting)
