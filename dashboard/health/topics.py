@@ -1,4 +1,4 @@
-"""One rule for each topic: elections, disk space, disk speed, certificates, clocks and versions.
+"""One rule for each topic: elections, disks, quotas, certificates, clocks and versions.
 
 The doctor and the dashboard collect :class:`Facts` in different ways and judge them here. The
 warnings use the thresholds of ``deploy/prometheus/alerts.yml``: change both together. Whether a
@@ -15,6 +15,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.metadata.quotas import QUOTAS
 from trex_paxos.core.wire.messages import Status, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import rules
@@ -37,6 +38,8 @@ SYNC_SLOW_US: Final = 50_000
 SYNC_ODD_US: Final = 20_000
 """From this sync time on, a disk is slow if it takes SYNC_ODD_TIMES the median of the others."""
 SYNC_ODD_TIMES: Final = 10
+QUOTA_PERCENT: Final = 80
+"""From this share on, the use of a quota is a warning."""
 CLOCK_APART_MS: Final = 1_000
 """Wall clocks that differ by more are a note. They decide nothing, but make logs hard to read."""
 NAMES_SHOWN: Final = 5
@@ -96,6 +99,7 @@ def findings(facts: Facts) -> Iterator[Finding]:
             now_s = max(facts.now_ms, report.time_ms) // 1_000
             yield from certificate(subject, report.certificate_until_s - now_s)
     yield from disk_speed(facts.reports)
+    yield from quotas(facts.reports)
     yield from clocks(facts.offsets_ms)
 
 
@@ -161,6 +165,22 @@ def disk_speed(reports: Mapping[int, Report]) -> Iterator[Finding]:
                 "program writes to that disk. A disk of its own for the journal helps "
                 "(`journal_directory`).",
                 "slow_disk", "slow disk",
+            )  # fmt: skip
+
+
+def quotas(reports: Mapping[int, Report]) -> Iterator[Finding]:
+    """Warn of each quota that is nearly used up, in the newest state that a voter reports."""
+    known = [each for each in reports.values() if each.used]
+    newest = max(known, key=lambda each: each.applied).used if known else ()
+    for quota, used in zip(QUOTAS, newest, strict=False):
+        if (percent := 100 * used // quota.limit) >= QUOTA_PERCENT:
+            yield Finding(
+                "quotas", "warn", "cluster",
+                f"has {fmt.count(used)} of at most {fmt.count(quota.limit)} {quota.what} "
+                f"({percent} %)",
+                "Writes that would exceed the limit are rejected, and no setting raises it. Remove "
+                "what is no longer needed.",
+                f"quota_{quota.name}", f"{percent} % of the limit of {quota.name} used",
             )  # fmt: skip
 
 

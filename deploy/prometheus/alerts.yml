@@ -96,6 +96,14 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} accepts no writes, because its disk is full
           description: Free some space. The voter then continues by itself.
+      - alert: TrexQuotaNearlyUsed
+        expr: max by (quota) (trex_quota_used / trex_quota_limit) >= 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster uses {{ $value | humanizePercentage }} of its limit of {{ $labels.quota }}
+          description: Writes that would exceed the limit are rejected, and no setting raises it. Remove what is no longer needed.
   - name: trex-listeners
     rules:
       - alert: TrexListenerDown

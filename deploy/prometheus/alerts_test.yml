@@ -138,3 +138,26 @@ tests:
             exp_annotations:
               summary: Voter v1 restarts again and again
               description: The end of its log says why it stops.
+  - name: a quota is one alert from 80 %, however many voters report it
+    interval: 1m
+    input_series:
+      - series: trex_quota_used{instance="v1", quota="keys"}
+        values: 159999x3 160000x3
+      - series: trex_quota_used{instance="v2", quota="keys"}
+        values: 159999x3 160000x3
+      - series: trex_quota_limit{instance="v1", quota="keys"}
+        values: 200000x7
+      - series: trex_quota_limit{instance="v2", quota="keys"}
+        values: 200000x7
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexQuotaNearlyUsed
+      - eval_time: 6m
+        alertname: TrexQuotaNearlyUsed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              quota: keys
+            exp_annotations:
+              summary: The cluster uses 80% of its limit of keys
+              description: Writes that would exceed the limit are rejected, and no setting raises it. Remove what is no longer needed.

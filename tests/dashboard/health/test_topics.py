@@ -19,6 +19,7 @@ from tests.dashboard.health.test_doctor import (
     view,
 )
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+from trex_paxos.core.metadata.quotas import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport
 from trex_paxos.dashboard.health import advice, doctor, rules, status_report, topics
 from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG, Place, Reply
@@ -191,12 +192,35 @@ def test_the_doctor_applies_the_same_rules_to_this_machine():
     assert lines[0].words.startswith("this machine has only 64.0 MiB free in /data")
 
 
+@pytest.mark.parametrize("at", range(len(QUOTAS)))
+def test_a_quota_is_one_warning_from_80_percent(at):
+    def using(amount):
+        used = {"used": tuple(amount * (each == at) for each in range(len(QUOTAS)))}
+        return cluster_with(used, others=used)
+
+    least = -(-QUOTAS[at].limit * 8 // 10)
+    assert alike(using(least - 1), "quotas") == []
+    assert alike(using(least), "quotas") == [("warn", "cluster")]
+    assert f"80 % of the limit of {QUOTAS[at].name}" in advice.verdict(using(least).view).words
+
+
+def test_quotas_are_judged_by_the_newest_state_that_is_reported():
+    reports = {
+        1: status(1, applied=7, used=(0, 200_000)),
+        2: status(2, applied=8, used=(0, 160_000)),
+        3: status(3, applied=9),
+    }
+    (found,) = topics.quotas(reports)
+    assert found.words == "has 160,000 of at most 200,000 configuration keys (80 %)"
+
+
 def test_the_alerts_have_the_same_thresholds():
     alerts = (Path(__file__).parents[3] / "deploy/prometheus/alerts.yml").read_text()
     for expression in (
         f"changes_total[{topics.ELECTIONS_MS // 60_000}m]) > {rules.LEADERS_OFTEN - 1}\n",
         f"trex_disk_free_bytes < {topics.FREE_TIMES} * trex_disk_free_min_bytes\n",
         f"fsync_seconds_bucket[5m])) > {topics.SYNC_SLOW_US / 1e6}\n",
+        f"trex_quota_limit) >= {topics.QUOTA_PERCENT / 100}\n",
         f"- time() < {CERTIFICATE_WARN_S // 86_400} * 86400\n",
     ):
         assert expression in alerts
