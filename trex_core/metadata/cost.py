@@ -23,11 +23,19 @@ from trex_paxos.core.metadata.state import MetadataState
 QUICK_ROWS: Final = 256
 """A command that touches at most this many rows takes a few milliseconds at most."""
 QUICK_BYTES: Final = 16 << 10
-"""A longer command is not decoded for an estimate, because that alone may take long."""
+"""A longer transaction is not decoded for an estimate, because that alone may take long."""
+_TAGS: Final = frozenset(
+    bytes((tag,))
+    for kind in (Txn, LeaseRevoke, LeaseExpire, ClaimEnd)
+    if isinstance(tag := kind.__struct_config__.tag, int)
+)
+"""The fourth byte of each encoded command that can touch more than one row."""
 
 
 def may_take_long(state: MetadataState, command: bytes) -> bool:
     """Whether applying ``command`` to ``state`` may touch more than QUICK_ROWS rows."""
+    if command[3:4] not in _TAGS:
+        return False
     if len(command) > QUICK_BYTES:
         return True
     try:

@@ -50,7 +50,7 @@ from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.clients import bytes_of
 from trex_paxos.voters.server.lease_clock import LeaseClock
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.ring_reads import RingReads
+from trex_paxos.voters.server.sliced.ring_reads import RingReads
 from trex_paxos.voters.server.status import percentiles_us, wall_ms
 from trex_paxos.voters.server.watches import Watches
 

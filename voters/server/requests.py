@@ -45,7 +45,7 @@ from trex_paxos.voters.server.leadership import (
 )
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.ring_reads import RingReads
+from trex_paxos.voters.server.sliced.ring_reads import RingReads
 
 ANSWERS_S_PER_TURN: Final = 0.005
 """Time, in seconds, that one turn may spend on requests, and again on linearizable reads. The rest

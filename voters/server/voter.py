@@ -11,7 +11,7 @@ Then, in this order:
    becomes an event in the turn that sees the sync completed.
 3. Fixed runs are applied, waiting clients get their replies, and the runs are published to the
    stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to its next
-   request. What would take too long is left to later turns (see ``applier``).
+   request. What would take too long is left to later turns (see ``sliced``).
 
 The turn delegates to ``leadership`` (state that exists only while this voter leads), ``requests``
 (requests other than commands), ``admin``, ``publisher`` (the stream) and ``checks``.
@@ -87,7 +87,6 @@ from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
-from trex_paxos.voters.server.applier import Applier
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 from trex_paxos.voters.server.leadership import Caller, Leadership
@@ -95,6 +94,7 @@ from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
+from trex_paxos.voters.server.sliced.applier import Applier
 from trex_paxos.voters.server.snapshot_writer import SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
@@ -319,6 +319,7 @@ class Voter:
             self._tick_timer.cancel()
         if hasattr(self, "_stream"):
             self._stream.close()
+        self._applier.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -180,6 +180,7 @@ def crowded():
         (ClaimEnd(7, "lonely"), False),
         (ClaimEnd(1, "none"), False),
         (ConfigPut("k", "v" * 100_000), False),
+        (KeyPut("k", "v" * 100_000, 1), False),
         (Txn(then=(ConfigPut("k", "v" * cost.QUICK_BYTES),)), True),
         (Txn(then=(ConfigGet("k"),) * (MANY - 1)), False),
         (Txn(otherwise=(ConfigGet("k"),) * MANY), True),
@@ -214,7 +215,8 @@ def test_a_command_that_may_touch_many_rows_is_computed_ahead(crowded, command, 
 
 
 def test_bytes_that_are_no_command_need_no_preparation(crowded):
-    assert crowded.preparation(1, b"nonsense") is crowded.preparation(1, b"\xc1\xff\x90") is None
+    for data in (b"nonsense", b"\xc1\x02\x94\x0b", b"\xc1\xff\x94\x0b"):
+        assert crowded.preparation(1, data) is None
 
 
 @pytest.mark.parametrize("differs", ["state", "slot", "command"])

@@ -36,7 +36,8 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.voters.client import connect
-from trex_paxos.voters.server import applier, requests, ring_reads
+from trex_paxos.voters.server import requests
+from trex_paxos.voters.server.sliced import applier, ring_reads
 from trex_paxos.voters.server.watches import Watches
 
 pytestmark = pytest.mark.anyio

@@ -12,7 +12,7 @@ LISTENER_WAITS = "voters/server/listener_waits.py"
 PUBLISHER = "voters/server/publisher.py"
 RECONFIGURATION = "voters/server/admin/reconfiguration.py"
 REQUESTS = "voters/server/requests.py"
-RING_READS = "voters/server/ring_reads.py"
+RING_READS = "voters/server/sliced/ring_reads.py"
 STARTUP = "voters/server/startup.py"
 VOTER = "voters/server/voter.py"
 

@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final
 
@@ -41,6 +42,8 @@ class Applier:
         self._replica = replica
         self._wake = wake
         self._loop = asyncio.get_running_loop()
+        self._thread = ThreadPoolExecutor(1, "applier")
+        """Not the loop's own pool, which a program that embeds the voter may keep busy."""
         self._steps: Iterator[_Applied | Callable[[], None]] | None = None
 
     @property
@@ -51,6 +54,10 @@ class Applier:
             runs[-1].last - self._replica.applied > BACKLOG_SLOTS_MAX
             or sum(sum(map(len, run.values)) for run in runs) > BACKLOG_BYTES_MAX
         )
+
+    def close(self) -> None:
+        """Let the thread end."""
+        self._thread.shutdown(wait=False)
 
     def clear(self) -> None:
         """Drop the backlog, because a snapshot replaces it."""
@@ -67,7 +74,7 @@ class Applier:
             for step in self._steps:
                 if not isinstance(step, tuple):
                     self.is_paused = True
-                    done = self._loop.run_in_executor(None, _quietly, step)
+                    done = self._loop.run_in_executor(self._thread, _quietly, step)
                     done.add_done_callback(self._resume)
                     return
                 yield step
