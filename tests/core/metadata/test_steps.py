@@ -199,7 +199,9 @@ def crowded():
     ],
     ids=lambda each: repr(each)[:60],
 )
-def test_a_command_that_may_touch_many_rows_is_computed_ahead(crowded, command, is_long):
+def test_a_command_that_may_touch_many_rows_is_computed_ahead(
+    crowded, monkeypatch, command, is_long
+):
     slot, data = crowded.state.slot + 1, encode_command(command)
     machine, plain = MetadataMachine(crowded.state), MetadataMachine(crowded.state)
     prepare = machine.preparation(slot, data)
@@ -207,9 +209,9 @@ def test_a_command_that_may_touch_many_rows_is_computed_ahead(crowded, command, 
     if prepare is not None:
         prepare()
         assert machine.state is crowded.state
-        with Work() as work:
+        with monkeypatch.context() as patched:
+            patched.delattr("trex_paxos.core.metadata.machine.apply")
             result = machine.apply(slot, data)
-        assert work.lines < 30
         assert (result, machine.changes) == (plain.apply(slot, data), plain.changes)
         assert list(machine.snapshot()) == list(plain.snapshot())
 
