@@ -303,9 +303,10 @@ async def measure(limit: str, *, has_listener: bool, prints_steps: bool) -> bool
         yield
         periods[name] = began_s, time.monotonic()
 
-    # Without old segments, the new voter and the listener must start from a snapshot.
-    journal = {"retain_bytes": 0, "segment_bytes": 1 << 20, "snapshots_kept": 1}
-    journal = journal if limit != "bytes" else {"retain_bytes": 128 << 20, "snapshots_kept": 1}
+    # With few old segments, the new voter must start from a snapshot.
+    segment_bytes, retain_bytes = (16 << 20, 128 << 20) if limit == "bytes" else (1 << 20, 0)
+    journal = {"segment_bytes": segment_bytes, "retain_bytes": retain_bytes}
+    journal["snapshots_kept"] = 1
     with (
         tempfile.TemporaryDirectory() as folder,
         ProbedCluster(Path(folder), 3, journal=journal) as cluster,
@@ -327,6 +328,7 @@ async def measure(limit: str, *, has_listener: bool, prints_steps: bool) -> bool
                     await start_listener(cluster, client.slot)
             lost = next(voter for voter in cluster.voter_ids if voter != first.voter)
             ended = [name for name, child in cluster.children.items() if not child.running]
+            before = await client.driver.find_leader()
             with step("replace"):
                 await replace(cluster, client, lost)
             last = await client.driver.find_leader()
@@ -353,8 +355,11 @@ async def measure(limit: str, *, has_listener: bool, prints_steps: bool) -> bool
     line = {"benchmark": "limits", "limit": limit}
     for name, period in periods.items() if prints_steps else ():
         print(json.dumps(line | {"step": name} | figures(*period)))
-    # A change of the voters begins a new era, but its leader keeps the round of its ballot.
-    elected = (last.voter, last.ballot.round) != (first.voter, first.ballot.round)
+    # A change of the voters begins a new era, in which the same leader takes the first round.
+    elected = before.ballot != first.ballot or (last.voter, last.ballot.round) != (first.voter, 1)
+    if elected:
+        changes = sorted(each for each in output.splitlines() if "voter.role.changed" in each)
+        print(*changes, sep="\n", file=sys.stderr)
     found = figures(periods["fill"][0], periods["hand_over"][1]) | {
         "listener_mib": peaks.pop("listener", None),
         "voter_mib": max(peaks.values(), default=None),
