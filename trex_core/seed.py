@@ -34,8 +34,11 @@ from trex_paxos.core.wire.messages import Ballot, Era, Number
 MAGIC: Final = b"TxSeed"
 FORMAT_VERSION: Final = 1
 LIFE_SLOTS: Final = 1 << 32
-"""A restored cluster continues at the next multiple of this, so that it never reuses a slot number
-that a client may have seen."""
+"""A restored cluster continues at a multiple of this, at least half of it above the last known
+slot, so that it never reuses a slot number that a client may have seen."""
+AFTER_SLOT_MAX: Final = 1 << 52
+"""The highest slot that an operator may name. Later slots still fit into a JSON number, and into
+the name of a snapshot file."""
 
 _END: Final = struct.Struct(">Q6sH32s")
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -86,7 +89,12 @@ class Merged(msgspec.Struct, frozen=True):
     @property
     def first_slot(self) -> int:
         """The slot at which the restored cluster starts."""
-        return (self.last_slot // LIFE_SLOTS + 1) * LIFE_SLOTS
+        return ((self.last_slot + LIFE_SLOTS // 2) // LIFE_SLOTS + 1) * LIFE_SLOTS
+
+    def after(self, slot: int) -> Merged:
+        """The same data, for a cluster that must also start above ``slot``. The seeds cannot know
+        the slots of a cluster that was restored from them before."""
+        return msgspec.structs.replace(self, last_slot=max(self.last_slot, slot))
 
 
 class SeedError(ValueError):

@@ -196,9 +196,12 @@ def test_at_the_border_of_an_era_a_majority_of_both_is_needed(border):
 def test_a_new_life_begins_above_every_slot_that_was_known():
     for last, first in (
         (7, LIFE_SLOTS),
-        (LIFE_SLOTS - 1, LIFE_SLOTS),
+        (LIFE_SLOTS // 2 - 1, LIFE_SLOTS),
+        (LIFE_SLOTS - 1, 2 * LIFE_SLOTS),  # the old cluster went on after its backup
         (LIFE_SLOTS, 2 * LIFE_SLOTS),
         (2 * LIFE_SLOTS + 5, 3 * LIFE_SLOTS),
     ):
         assert merge([seed(slot=last)]).first_slot == first
         assert merge([seed(tail=SeedTail(CLUSTER, last_slot=last))]).first_slot == first
+        assert merge([seed(slot=7)]).after(last).first_slot == first
+        assert merge([seed(slot=last)]).after(7).first_slot == first

@@ -307,6 +307,22 @@ MUTANTS = (
         "core/test_seed.py::test_a_new_life_begins_above_every_slot_that_was_known",
     ),
     one(
+        "second-restore-repeats-slots",
+        "a restored cluster begins above the slot that the operator names",
+        SEED,
+        "last_slot=max(self.last_slot, slot))",
+        "last_slot=self.last_slot)",
+        "core/test_seed.py::test_a_new_life_begins_above_every_slot_that_was_known",
+    ),
+    one(
+        "no-gap-after-a-backup",
+        "a restored cluster leaves a gap for the slots that followed the backup",
+        SEED,
+        "(self.last_slot + LIFE_SLOTS // 2) //",
+        "self.last_slot //",
+        "core/test_seed.py::test_a_new_life_begins_above_every_slot_that_was_known",
+    ),
+    one(
         "retry-is-applied-again",
         "a retried command gets its first result and is not applied",
         SESSIONS,
