@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import time
 from typing import Final
 
@@ -87,9 +88,23 @@ def visible(text: str) -> str:
     )
 
 
+def one_line(text: str) -> str:
+    """Escape the control characters in ``text``, line breaks too."""
+    return visible(text).replace("\n", "\\n")
+
+
+def json_line(value: object, *, for_terminal: bool) -> str:
+    """``value`` as JSON on one line. JSON escapes only the ASCII control characters below the
+    space; ``for_terminal`` escapes the others too."""
+    text = msgspec.json.encode(value, enc_hook=str).decode()
+    if not for_terminal or text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
+
+
 def as_markdown(text: str) -> str:
     """Escape ``text`` so that Markdown shows it literally, on one line."""
-    return visible(text).replace("\n", "\\n").translate(_MARKDOWN)
+    return one_line(text).translate(_MARKDOWN)
 
 
 def entry_row(entry: ConfigEntry, as_json: bool) -> dict[str, object]:

@@ -53,6 +53,7 @@ from trex_paxos.core.credentials import (
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
+from trex_paxos.runtime.files import read_regular
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
@@ -266,7 +267,7 @@ class Authority:
     def revoked(self) -> frozenset[str]:
         """The revoked serials that :meth:`save_revoked` stored."""
         try:
-            return revoked_serials((self.folder / REVOKED_FILE).read_text())
+            return revoked_serials(_read(self.folder / REVOKED_FILE).decode())
         except FileNotFoundError:
             return frozenset()
 
@@ -278,7 +279,7 @@ class Authority:
         """Why ``folder`` must not be written for ``grant``; "" if it may."""
         instead = "Choose another name or another folder (--out), or move this folder away"
         try:
-            held = holder_of((folder / CERTIFICATE_FILE).read_bytes(), self._cluster_id).grant
+            held = holder_of(_read(folder / CERTIFICATE_FILE), self._cluster_id).grant
         except (OSError, ConfigError):
             held = grant  # no readable certificate, so the folder may be repaired
         if held.role != grant.role:
@@ -361,7 +362,7 @@ class Authority:
         for path, holder in holders:
             place = path.parent / KEYS_FILE
             text = keys_text(self._keys_of(holder.grant, path.parent, keys))
-            if not place.exists() or place.read_bytes() != text.encode():
+            if not place.exists() or _read(place) != text.encode():
                 due[place] = text
         for place, text in due.items():
             write_whole(place, text)
@@ -383,17 +384,21 @@ def _why_reserved(grant: Grant) -> str:
     return f"the name {grant.name!r} is reserved for the role {role}. Choose another name"
 
 
+def _read(path: Path) -> bytes:
+    return read_regular(path)[0]
+
+
 def _signs(folder: Path) -> bool:
     """Whether ``folder`` holds a signing key, even in a damaged file."""
     try:
-        return b"signing" in (folder / KEYS_FILE).read_bytes()
+        return b"signing" in _read(folder / KEYS_FILE)
     except FileNotFoundError:
         return False
 
 
 def _signing_of(folder: Path) -> bytes:
     try:
-        return parse_keys((folder / KEYS_FILE).read_text(), str(folder / KEYS_FILE)).signing
+        return parse_keys(_read(folder / KEYS_FILE).decode(), str(folder / KEYS_FILE)).signing
     except FileNotFoundError:
         return b""
 
@@ -457,9 +462,9 @@ def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
             why = why_exposed(found.st_mode, found.st_uid, os.getuid())
             if why:
                 raise ConfigError(f"{folder / name}: {why}")
-        certificate = x509.load_pem_x509_certificate((folder / AUTHORITY_FILE).read_bytes())
-        key = load_pem_private_key((folder / AUTHORITY_KEY_FILE).read_bytes(), None)
-        keys = parse_keys((folder / KEYS_FILE).read_text(), str(folder / KEYS_FILE))
+        certificate = x509.load_pem_x509_certificate(_read(folder / AUTHORITY_FILE))
+        key = load_pem_private_key(_read(folder / AUTHORITY_KEY_FILE), None)
+        keys = parse_keys(_read(folder / KEYS_FILE).decode(), str(folder / KEYS_FILE))
     except OSError as error:
         raise ConfigError(
             f"{folder} cannot be read: {error.strerror}. Run this command where `trex init` made "
@@ -510,7 +515,7 @@ def _holders(paths: Iterable[Path], cluster_id: bytes) -> Sequence[tuple[Path, H
     found = []
     for path in sorted(paths):
         try:
-            found.append((path, holder_of(path.read_bytes(), cluster_id)))
+            found.append((path, holder_of(_read(path), cluster_id)))
         except (OSError, ConfigError) as error:
             raise ConfigError(f"{path}: {error}. Move it away, or issue it again") from error
     return found

@@ -23,8 +23,10 @@ from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import StoreError
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.files import input_name
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Unavailable
+from trex_paxos.voters.recovery.seed_file import read_seed_file
 
 TRIES: Final = 3
 """Download attempts. A voter may delete a snapshot during the download because it has newer ones;
@@ -160,16 +162,27 @@ def read_seeds(files: Sequence[Path]) -> Merged:
     """Read and merge seed files. Raises :class:`ConfigError`, which names the faulty file."""
     seeds: list[Seed] = []
     for file in files:
+        name = input_name(file)
         try:
-            seeds.append(decode_seed(str(file), file.read_bytes()))
+            seeds.append(decode_seed(name, read_seed_file(file)))
         except OSError as error:
-            raise ConfigError(f"cannot read the seed {file}: {error.strerror}") from error
+            raise ConfigError(f"cannot read the seed {name}: {error.strerror}") from error
         except SnapshotError as error:
-            raise ConfigError(f"{file} is no intact seed: {error}") from error
+            raise ConfigError(f"{name} is no intact seed: {error}") from error
     try:
         return merge(seeds)
     except SeedError as error:
         raise ConfigError(str(error)) from error
+
+
+def slots_in_words(merged: Merged) -> str:
+    """A message for the operator: where the slots go on, and when that is too low."""
+    return (
+        f"Its slots, and so its versions and fencing tokens, go on above {merged.first_slot}. If "
+        "an earlier restore got that far, they would be given out twice: then do not start this "
+        "cluster, and make it again with --after-slot N, the highest slot that you know of. To "
+        f"restore the same data once more, add --after-slot {merged.first_slot}."
+    )
 
 
 def in_words(merged: Merged) -> str:

@@ -9,6 +9,7 @@ exit   meaning
 3      I/O error: a disk, a file, or an output that cannot be written
 4      no quorum, no voter reached, or the deadline passed; the command was certainly not done
 5      outcome unknown: the command may have been done, or may be done later
+70     an error in the program, with its traceback
 =====  ===========================================================================================
 
 Data goes to stdout, everything else to stderr. Only the command that was asked for is loaded, and
@@ -32,9 +33,11 @@ import typer
 
 from trex_paxos.dashboard.cli.commands import Trex
 from trex_paxos.dashboard.cli.common import (
+    CRASHED,
     Config,
     Credentials,
     GlobalOptions,
+    exit_if_expected,
     help_of,
     reports_errors,
 )
@@ -55,7 +58,7 @@ app = typer.Typer(
 
 def _print_version(asked: bool) -> None:
     if asked:
-        print(f"trex {VERSION}")
+        print(f"trex {VERSION}", flush=True)
         raise typer.Exit
 
 
@@ -130,6 +133,13 @@ def main() -> None:
     _prepare_output()
     try:
         app(prog_name="trex")
+    except Exception as error:  # noqa: BLE001 - Python's exit code, 1, is an answer of `trex txn`
+        try:
+            exit_if_expected(error)
+        except typer.Exit as ended:
+            sys.exit(ended.exit_code)
+        sys.excepthook(type(error), error, error.__traceback__)
+        sys.exit(CRASHED)
     finally:
         gc.freeze()  # Python would search all modules for garbage before it exits
 

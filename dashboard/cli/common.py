@@ -8,10 +8,9 @@ from __future__ import annotations
 import errno
 import functools
 import inspect
-import os
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
 
@@ -26,6 +25,7 @@ USAGE: Final = 2
 BROKEN: Final = 3
 NO_QUORUM: Final = 4
 UNKNOWN: Final = 5
+CRASHED: Final = 70
 INTERRUPTED: Final = 130
 SOCKET: Final = "sql.sock"
 DEADLINE: Final = 5.0
@@ -73,12 +73,18 @@ FromFile = Annotated[
 ]
 
 
-def end(code: int, text: str) -> NoReturn:
-    """Print one line on stderr and exit with ``code``. Control characters are escaped, because
-    part of the text may come from a voter."""
+def say(text: str) -> None:
+    """Print a message on stderr. Control characters are escaped, because part of the text may come
+    from a voter or another user. A stderr that fails does not change the exit code."""
     from trex_paxos.dashboard.fmt import visible
 
-    typer.echo(f"trex: {visible(text)}", err=True)
+    with suppress(OSError):
+        typer.echo(visible(text), err=True)
+
+
+def end(code: int, text: str) -> NoReturn:
+    """Print one line on stderr and exit with ``code``."""
+    say(f"trex: {text}")
     raise typer.Exit(code)
 
 
@@ -96,6 +102,21 @@ def output() -> Iterator[None]:
         raise OutputError(error.errno, error.strerror) from error
 
 
+@contextmanager
+def reader_may_leave() -> Iterator[None]:
+    """For a command whose exit code is an answer: go on after the block if the reader of the output
+    has left, as `head` does. Otherwise that ends a command with 0."""
+    try:
+        with output():
+            yield
+    except OutputError as error:
+        if error.errno != errno.EPIPE:
+            raise
+        from trex_paxos.runtime.files import drop_output
+
+        drop_output()
+
+
 def help_of(function: Callable[..., object]) -> str:
     """The docstring of a command as its help: one line a paragraph, for the terminal to wrap."""
     paragraphs = (inspect.getdoc(function) or "").split("\n\n")
@@ -111,22 +132,24 @@ def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
             try:
                 function(*args, **kwargs)
             finally:
-                with output():
+                with reader_may_leave():
                     pass
         except KeyboardInterrupt:
             raise typer.Exit(INTERRUPTED) from None
         except typer.Exit:
             raise
         except Exception as error:
-            _exit_if_expected(error)
+            exit_if_expected(error)
             raise
 
     run.__doc__ = help_of(function)
     return run
 
 
-def _exit_if_expected(error: Exception) -> None:
+def exit_if_expected(error: Exception) -> None:
+    """End with one line and an exit code, unless ``error`` is a bug."""
     from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.runtime.files import drop_output
     from trex_paxos.voters.driver import errors
 
     match error:
@@ -145,9 +168,10 @@ def _exit_if_expected(error: Exception) -> None:
             end(USAGE, "A number in the command has more than 64 bits")
         case UnicodeEncodeError():
             end(USAGE, "An argument is not text in UTF-8")
+        case MemoryError():
+            end(BROKEN, "Out of memory. Give a smaller file, or more memory")
         case OSError():
-            # Python tries to write the rest of the output when it ends, and would fail.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            drop_output()
             if error.errno == errno.EPIPE:
                 raise typer.Exit(0) from None
             what = "I/O error"
@@ -288,14 +312,20 @@ def _option(name: str, kind: object, default: object) -> inspect.Parameter:
 def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
     """Take the shared options out of ``arguments``. An option after the subcommand overrides one
     before it, which overrides the environment."""
+    from trex_paxos.runtime.files import is_stream
+
     outer: GlobalOptions = context.obj or GlobalOptions()
     config, credentials = arguments.pop("config"), arguments.pop("credentials")
     if not _is_on_command_line(context, "config"):
         config = outer.config or config
     if not _is_on_command_line(context, "credentials"):
         credentials = outer.credentials or credentials
-    variables = {"TREX_CONFIG": outer.config, "TREX_CREDENTIALS": credentials}
-    exported = {name: str(path) for name, path in variables.items() if path is not None}
+    variables = {"TREX_CONFIG": config, "TREX_CREDENTIALS": credentials}
+    exported = {
+        name: str(path.absolute())  # the program may change its folder
+        for name, path in variables.items()
+        if path is not None and not is_stream(path)
+    }
     deadline_s, as_json = arguments.pop("deadline_s", DEADLINE), arguments.pop("as_json", False)
     return Call(config, credentials, deadline_s, as_json, exported)
 
@@ -327,46 +357,24 @@ def given_value(what: str, text: str | None, file: Path | None = None) -> str | 
     content of ``--file``. Content that is not UTF-8 is returned as bytes. Nothing is stripped."""
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
+    from trex_paxos.runtime.files import input_name, read_file
 
     if text is not None and file is not None:
         end(USAGE, f"Give {what} or --file, not both")
     if file is None and text != STANDARD_INPUT:
         return text
-    if file is None or str(file) == STANDARD_INPUT:
-        if sys.stdin is None:
-            end(USAGE, f"{what} cannot be read: standard input is closed")
-        if sys.stdin.isatty():
-            typer.echo(f"Type {what}. End it with Ctrl-D at the beginning of a line.", err=True)
-        source, data = "standard input", sys.stdin.buffer.read(COMMAND_BYTES_MAX + 1)
-    else:
-        try:
-            with file.open("rb") as opened:
-                source, data = str(file), opened.read(COMMAND_BYTES_MAX + 1)
-        except OSError as error:
-            end(REFUSED, f"{file} cannot be read: {error.strerror or error}")
-    if len(data) > COMMAND_BYTES_MAX:
-        end(
-            REFUSED,
-            f"{source} is too large: a value has at most {COMMAND_BYTES_MAX} bytes. Split it, or "
-            "store the place of the file instead",
-        )
-    return text_or_bytes(data)
-
-
-def given_file(file: Path) -> tuple[str, str]:
-    """The name of the argument FILE for messages, and its text. Raises ``FileFaultError``."""
-    from trex_paxos.dashboard.keyfiles.formats import FileFaultError, text_of
-
-    if str(file) == STANDARD_INPUT:
-        if sys.stdin is None:
-            raise FileFaultError("FILE cannot be read: standard input is closed")
-        if sys.stdin.isatty():
-            typer.echo("Type FILE. End it with Ctrl-D at the beginning of a line.", err=True)
-        return "standard input", text_of(sys.stdin.buffer.read(), "standard input")
+    file = file or Path(STANDARD_INPUT)
     try:
-        return str(file), text_of(file.read_bytes(), str(file))
+        return text_or_bytes(read_file(file, COMMAND_BYTES_MAX))
     except OSError as error:
-        raise FileFaultError(f"{file} cannot be read: {error.strerror or error}") from error
+        if error.errno == errno.EFBIG:
+            end(
+                REFUSED,
+                f"{input_name(file)} is too large: a value has at most {COMMAND_BYTES_MAX} bytes. "
+                "Split it, or store the place of the file instead",
+            )
+        code = USAGE if error.errno == errno.EBADF else REFUSED
+        end(code, f"{input_name(file)} cannot be read: {error.strerror or error}")
 
 
 def show(rows: Rows, as_json: bool, empty: str = "nothing there") -> None:

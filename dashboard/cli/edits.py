@@ -15,11 +15,11 @@ from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
     UNKNOWN,
-    USAGE,
     Call,
     OutputError,
     end,
-    output,
+    reader_may_leave,
+    say,
 )
 from trex_paxos.dashboard.keyfiles import bulk
 from trex_paxos.dashboard.keyfiles.bulk import Edit
@@ -55,11 +55,16 @@ def carry_out(
         planned = await bulk.plan(client, wanted, prune)
         if wrong := await bulk.refusal(client, planned):
             raise FileFaultError(f"{wrong}. Nothing was written")
+        if others := bulk.neighbours(planned, prune or ""):
+            say(
+                f"Warning: --prefix {prune!r} also matches {listed(others)}. To remove only the "
+                f"keys below it, give --prefix {f'{prune}/'!r}"
+            )
         unseen: OutputError | None = None
         if not call.as_json:
             try:
                 _print_difference(planned)
-            except OutputError as error:  # as after `| head`: the keys are still written
+            except OutputError as error:  # the keys are still written
                 unseen = error
         try:
             passed: tuple[str, ...] = ()
@@ -70,7 +75,8 @@ def carry_out(
             stop(error)
         finally:
             if call.as_json:
-                call.show([bulk.row(edit, slots) for edit in planned])
+                with reader_may_leave():
+                    call.show([bulk.row(edit, slots) for edit in planned])
         if passed:
             end(
                 REFUSED,
@@ -81,14 +87,14 @@ def carry_out(
         if unseen is not None:
             raise unseen
         if not planned:
-            typer.echo("Nothing differs", err=True)
+            say("Nothing differs")
         elif dry_run:
             raise typer.Exit(DIFFERENT)
         else:
             keys = "1 key" if len(slots) == 1 else f"{len(slots)} keys"
             last = max(slots.values())
             where = f"in slot {last}" if min(slots.values()) == last else f"up to slot {last}"
-            typer.echo(f"{keys} written {where}", err=True)
+            say(f"{keys} written {where}")
 
     def interrupted(_: bool) -> str:
         return f"At least {so_far()}. {COMPLETES}" if planned else "Nothing was written"
@@ -99,7 +105,7 @@ def carry_out(
 def _print_difference(planned: tuple[Edit, ...]) -> None:
     colours = {"-": "red", "+": "green", "@": "cyan"}
     plain = not sys.stdout.isatty() or "NO_COLOR" in os.environ
-    with output():
+    with reader_may_leave():
         for edit in planned:
             for line in bulk.diff_lines(edit):
                 colour = None if plain else colours.get(line[0])
@@ -121,11 +127,12 @@ def _progress(keys: int) -> Iterator[Callable[[int], None]]:
 
 
 @contextmanager
-def refusals(*, dry_run: bool) -> Iterator[None]:
-    """Exit with one line if the block is refused: in a dry run with 2, as 1 means DIFFERENT."""
+def refusals(code: int) -> Iterator[None]:
+    """Exit with one line and ``code`` if the block is refused. Where 1 is an answer, such as
+    DIFFERENT, a refusal needs another code."""
     try:
         yield
     except (NoQuorum, Unavailable, OutcomeUnknown):
         raise
     except (FileFaultError, ConfigError, TrexError) as error:
-        end(USAGE if dry_run else REFUSED, str(error))
+        end(code, str(error))

@@ -98,11 +98,19 @@ class Verbs(TyperGroup):
         except UsageError as error:
             if ctx.parent is None and _is_no_option(error) and error.ctx is not None:
                 error.message = error.message.rstrip(".") + _advice(error.ctx, error.option_name)
+            if not error.message.replace("\n", "").isprintable() and _quotes_arguments(error):
+                from trex_paxos.dashboard.fmt import visible
+
+                error.message = visible(error.message)
             raise
 
 
 def _is_no_option(error: Exception) -> bool:
     return type(error).__name__ == "NoSuchOption"
+
+
+def _quotes_arguments(error: Exception) -> bool:
+    return type(error).__name__ != "NoArgsIsHelpError"  # its message is the help, in colours
 
 
 def _advice(at: typer.Context, option: str) -> str:

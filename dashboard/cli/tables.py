@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-import msgspec
-
-from trex_paxos.dashboard.fmt import visible
+from trex_paxos.dashboard.fmt import json_line, visible
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
@@ -34,8 +33,8 @@ UNBROKEN_COLUMNS: Final = 20
 GAP_COLUMNS: Final = 2
 """Spaces between two columns of a table."""
 MANY_ROWS: Final = 200
-"""Rich takes over a millisecond a row. On any kind of output, a longer table is printed without it
-if nothing needs to be wrapped."""
+"""Rich takes over a millisecond a row. On any kind of output, a longer table is printed without
+it."""
 RICH_VARIABLES: Final = ("FORCE_COLOR", "TTY_COMPATIBLE")
 """Environment variables that change what Rich takes for a terminal."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", {}, [], ())
@@ -52,7 +51,7 @@ def show(
         show_json(list(rows))
         return
     if not rows:
-        print(empty, file=sys.stderr)
+        print(visible(empty), file=sys.stderr)
         return
     shown = list(rows[0])
     if lines := _lines(shown, rows, _plain_width(), verbatim=verbatim):
@@ -64,17 +63,26 @@ def show(
     if not verbatim and not _fits(shown, rows, console.width):
         filled = [name for name in shown if any(row[name] not in _EMPTY for row in rows)]
         shown = filled or shown
-    if len(rows) > MANY_ROWS and (lines := _lines(shown, rows, console.width, verbatim=verbatim)):
-        print("\n".join(lines))
-    elif _fits(shown, rows, console.width):
-        console.print(_table(shown, rows, console.width, verbatim=verbatim))
+    fits = _fits(shown, rows, console.width)
+    if len(rows) > MANY_ROWS and fits:
+        print("\n".join(_lines(shown, rows, console.width, verbatim=verbatim, wrap=True)))
+    elif len(rows) > MANY_ROWS:
+        print("".join(text for text, _ in _records(rows, verbatim=verbatim)), end="")
     else:
-        console.print(_records(rows, verbatim=verbatim), end="", soft_wrap=True)
+        from rich.text import Text
+
+        with console.capture() as drawn:  # Rich would exit with 1 if the reader has left
+            if fits:
+                console.print(_table(shown, rows, console.width, verbatim=verbatim))
+            else:
+                records = Text.assemble(*_records(rows, verbatim=verbatim))
+                console.print(records, end="", soft_wrap=True)
+        print(drawn.get(), end="")
 
 
 def show_json(value: object) -> None:
     """Print one JSON value on one line."""
-    print(msgspec.json.encode(value, enc_hook=str).decode(), flush=True)
+    print(json_line(value, for_terminal=sys.stdout.isatty()), flush=True)
 
 
 def _plain_width() -> int:
@@ -147,19 +155,54 @@ def _fits(
     return least + GAP_COLUMNS * (len(shown) - 1) <= columns_max
 
 
-def _lines(
+def _shares(
     shown: Sequence[str], rows: Sequence[Row], columns_max: int, *, verbatim: bool
+) -> list[int]:
+    """The width of each column: its minimum, and from the left as much more as it can use."""
+    widths = _widths(shown, rows, verbatim=verbatim)
+    spare = columns_max - sum(least for least, _ in widths) - GAP_COLUMNS * (len(shown) - 1)
+    shares = []
+    for least, whole in widths:
+        more = max(0, min(spare, whole - least))
+        spare -= more
+        shares.append(least + more)
+    return shares
+
+
+def _folded(cell: str, width: int) -> list[str]:
+    """The lines of ``cell``, cut where they are wider than ``width``."""
+    pieces = []
+    for line in cell.split("\n"):
+        if line.isascii():
+            pieces += [line[at : at + width] for at in range(0, len(line) or 1, width)]
+        else:
+            from rich.cells import chop_cells
+
+            pieces += chop_cells(line, width)
+    return pieces
+
+
+def _lines(
+    shown: Sequence[str],
+    rows: Sequence[Row],
+    columns_max: int,
+    *,
+    verbatim: bool,
+    wrap: bool = False,
 ) -> list[str]:
-    """The same table as :func:`_table`, as lines of text. Empty if a value must be wrapped."""
+    """The same table as :func:`_table`, as lines of text. Empty if a value must be wrapped, unless
+    ``wrap``: then its lines are cut at the edge of the column, also within a word."""
     if not columns_max:
         return []
     headings = [_heading(name, verbatim=verbatim) for name in shown]
     cells = [headings, *([visible(_cell(row[name])) for name in shown] for row in rows)]
     widths = [max(map(_width, column)) for column in zip(*cells, strict=True)]
-    if sum(widths) + GAP_COLUMNS * (len(shown) - 1) > columns_max:
-        return []
-    if any("\n" in cell for line in cells for cell in line):
-        return []
+    if sum(widths) + GAP_COLUMNS * (len(shown) - 1) > columns_max or any(
+        "\n" in cell for line in cells for cell in line
+    ):
+        if not wrap:
+            return []
+        widths = [max(1, each) for each in _shares(shown, rows, columns_max, verbatim=verbatim)]
     right = [all(_is_number(row[name]) for row in rows) for name in shown]
     gap = " " * GAP_COLUMNS
 
@@ -171,7 +214,13 @@ def _lines(
         return gap.join(parts)
 
     rule = "─" * (sum(widths) + GAP_COLUMNS * (len(shown) - 1))
-    return [padded(cells[0]), rule, *map(padded, cells[1:])]
+    if not wrap:
+        return [padded(cells[0]), rule, *map(padded, cells[1:])]
+    head, *body = (
+        "\n".join(map(padded, zip_longest(*map(_folded, line, widths), fillvalue="")))
+        for line in cells
+    )
+    return [head, rule, *body]
 
 
 def _table(
@@ -188,16 +237,13 @@ def _table(
     from rich.text import Text
 
     table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, 1, 0, 0))
-    widths = _widths(shown, rows, verbatim=verbatim)
-    spare = columns_max - sum(least for least, _ in widths) - GAP_COLUMNS * (len(shown) - 1)
-    for column, (least, whole) in zip(shown, widths, strict=True):
-        more = max(0, min(spare, whole - least))
-        spare -= more
+    widths = _shares(shown, rows, columns_max, verbatim=verbatim)
+    for column, width in zip(shown, widths, strict=True):
         table.add_column(
             Text(_heading(column, verbatim=verbatim)),
             overflow="fold",
             justify="right" if all(_is_number(row[column]) for row in rows) else "left",
-            width=least + more,
+            width=width,
         )
     for row, style in zip(rows, styles or [""] * len(rows), strict=True):
         table.add_row(*(Text(visible(_cell(row[column]))) for column in shown), style=style)
@@ -208,18 +254,14 @@ def _is_number(value: object) -> bool:
     return isinstance(value, (int, float)) and not isinstance(value, bool)
 
 
-def _records(rows: Sequence[Row], *, verbatim: bool) -> Text:
-    """Rows one below the other, a line for each value."""
-    from rich.text import Text
-
+def _records(rows: Sequence[Row], *, verbatim: bool) -> Iterator[tuple[str, str]]:
+    """Rows one below the other, a line for each value, as pieces of text with their styles."""
     widest = max(len(_heading(name, verbatim=verbatim)) for name in rows[0])
-    text = Text()
     for number, row in enumerate(rows, 1):
-        text.append(f"── {number} ──\n", "bold")
+        yield f"── {number} ──\n", "bold"
         for name, value in row.items():
-            text.append(f"{_heading(name, verbatim=verbatim):<{widest}}  ", "dim")
-            text.append(visible(_cell(value)).replace("\n", "\n" + " " * (widest + 2)) + "\n")
-    return text
+            yield f"{_heading(name, verbatim=verbatim):<{widest}}  ", "dim"
+            yield visible(_cell(value)).replace("\n", "\n" + " " * (widest + 2)) + "\n", ""
 
 
 def _console() -> Console:

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 import gzip
 import lzma
-import shutil
-import stat
-import sys
-import tempfile
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -16,6 +12,8 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 import msgspec
+
+from trex_paxos.runtime.files import input_name, is_standard, rereadable
 
 FORMATS: Final = ("google-machine-events", "conftool")
 """The formats that can be imported: see ``machine_events`` and ``conftool``."""
@@ -56,22 +54,15 @@ class Imported(msgspec.Struct, frozen=True):
 
 @contextmanager
 def readable(file: Path) -> Iterator[Path]:
-    """A path from which ``file`` can be read more than once. A pipe, or standard input (``-``), is
-    copied to a temporary file. Raises ImportRefusedError."""
-    standard = str(file) == "-"
-    if standard and sys.stdin is None:
-        raise ImportRefusedError("The file cannot be read: standard input is closed")
+    """A path from which ``file`` can be read more than once. Raises ImportRefusedError."""
     try:
-        if not standard and not stat.S_ISFIFO(file.stat().st_mode):
-            yield file
-            return
-        with tempfile.TemporaryFile() as copy:
-            with open(sys.stdin.fileno() if standard else file, "rb", closefd=not standard) as pipe:
-                shutil.copyfileobj(pipe, copy)
-            copy.flush()
-            yield Path(f"/proc/self/fd/{copy.fileno()}")
+        if not is_standard(file):
+            file.stat()
+        with rereadable(file) as path:
+            yield path
     except OSError as error:
-        raise ImportRefusedError(f"{file} cannot be read: {error.strerror or error}") from error
+        why = error.strerror or error
+        raise ImportRefusedError(f"{input_name(file)} cannot be read: {why}") from error
 
 
 def _opened(path: Path) -> BufferedReader | gzip.GzipFile | lzma.LZMAFile:

@@ -1,9 +1,9 @@
 """Bulk changes of configuration keys: computing the difference, showing it, and writing it.
 
-A change that fits into one command is one transaction. It is written key by key if it is larger, or
-if the cluster's feature level has no transactions. Either way, each key must still have the version
-from which the difference was computed. So no concurrent change is lost, and the next run completes
-an interrupted one.
+A change that fits into one command is one transaction, and a larger one is several. It is written
+key by key if the cluster's feature level has no transactions. Either way, each key must still have
+the version from which the difference was computed. So no concurrent change is lost, and the next
+run completes an interrupted one.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ COMPARED_LINES_MAX: Final = 2000
 """Two values with more lines than this are shown whole, one after the other."""
 EDIT_BYTES: Final = 32
 """Overhead of one key in a transaction, in bytes, on top of its name (twice) and its value."""
+_PART_BYTES_MAX: Final = COMMAND_BYTES_MAX - EDIT_BYTES
 TXN_LEVEL: Final = 2
 """The feature level from which there are transactions."""
 BYTES_LEVEL: Final = 3
@@ -202,6 +203,16 @@ def _means_notes(prefix: str) -> bool:
     return prefix.startswith((RESERVED_PREFIX, IMPORTS_PREFIX, PLAN_PREFIX, FETCHED_PREFIX))
 
 
+def neighbours(planned: Iterable[Edit], prefix: str) -> list[str]:
+    """The names that ``prefix`` matches only in part, among the keys to remove: for ``app``, it is
+    ``app-dev/``. Empty if the prefix ends with a separator."""
+    if not prefix[-1:].isalnum():
+        return []
+    rests = {edit.key[len(prefix) :] for edit in planned if edit.value is None}
+    names = {"".join(rest.partition("/")[:2]) for rest in rests} - {"", "/"}
+    return sorted(prefix + name for name in names)
+
+
 def shared_prefix(keys: Iterable[str]) -> str:
     """The longest common prefix of ``keys``."""
     return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
@@ -262,10 +273,24 @@ async def write(
 ) -> tuple[str, ...]:
     """Write the ``planned`` edits, in one transaction if possible. ``slots`` receives the slot of
     each written key, and ``told`` is called with their number. Returns the keys that another client
-    has changed meanwhile. They are left as they are, and in a transaction so are all others. Raises
-    :class:`StoppedError`."""
-    if _fits(planned) and await _level(client) >= TXN_LEVEL:
-        return await _write_at_once(client, planned, slots)
+    has changed meanwhile. They are left as they are; if all edits fit into one transaction, so are
+    all others. Raises :class:`StoppedError`."""
+    if await _level(client) < TXN_LEVEL:
+        return await _write_each(client, planned, slots, told)
+    parts = list(_parts(planned))
+    passed: list[str] = []
+    for part in parts:
+        if _size(part[0]) > _PART_BYTES_MAX:
+            passed += await _write_each(client, part, slots, told)
+        else:
+            passed += await _write_at_once(client, part, slots, all_or_none=len(parts) == 1)
+            told(len(slots))
+    return tuple(passed)
+
+
+async def _write_each(
+    client: Client, planned: Sequence[Edit], slots: dict[str, int], told: Callable[[int], None]
+) -> tuple[str, ...]:
     in_flight: deque[tuple[Edit, Ticket]] = deque()
     passed: list[Edit] = []
     failures: list[StoppedError] = []
@@ -305,17 +330,31 @@ async def write(
     return (await _recheck(client, passed, slots))[1]
 
 
-def _fits(planned: Sequence[Edit]) -> bool:
-    """Whether all of it fits into one transaction."""
-    if len(planned) > min(TXN_COMPARES_MAX, TXN_OPERATIONS_MAX):
-        return False
-    sizes = (2 * text_bytes(edit.key) + text_bytes(edit.value or "") for edit in planned)
-    return sum(sizes) + (len(planned) + 1) * EDIT_BYTES <= COMMAND_BYTES_MAX
+def _size(edit: Edit) -> int:
+    return 2 * text_bytes(edit.key) + text_bytes(edit.value or "") + EDIT_BYTES
+
+
+def _parts(planned: Iterable[Edit]) -> Iterator[list[Edit]]:
+    """The edits in order, as many at a time as fit into a transaction. One that fits into none
+    comes alone."""
+    part: list[Edit] = []
+    size = 0
+    for edit in planned:
+        size += _size(edit)
+        if part and (
+            size > _PART_BYTES_MAX or len(part) == min(TXN_COMPARES_MAX, TXN_OPERATIONS_MAX)
+        ):
+            yield part
+            part, size = [], _size(edit)
+        part.append(edit)
+    if part:
+        yield part
 
 
 async def _write_at_once(
-    client: Client, planned: Sequence[Edit], slots: dict[str, int]
+    client: Client, planned: Sequence[Edit], slots: dict[str, int], *, all_or_none: bool
 ) -> tuple[str, ...]:
+    passed: tuple[str, ...] = ()
     while planned:
         try:
             result = await client.txn(
@@ -332,9 +371,10 @@ async def _write_at_once(
             slots.update((edit.key, result.slot) for edit in planned)
             break
         planned, theirs = await _recheck(client, planned, slots)
-        if theirs:
-            return theirs
-    return ()
+        passed += theirs
+        if theirs and all_or_none:
+            break
+    return passed
 
 
 async def _recheck(

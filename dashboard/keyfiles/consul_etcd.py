@@ -5,6 +5,7 @@ Both write the keys and values of their store as one JSON document, with the val
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
@@ -12,6 +13,7 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import text_or_bytes
 from trex_paxos.dashboard.keyfiles.formats import FileFaultError, Values, listed, unique
+from trex_paxos.runtime.files import TOO_DEEP
 
 
 class Exported(msgspec.Struct, frozen=True):
@@ -23,22 +25,28 @@ class Exported(msgspec.Struct, frozen=True):
     remarks: tuple[str, ...]
 
 
-class _ConsulPair(msgspec.Struct, gc=False):
+class _ConsulPair(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     key: str
     value: bytes
     flags: int = 0
+    namespace: str = ""
+    partition: str = ""
 
 
-class _EtcdPair(msgspec.Struct, gc=False):
+class _EtcdPair(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     key: bytes
-    value: bytes = b""
+    value: bytes | None = None
     lease: int = 0
+    create_revision: int = 0
+    mod_revision: int = 0
+    version: int = 0
 
 
-class _EtcdAnswer(msgspec.Struct):
+class _EtcdAnswer(msgspec.Struct, forbid_unknown_fields=True):
     header: Mapping[str, object]
     kvs: tuple[_EtcdPair, ...] = ()
     more: bool = False
+    count: int = 0
 
 
 def read(text: str, format_: str, name: str) -> Exported:
@@ -46,7 +54,11 @@ def read(text: str, format_: str, name: str) -> Exported:
     :class:`FileFaultError`."""
     command, reader = _READERS[format_]
     try:
-        return reader(text)
+        exported = reader(text)
+        json.loads(text, object_pairs_hook=_each_once)
+        return exported
+    except RecursionError as error:
+        raise FileFaultError(f"{name}: {TOO_DEEP}") from error
     except msgspec.DecodeError as error:
         raise FileFaultError(
             f"{name} is not what `{command}` writes: {str(error)[:1].lower()}{str(error)[1:]}"
@@ -55,24 +67,37 @@ def read(text: str, format_: str, name: str) -> Exported:
         raise FileFaultError(f"{name}: {error}") from error
 
 
+def _each_once(pairs: list[tuple[str, object]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        raise FileFaultError("a field stands twice in one object. Export the keys again")
+
+
 def _consul(text: str) -> Exported:
     pairs = msgspec.json.decode(text, type=tuple[_ConsulPair, ...])
     flagged = [pair.key for pair in pairs if pair.flags]
+    placed = [pair.key for pair in pairs if {pair.namespace, pair.partition} - {"", "default"}]
     return _exported(
         ((pair.key.encode(), pair.value) for pair in pairs),
-        _remark(flagged, "had flags in Consul, which are not kept"),
+        _remark(flagged, "had flags in Consul, which are not kept")
+        + _remark(placed, "had a namespace or partition in Consul, which is not kept"),
     )
 
 
 def _etcd(text: str) -> Exported:
-    answer = msgspec.json.decode(text, type=_EtcdAnswer)
-    if answer.more:
+    answer = msgspec.json.decode(text, type=_EtcdAnswer, strict=False)
+    if answer.more or answer.count > len(answer.kvs):
         raise FileFaultError(
-            "it holds only some of the keys. Write it again, without --limit, so that none is lost"
+            "it holds only some of the keys. Write it again, without --limit and --count-only, so "
+            "that none is lost"
+        )
+    if answer.kvs and all(pair.value is None for pair in answer.kvs):
+        raise FileFaultError(
+            "no key in it has a value. Write it again, without --keys-only. If all values are "
+            'really empty, add "value": "" to one key'
         )
     leased = [pair.key.decode(errors="replace") for pair in answer.kvs if pair.lease]
     return _exported(
-        ((pair.key, pair.value) for pair in answer.kvs),
+        ((pair.key, pair.value or b"") for pair in answer.kvs),
         _remark(leased, "had a lease in etcd. Here nothing removes them by itself"),
     )
 

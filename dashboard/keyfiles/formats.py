@@ -1,9 +1,9 @@
-"""Reading and writing files of configuration keys in TOML, JSON and YAML.
+"""Reading and writing files of configuration keys: TOML, JSON, YAML, .env and .properties.
 
 A file maps keys to values. A table in it stands for the keys that begin with its name and a slash.
 Values are text: numbers, ``true`` and ``false`` keep their spelling. (The TOML parser loses the
-spelling of an integer, so that becomes decimal.) A binary value is a table with two entries:
-``value``, which is null (TOML: an empty list), and ``value_base64``.
+spelling of an integer, so that becomes decimal.) A list becomes JSON text. A binary value is a
+table with two entries: ``value``, which is null (TOML: an empty list), and ``value_base64``.
 
 :func:`written` writes each key in full, so that every key and value is read back unchanged.
 """
@@ -16,46 +16,60 @@ import json
 import re
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from pathlib import PurePath
-from typing import Any, Final, TypeAlias
+from pathlib import Path, PurePath
+from typing import Final, TypeAlias
 
-from trex_paxos.core.metadata.commands import text_or_bytes
+from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX, KEY_BYTES_MAX, text_or_bytes
+from trex_paxos.dashboard.keyfiles import env_properties
+from trex_paxos.dashboard.keyfiles.values import Bare, Table
+from trex_paxos.dashboard.keyfiles.values import FileFaultError as FileFaultError  # noqa: PLC0414
+from trex_paxos.runtime.files import TOO_DEEP, check_depth, input_name, read_file, syntax_of
 
 FORMATS: Final = ("toml", "json", "yaml")
-_SUFFIXES: Final = {".toml": "toml", ".json": "json", ".yaml": "yaml", ".yml": "yaml"}
+"""The formats that can be written."""
+READ_FORMATS: Final = (*FORMATS, "env", "properties")
+FILE_BYTES_MAX: Final = 512 << 20
+"""Maximum size of a file: twice the largest state, so that its export in base64 fits."""
+_SUFFIXES: Final = {f".{each}": each for each in READ_FORMATS} | {".yml": "yaml"}
+_ASK_FORMAT: Final = "Name its format with --format: toml, json, yaml, env or properties"
+_JSON_WORD: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|true|false")
+_RESPELLED: Final = re.compile(r"=[ \t]*(\+\d+|0[xob]\w+|[+-]?\d+_[\d_]+|-0)(?![\w.])")
+"""A whole number that TOML does not keep as it is spelled."""
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 """Byte-order marks, and their encodings."""
+_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_START_BYTES: Final = 4096
+"""How much of a file decides whether it is text."""
 _BYTES: Final = frozenset({"value", "value_base64"})
 """The names in a table that stands for a binary value."""
 _ETCD: Final = frozenset({"header", "kvs"})
 """Top-level names in the output of ``etcdctl``."""
-_YAML_NOTHING: Final = frozenset({"", "~", "null", "Null", "NULL"})
-_YAML_TEXT: Final = frozenset(
-    {None, "!", *(f"tag:yaml.org,2002:{kind}" for kind in ("str", "int", "float", "bool"))}
-)
-"""Tags of scalars that are kept as they are spelled."""
 _YAML_KEY_CHARS_MAX: Final = 1000
 """YAML reads a longer key only after a question mark."""
 _FRAGILE: Final = re.compile(r"\A\s|[ \t](\n|\Z)|\n\n\Z")
 """White space in a multi-line text that an editor may remove, or that YAML treats as syntax."""
 
 
-class FileFaultError(ValueError):
-    """A file cannot be read as configuration keys. The message gives the reason and a remedy."""
-
-
-class Table(tuple[tuple[str, Any], ...]):
-    """The names and values of a table, in order. A name may occur twice."""
-
-    __slots__ = ()
-
-
 Values: TypeAlias = dict[str, str | bytes]
 """Keys and their values, as ``text_or_bytes`` returns them."""
+
+
+def read_text(file: Path, bytes_max: int = FILE_BYTES_MAX) -> tuple[str, str]:
+    """The name of a file for messages, and its text. Raises :class:`FileFaultError`."""
+    name = input_name(file)
+
+    def check(start: bytes) -> None:
+        if (bytes(3) if start.startswith(_UTF_16) else bytes(1)) in start[:_START_BYTES]:
+            raise FileFaultError(f"{name} is not text: it holds zero bytes. Save it in UTF-8")
+
+    try:
+        return name, text_of(read_file(file, bytes_max, check), name)
+    except OSError as error:
+        raise FileFaultError(f"{name} cannot be read: {error.strerror or error}") from error
 
 
 def text_of(data: bytes, name: str) -> str:
@@ -78,7 +92,7 @@ def text_of(data: bytes, name: str) -> str:
 def is_utf_16(data: bytes) -> bool:
     """Whether ``data`` is UTF-16 text with a byte-order mark."""
     try:
-        return data[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) and text_of(data, "") != ""
+        return data.startswith(_UTF_16) and text_of(data, "") != ""
     except FileFaultError:
         return False
 
@@ -93,21 +107,61 @@ def from_base64(text: object, name: str) -> str | bytes:
         raise FileFaultError(f"{name} is no base64: {error}") from error
 
 
-def format_of(name: str, text: str) -> str:
-    """The format of a file, by its extension. Without a known one, it is JSON if it begins with a
-    brace (TOML never does), and otherwise TOML."""
-    known = _SUFFIXES.get(PurePath(name).suffix.lower())
-    return known or ("json" if text.lstrip().startswith("{") else "toml")
+def format_of(name: str, text: str) -> str | None:
+    """The format of a file, by its name. Otherwise JSON if it begins with a brace, which no other
+    format but YAML does, and else None."""
+    path = PurePath(name.lower())
+    if known := _SUFFIXES.get(path.suffix):
+        return known
+    if path.name == ".env" or path.name.startswith(".env."):
+        return "env"
+    return "json" if text.lstrip().startswith("{") else None
 
 
-def read(text: str, format_: str, name: str) -> Values:
-    """Parse a file into keys and values. Raises :class:`FileFaultError`."""
+def read(
+    text: str,
+    format_: str | None,
+    name: str,
+    *,
+    document: int | None = None,
+    remark: Callable[[str], None] = lambda _: None,
+) -> Values:
+    """Parse a file into keys and values. Without ``format_``, see :func:`format_of`. ``document``
+    selects one of a YAML file, from 1. ``remark`` gets a message on parts that give no key. Raises
+    :class:`FileFaultError`."""
+    format_ = format_ or format_of(name, text)
+    empty: list[str] = []
     try:
-        return unique(_flat(_READERS[format_](text), ""))
+        documents = _READERS[format_](text) if format_ else [_surely_toml(text)]
+        if document is not None:
+            if document > len(documents):
+                raise FileFaultError(f"it has no document {document}, only {len(documents)}")
+            documents = [documents[document - 1]]
+        values = _merged(documents, empty)
     except RecursionError as error:
-        raise FileFaultError(f"{name}: its tables are nested too deeply") from error
+        raise FileFaultError(f"{name}: {TOO_DEEP}") from error
     except ValueError as error:  # includes the parsers' errors
         raise FileFaultError(f"{name}: {error}") from error
+    if empty:
+        remark(
+            f"{name}: these tables are empty, and so give no key: {listed(empty)}. To store one, "
+            'write "{}" in quotes'
+        )
+    return values
+
+
+def _merged(documents: Iterable[object], empty: list[str]) -> Values:
+    """The keys of all documents, which must not contradict each other."""
+    whole: Values = {}
+    for number, document in enumerate(documents, 1):
+        found = {} if document is None else unique(_flat(_top(document), "", empty))
+        for key, value in found.items():
+            if whole.setdefault(key, value) != value:
+                raise FileFaultError(
+                    f"document {number} gives the key {key!r} another value than an earlier one. "
+                    "Choose a document with --document N, or put each under a name of its own"
+                )
+    return whole
 
 
 def unique(pairs: Iterable[tuple[str, str | bytes]]) -> Values:
@@ -125,6 +179,8 @@ def unique(pairs: Iterable[tuple[str, str | bytes]]) -> Values:
             ) from error
         if key in found:
             raise FileFaultError(f"the key {key!r} stands in it twice. Remove one")
+        if len(found) == CONFIG_KEYS_MAX:
+            raise FileFaultError(f"it has more keys than a cluster can hold: {CONFIG_KEYS_MAX:,}")
         found[key] = value
     return found
 
@@ -136,7 +192,10 @@ def listed(keys: Iterable[str], keys_max: int = 5) -> str:
     return ", ".join(map(repr, keys[:keys_max])) + (f" and {more} more" if more > 0 else "")
 
 
-def _flat(table: Iterable[tuple[str, object]], before: str) -> Iterator[tuple[str, str | bytes]]:
+def _flat(
+    table: Iterable[tuple[str, object]], before: str, empty: list[str]
+) -> Iterator[tuple[str, str | bytes]]:
+    """The keys and values in ``table``. ``empty`` receives the tables that have none."""
     names = set()
     for name, value in table:
         key = before + name
@@ -145,126 +204,126 @@ def _flat(table: Iterable[tuple[str, object]], before: str) -> Iterator[tuple[st
         names.add(name)
         match value:
             case str():
-                yield key, value
-            case bool():
-                yield key, str(value).lower()
-            case int():
                 yield key, str(value)
             case Table() | dict():
-                pairs = tuple(value.items()) if isinstance(value, dict) else value
+                pairs = _pairs(value)
                 inside = dict(pairs)
                 if inside.keys() == _BYTES and len(pairs) == 2 and inside["value"] in (None, []):
                     yield key, from_base64(inside["value_base64"], f"value_base64 of {key!r}")
+                elif len(key) > KEY_BYTES_MAX:  # each of its keys would copy the name
+                    raise FileFaultError(
+                        f"the key {key[:40]!r}... is too long. The limit is {KEY_BYTES_MAX} bytes"
+                    )
+                elif pairs:
+                    yield from _flat(pairs, f"{key}/", empty)
                 else:
-                    yield from _flat(pairs, f"{key}/")
+                    empty.append(key)
             case None:
                 raise FileFaultError(
                     f'the key {key!r} has no value. Write "" for an empty text, or remove the key'
                 )
-            case list():
-                raise FileFaultError(
-                    f"the value of {key!r} is a list, and values are text. Put it in quotes"
-                )
             case _:
-                raise FileFaultError(
-                    f"the value of {key!r} is a date or time, and values are text. Put it in quotes"
-                )
+                yield key, _json_text(value, key)
+
+
+def _pairs(table: Table | dict[str, object]) -> Table:
+    return Table(table.items()) if isinstance(table, dict) else table
+
+
+def _json_text(value: object, key: str) -> str:
+    """The value of ``key`` as JSON. A number that JSON cannot spell, such as 0755, is a string."""
+    match value:
+        case Bare() if _JSON_WORD.fullmatch(value):
+            return value
+        case Bare("True" | "TRUE" | "False" | "FALSE"):
+            return value.lower()
+        case str() | int() | None:
+            return json.dumps(value, ensure_ascii=False)
+        case list():
+            return f"[{','.join(_json_text(each, key) for each in value)}]"
+        case Table() | dict():
+            pairs = _pairs(value)
+            if len(dict(pairs)) < len(pairs):
+                raise FileFaultError(f"a name stands twice in a table of {key!r}. Remove one")
+            entries = (f"{_json_text(name, key)}:{_json_text(each, key)}" for name, each in pairs)
+            return f"{{{','.join(entries)}}}"
+        case _:
+            raise FileFaultError(
+                f"the value of {key!r} is a date or time, and values are text. Put it in quotes"
+            )
 
 
 # --- reading ------------------------------------------------------------------------------------
 
 
-def _toml(text: str) -> Iterable[tuple[str, object]]:
+def _toml(text: str) -> Table:
+    check_depth(text)
     try:
-        return tomllib.loads(text, parse_float=str).items()
+        return Table(tomllib.loads(text, parse_float=Bare).items())
     except tomllib.TOMLDecodeError as error:
         plain = str(error).replace("Cannot overwrite a value", "a key stands in it twice")
         raise FileFaultError(plain) from error
 
 
-def _json(text: str) -> Iterable[tuple[str, object]]:
+def _surely_toml(text: str) -> Table:
+    """Parse a file of unknown format as TOML, unless it could also mean something else."""
+    try:
+        table = _toml(text)
+    except ValueError as error:
+        raise FileFaultError(
+            f"its name does not tell its format, and it is not TOML: {error}. {_ASK_FORMAT}"
+        ) from error
+    try:
+        lines = dict(env_properties.env(text))
+    except FileFaultError:
+        lines = {}
+    values = dict(_flat(table, "", [])) if lines else {}
+    doubts = [
+        key
+        for key, value in lines.items()
+        if values.get(key) != value and ("." in key or not value.startswith(("[", "{")))
+    ]
+    if doubts := doubts or _RESPELLED.findall(syntax_of(text)):
+        raise FileFaultError(
+            f"its name does not tell its format, and TOML reads {doubts[0]!r} differently from "
+            f"other formats. {_ASK_FORMAT}"
+        )
+    return table
+
+
+def _json(text: str) -> object:
+    check_depth(text)
     found = json.loads(
-        text, object_pairs_hook=Table, parse_int=str, parse_float=str, parse_constant=str
+        text, object_pairs_hook=Table, parse_int=Bare, parse_float=Bare, parse_constant=Bare
     )
     return _top(found)
 
 
 def _top(found: object) -> Table:
-    if isinstance(found, Table) and not {name for name, _ in found} >= _ETCD:
+    names = {name for name, _ in found} if isinstance(found, Table) else set()
+    if isinstance(found, Table) and not names >= _ETCD:
         return found
     raise FileFaultError(
         "it must hold one table of keys and values, as `trex config export` writes it. What other "
-        "programs exported is read by `trex config import`"
+        "programs exported is read by `trex config import`. To store the whole file at one key, "
+        "use `trex config put KEY --file FILE`"
     )
 
 
-def _yaml(text: str) -> Iterable[tuple[str, object]]:
-    """The entries of all documents in the file. This uses only the parser's events, so no tag can
-    construct an object, scalars keep their spelling, and deep nesting cannot overflow the stack."""
-    import yaml
+def _yaml(text: str) -> list[object]:
+    from trex_paxos.dashboard.keyfiles.yaml_file import documents
 
-    # Without a final newline, the last value would lose its trailing line break.
-    events = yaml.parse(
-        text if text.endswith("\n") else f"{text}\n",
-        Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader),
-    )
-    documents: list[object] = []
-    open_: list[tuple[type, list[Any]]] = [(list, documents)]
-    try:
-        for event in events:
-            match event:
-                case yaml.MappingStartEvent():
-                    open_.append((Table, []))
-                case yaml.SequenceStartEvent():
-                    open_.append((list, []))
-                case yaml.MappingEndEvent() | yaml.SequenceEndEvent():
-                    kind, parts = open_.pop()
-                    if kind is Table:
-                        parts = list(zip(parts[::2], parts[1::2], strict=True))
-                        if not all(isinstance(name, str) for name, _ in parts):
-                            raise FileFaultError(
-                                f"line {event.start_mark.line + 1}: a list or table stands where a "
-                                "key was expected"
-                            )
-                    open_[-1][1].append(kind(parts))
-                case yaml.ScalarEvent():
-                    kind, parts = open_[-1]
-                    is_name = kind is Table and len(parts) % 2 == 0
-                    parts.append(event.value if is_name else _scalar(event))
-                case yaml.AliasEvent():
-                    raise FileFaultError(
-                        f"line {event.start_mark.line + 1}: *{event.anchor} repeats another part "
-                        "of the file. Write the value itself"
-                    )
-                case _:
-                    pass  # where the stream and its documents begin and end
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        where = f"line {mark.line + 1}: " if mark else ""
-        raise FileFaultError(f"{where}{error.problem or error.context}") from error
-    except yaml.YAMLError as error:
-        raise FileFaultError(" ".join(str(error).split())) from error
-    whole: list[tuple[str, object]] = []
-    for document in documents:
-        if document is not None:
-            whole += _top(document)
-    return whole
+    return documents(text)
 
 
-def _scalar(event: Any) -> str | None:  # noqa: ANN401 - the package has no types
-    if event.tag not in _YAML_TEXT:
-        raise FileFaultError(
-            f"line {event.start_mark.line + 1}: the type {event.tag} is not known. Values are text"
-        )
-    is_plain = event.tag is None and not event.style
-    return None if is_plain and event.value in _YAML_NOTHING else str(event.value)
-
-
-_READERS: Final[Mapping[str, Callable[[str], Iterable[tuple[str, object]]]]] = {
-    "toml": _toml,
-    "json": _json,
+_READERS: Final[Mapping[str, Callable[[str], list[object]]]] = {
+    "toml": lambda text: [_toml(text)],
+    "json": lambda text: [_json(text)],
     "yaml": _yaml,
+    "env": lambda text: [Table(env_properties.env(text))],
+    "properties": lambda text: [Table(env_properties.properties(text))],
 }
+"""For each format, the function that returns the documents of a file."""
 
 
 # --- writing ------------------------------------------------------------------------------------

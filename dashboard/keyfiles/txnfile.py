@@ -17,9 +17,13 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import Compare, Operation
 from trex_paxos.dashboard.keyfiles.formats import FileFaultError, from_base64
+from trex_paxos.runtime.files import check_depth
 from trex_paxos.voters import do, when
 
 T = TypeVar("T", bound=msgspec.Struct)
+TXN_FILE_BYTES_MAX: Final = 16 << 20
+"""A transaction has at most 1 MiB, and escapes in UTF-16 make it 12 times as long."""
+_RANGE: Final = frozenset({"start", "end"})
 _GRANTED: Final = "granted"
 """The file's name for the lease that the transaction granted earlier."""
 _BASE64: Final = "value_base64"
@@ -51,6 +55,7 @@ def read_txn(text: str) -> TxnFile:
     """Parse the text of a file. Raises :class:`FileError`."""
     is_json = text.lstrip().startswith("{")  # TOML never begins like this
     try:
+        check_depth(text)
         found = msgspec.json.decode(text) if is_json else msgspec.toml.decode(text)
         if is_json:  # JSON keeps the last of two equal names, which would drop comparisons
             json.loads(text, object_pairs_hook=_each_once)
@@ -83,7 +88,14 @@ def _comparison(part: dict[str, Any], at: str) -> Compare:
         raise FileError(f"{at} must have one of {', '.join(_COMPARISONS)}")
     name = names[0]
     compared: Compare = _called(when, name, _converted(part, _COMPARISONS[name], at), at)
-    if len(part) == 1 and name != "lease":
+    for field, value in part.items():
+        other = {"value": _BASE64, _BASE64: "value"}.get(field, field)
+        if value is None and part.get(other) is None:
+            raise FileError(
+                f"{at}.{field}: null would match anything. Give a value, or compare `exists`"
+            )
+    conditions = [field for field in part.keys() - _RANGE - {name} if part[field] != {}]
+    if not conditions and name != "lease":
         raise FileError(f"{at} compares nothing. Add what is to be so, such as `exists`")
     return compared
 

@@ -14,13 +14,15 @@ import socket
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, NoReturn
 
 import typer
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.dashboard.fmt import visible
+from trex_paxos.runtime import files
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
 from trex_paxos.version import VERSION
 
@@ -50,7 +52,7 @@ app = typer.Typer(
 
 def _print_version(asked: bool) -> None:
     if asked:
-        print(f"trex-dash {VERSION}")
+        print(f"trex-dash {VERSION}", flush=True)
         raise typer.Exit
 
 
@@ -146,23 +148,30 @@ def dash(
     known = themes()
     if theme not in known:
         _end(USAGE, f"--theme {theme}: there are {', '.join(known)}")
-    why = no_terminal()
+    if directory is not None and files.is_standard(directory):
+        _end(USAGE, "--dir: `-` is standard input or output, and a folder is needed here")
+    piped = files.is_standard(replay or config or Path())
+    why = no_terminal(keys_from_stdin=not piped)
     if why:
         _end(USAGE, why)
     from trex_paxos.listeners.sql.memory import use_frugal_allocators
 
     use_frugal_allocators()
     try:
-        with _place(directory) as place:
+        with _place(directory) as place, ExitStack() as streams:
             act: Act | None = None
             if replay is not None:
+                replay = streams.enter_context(_recording(replay))
                 opened = _replayed(replay, place, 1.0 if speed is None else speed, at or 0.0)
             else:
                 cluster, base = read_cluster(config)
                 folder = credentials_folder(base, credentials, ADMIN)
                 called = name or default_name(kept=directory is not None)
+                record = record and _opened_early(record, streams)
                 opened = _live(cluster, folder, called, place, record)
                 act = performer(folder) if admin else None
+            if piped and sys.stderr.isatty():
+                os.dup2(sys.stderr.fileno(), 0)  # the keys come from the terminal of the screen
             show(opened, act=act, theme=theme)
     except Exception as error:  # noqa: BLE001 - reported in one line, or raised again
         _end(*told(error))
@@ -171,11 +180,11 @@ def dash(
 # --- what the demo uses too -------------------------------------------------------------------
 
 
-def no_terminal() -> str:
+def no_terminal(*, keys_from_stdin: bool = True) -> str:
     """Why the dashboard cannot be shown here; "" if it can."""
     if os.environ.get(DRIVER_VARIABLE):
         return ""
-    if not (sys.stdin.isatty() and sys.stderr.isatty()):
+    if not ((not keys_from_stdin or sys.stdin.isatty()) and sys.stderr.isatty()):
         return (
             "the dashboard needs a terminal for its keys (stdin) and its screen (stderr); without "
             "one, `trex doctor` and `trex status` tell the same in lines"
@@ -283,6 +292,36 @@ def _replayed(
 
 
 @contextmanager
+def _recording(path: Path) -> Iterator[Path]:
+    """A path from which the recording can be read more than once. Raises ``RecordingError``."""
+    from trex_paxos.dashboard.tui.recording import RecordingError
+
+    name = files.input_name(path)
+    with ExitStack() as stack:
+        try:
+            copy = stack.enter_context(files.rereadable(path))
+        except OSError as error:
+            raise RecordingError(f"cannot read {name}: {error.strerror}") from error
+        try:
+            yield copy
+        except RecordingError as error:
+            raise RecordingError(str(error).replace(str(copy), name)) from error
+
+
+def _opened_early(record: Path, streams: ExitStack) -> Path:
+    """Open ``record`` now if it is a pipe. That waits for its reader, and Ctrl-C works only until
+    the screen is shown. Raises :class:`ConfigError`."""
+    try:
+        stream = files.open_stream(record)
+    except OSError as error:
+        name = files.output_name(record)
+        raise ConfigError(f"cannot record to {name}: {error.strerror}") from error
+    if stream is not None:
+        streams.callback(os.close, stream)
+    return record if stream is None else Path(f"/dev/fd/{stream}")
+
+
+@contextmanager
 def _place(directory: Path | None) -> Iterator[Path]:
     """The directory of the store: ``directory``, or a temporary one."""
     if directory is not None:
@@ -293,7 +332,7 @@ def _place(directory: Path | None) -> Iterator[Path]:
 
 
 def _end(code: int, text: str) -> NoReturn:
-    typer.echo(f"trex-dash: {text}", err=True)
+    typer.echo(f"trex-dash: {visible(text)}", err=True)
     raise typer.Exit(code)
 
 
@@ -301,4 +340,9 @@ def main() -> None:
     """Entry point of the console script."""
     if sys.flags.optimize:
         sys.exit("trex-dash: refuses to run under python -O: its assertions are part of it")
-    app(prog_name="trex-dash")
+    try:
+        app(prog_name="trex-dash")
+    except OSError as error:  # such as a full disk under the output
+        files.drop_output()
+        print(f"trex-dash: I/O error: {error.strerror or error}", file=sys.stderr)
+        sys.exit(BROKEN)

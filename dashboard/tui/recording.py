@@ -30,6 +30,7 @@ import msgspec
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.wire.messages import ListenerReport, StreamTip
 from trex_paxos.dashboard.health.view import Followed, PastLed
+from trex_paxos.runtime.files import open_stream
 
 MAGIC: Final = b"TxReco"
 FORMAT_VERSION: Final = 1
@@ -132,14 +133,17 @@ class Recorder:
     until then can be played."""
 
     def __init__(self, path: Path, header: Header) -> None:
-        """Create the file. Raises :class:`RecordingError` if it exists or cannot be created."""
+        """Create the file, or open the pipe. Raises :class:`RecordingError` if the file exists or
+        cannot be created."""
         self.path: Final = path
         self.trouble = ""
         self._ended = anyio.Event()
         self._waiting: list[bytes] = [_HEAD.pack(MAGIC, FORMAT_VERSION), _framed(header)]
         self._waiting_bytes = 0
         try:
-            handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            handle = open_stream(path)
+            if handle is None:
+                handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError as error:
             raise RecordingError(
                 f"{path} is there already and is not overwritten: name another file to record to"

@@ -28,6 +28,7 @@ from trex_paxos.core.snapshot import (
     snapshot_digest,
 )
 from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.recovery.seed_file import read_seed_file
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -74,7 +75,7 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
 def read_life(path: Path, cluster: ClusterConfig) -> Life:
     """Read the seed that was made for ``cluster``. Raises :class:`ConfigError`."""
     try:
-        data, tail = split_seed(path.read_bytes())
+        data, tail = split_seed(read_seed_file(path))
         snapshot = decode_snapshot(data)
     except OSError as error:
         raise ConfigError(f"cannot read the seed {path}: {error.strerror}") from error

@@ -25,6 +25,7 @@ from trex_paxos.core.paxos.state import State, first_state, replay
 from trex_paxos.core.seed import SeedTail, encode_seed
 from trex_paxos.core.snapshot import Snapshot, SnapshotError
 from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
+from trex_paxos.runtime.files import write_file
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.startup import FENCED_FILE
@@ -100,7 +101,7 @@ def salvage(
         state.accepted,
         tuple(chains),
     )
-    write_whole(out, encode_seed(replica.capture().encode(), tail))
+    write_file(out, encode_seed(replica.capture().encode(), tail), write_whole)
     return Salvaged(state.fixed, sum(len(run.values) for run in state.accepted), damaged)
 
 

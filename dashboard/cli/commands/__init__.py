@@ -47,6 +47,8 @@ GROUPS: Final = {
     "keys": "certs",
 }
 """Groups of commands in the order of the help, each with the module that has ``NAME_app``."""
+FOLDERS: Final = ("directory", "out", "credentials")
+"""The parameters that name a folder."""
 
 
 class LazyCommands(MutableMapping[str, Any]):
@@ -79,7 +81,10 @@ class LazyCommands(MutableMapping[str, Any]):
 class _Command(TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
         convert_without_pydantic(self.get_params(ctx))
-        return super().parse_args(ctx, args)
+        rest = super().parse_args(ctx, args)
+        if any(str(ctx.params.get(name)) == "-" for name in FOLDERS):
+            ctx.fail("`-` is standard input or output, and a folder is needed here. Name a folder")
+        return rest
 
 
 class _LazyGroup(Verbs):

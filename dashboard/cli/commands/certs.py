@@ -15,6 +15,7 @@ from trex_paxos.dashboard.cli.common import (
     Call,
     end,
     on_cluster,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -135,7 +136,7 @@ def cert_renew(
     rows = [_certificate_row(folder, holder, frozenset()) for folder, holder in renewed]
     call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
-        typer.echo("Now copy each folder to the machine of its holder.", err=True)
+        say("Now copy each folder to the machine of its holder.")
 
 
 @cert_app.command("show")
@@ -179,10 +180,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     try:
         return anyio.run(ask)
     except (TrexError, ConfigError):
-        typer.echo(
-            "The voters did not answer. Certificates that were revoked elsewhere are not marked.",
-            err=True,
-        )
+        say("The voters did not answer. Certificates that were revoked elsewhere are not marked.")
     try:
         return read_authority(base, cluster).revoked()
     except ConfigError:
@@ -254,16 +252,14 @@ def cert_revoke(
         )
     authority_is_here = (base / AUTHORITY_FOLDER / ISSUED_FOLDER).is_dir()
     if not authority_is_here:
-        typer.echo(
+        say(
             "The authority is not on this machine. Only the certificates in "
-            f"{base / FOLDER} are revoked, not older ones of the same name.",
-            err=True,
+            f"{base / FOLDER} are revoked, not older ones of the same name."
         )
     elif serials.isdisjoint(serials_known(base, cluster.cluster_id_bytes)):
-        typer.echo(
+        say(
             "No certificate with this serial was issued here. It is revoked all the same, but "
-            "check the digits: a wrong one revokes nothing.",
-            err=True,
+            "check the digits: a wrong one revokes nothing."
         )
 
     async def work(client: Client) -> None:
@@ -323,9 +319,8 @@ def keys_rotate(
     authority = read_authority(base, cluster)
     step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter")
     call.show(_key_rows(authority.keys))
-    typer.echo(step, err=True)
-    typer.echo(
+    say(step)
+    say(
         f"The folders in {base / FOLDER} were written. Copy them to their machines before the next "
-        "step. Issue again into folders that were made with --out.",
-        err=True,
+        "step. Issue again into folders that were made with --out."
     )

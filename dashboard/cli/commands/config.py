@@ -17,10 +17,10 @@ from trex_paxos.dashboard.cli.common import (
     Key,
     Local,
     end,
-    given_file,
     given_value,
     on_cluster,
     output,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -106,7 +106,8 @@ async def config_get(
         typer.Option(
             "--raw",
             envvar="TREX_RAW",
-            help="Print the value alone, byte for byte, without a newline.",
+            help="Print the value alone, byte for byte, without a newline. At a terminal, "
+            "control characters are escaped.",
         ),
     ] = False,
     local: Local = False,
@@ -117,9 +118,15 @@ async def config_get(
         end(REFUSED, f"There is no key {key!r}")
     if raw:
         with output():
-            sys.stdout.buffer.write(entry.raw)
+            sys.stdout.buffer.write(_escaped(entry.raw) if sys.stdout.isatty() else entry.raw)
     else:
         _show(call, [entry])
+
+
+def _escaped(value: bytes) -> bytes:
+    from trex_paxos.dashboard.fmt import visible
+
+    return "\t".join(map(visible, value.decode(errors="backslashreplace").split("\t"))).encode()
 
 
 @config_app.command("delete")
@@ -291,30 +298,39 @@ def config_apply(
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_APPLY_FORMAT",
-            help="toml, json or yaml (default: by the extension of FILE; otherwise JSON if it "
-            "begins with a brace, else TOML).",
+            help="toml, json, yaml, env or properties (default: by the name of FILE; otherwise "
+            "JSON or TOML, if FILE can mean nothing else).",
+        ),
+    ] = None,
+    document: Annotated[
+        int | None,
+        typer.Option(
+            "--document",
+            envvar="TREX_CONFIG_APPLY_DOCUMENT",
+            min=1,
+            help="Read only this document of a YAML file, counted from 1 (default: all).",
         ),
     ] = None,
 ) -> None:
     """Show how the keys and values in FILE differ from those in the cluster, then write them.
 
     A table in FILE stands for the keys that begin with its name and a slash. Values are text:
-    numbers, true and false are stored as written in FILE.
+    numbers, true and false are stored as written in FILE, and a list is stored as JSON.
 
     A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
     and 1 MiB in total are written atomically, if the cluster has feature level 2 (`trex upgrade`).
-    Otherwise the keys are written one by one. If that is interrupted, run the same command again to
+    Otherwise the keys are written in parts. If that is interrupted, run the same command again to
     complete it.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import formats
 
     if format_ is not None:
-        _check_format(format_, formats.FORMATS)
+        _check_format(format_, formats.READ_FORMATS)
     _not_empty(prefix)
-    with refusals(dry_run=dry_run):
-        name, text = given_file(file)
-        wanted = formats.read(text, format_ or formats.format_of(name, text), name)
+    with refusals(USAGE if dry_run else REFUSED):
+        name, text = formats.read_text(file)
+        wanted = formats.read(text, format_, name, document=document, remark=say)
         outside = [key for key in wanted if not key.startswith(prefix or "")]
         if outside:
             raise formats.FileFaultError(
@@ -365,8 +381,8 @@ def config_import(
     from trex_paxos.dashboard.keyfiles import consul_etcd, formats
 
     _check_format(format_, consul_etcd.FORMATS)
-    with refusals(dry_run=dry_run):
-        name, text = given_file(file)
+    with refusals(USAGE if dry_run else REFUSED):
+        name, text = formats.read_text(file)
         exported = consul_etcd.read(text, format_, name)
         if exported.unnamed and not skip_binary:
             raise formats.FileFaultError(
@@ -375,14 +391,14 @@ def config_import(
                 "--skip-binary"
             )
         for remark in exported.remarks:
-            typer.echo(remark, err=True)
+            say(remark)
         values = exported.values
         if skip_binary:
             values = {key: value for key, value in values.items() if isinstance(value, str)}
             left_out = [*exported.unnamed, *(exported.values.keys() - values.keys())]
             if left_out:
                 named = formats.listed(sorted(left_out), len(left_out))
-                typer.echo(f"Left out, because they are not text: {named}", err=True)
+                say(f"Left out, because they are not text: {named}")
         carry_out(call, values, None, dry_run=dry_run)
 
 

@@ -16,6 +16,7 @@ from trex_paxos.dashboard.cli.common import (
     Rows,
     end,
     on_cluster,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -251,11 +252,8 @@ def ring_run(
     given = attributes(where, "--where")
     again = f"`trex ring run {member}` goes on with the plan"
 
-    def waits(what: str) -> None:
-        typer.echo(what, err=True)
-
     async def work(client: Client) -> Rows:
-        plan = await client.plans.run(member, where=given, waits=waits, deadline_s=deadline)
+        plan = await client.plans.run(member, where=given, waits=say, deadline_s=deadline)
         return _after_step(plan, "finished")
 
     try:

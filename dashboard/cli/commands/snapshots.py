@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,7 +28,9 @@ snapshot_app = typer.Typer(
     help="Have a voter write a snapshot, save one to a file, or check such a file."
 )
 
-File = Annotated[Path, typer.Argument(metavar="FILE", dir_okay=False)]
+File = Annotated[
+    Path, typer.Argument(metavar="FILE", dir_okay=False, help="`-`: standard input or output.")
+]
 Voter = Annotated[
     int,
     typer.Option("--voter", envvar="TREX_VOTER", min=0, help="Id of the voter (0: the leader)."),
@@ -61,17 +65,18 @@ def save(
 ) -> None:
     """Save a backup of the cluster, with every write that was acknowledged before this command.
 
-    FILE is written atomically, and replaced if it exists. Only you can read it. `trex init DIR
-    --seed FILE` makes a new cluster from it.
+    FILE is written atomically, and replaced if it exists. Only you can read it. It may also be a
+    pipe, or `-` for standard output. `trex init DIR --seed FILE` makes a new cluster from it.
     """
     import msgspec
 
     from trex_paxos.dashboard.admin import backup
+    from trex_paxos.runtime import files
     from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.storage.snapshots import write_whole
 
     cluster, base = call.read_cluster()
-    data = b""
+    name, data = files.output_name(file), b""
 
     async def work(client: Client) -> None:
         nonlocal data
@@ -80,14 +85,16 @@ def save(
         data = await backup.take(client.driver, credentials, voter, call.deadline_s)
 
     if stored is None:
-        call.run(work, lambda _: f"{file} was not written")
+        call.run(work, lambda _: f"{name} was not written")
     else:
         data = backup.take_stored(cluster, directory or base / stored, stored)
+    report = sys.stderr if files.is_standard_output(file) else sys.stdout
     try:
-        write_whole(file, [data])
+        files.write_file(file, [data], write_whole)
     except OSError as error:
-        end(BROKEN, f"{file} cannot be written: {error.strerror}")
-    call.show([msgspec.structs.asdict(backup.contents(file, data))])
+        end(BROKEN, f"{name} cannot be written: {error.strerror}")
+    with redirect_stdout(report):
+        call.show([msgspec.structs.asdict(backup.contents(file, data))])
 
 
 @snapshot_app.command()
@@ -101,11 +108,13 @@ def verify(file: File, as_json: Json = False) -> None:
 
     from trex_paxos.core.snapshot import SnapshotError
     from trex_paxos.dashboard.admin import backup
+    from trex_paxos.runtime.files import input_name
+    from trex_paxos.voters.recovery.seed_file import read_seed_file
 
     try:
-        found = backup.contents(file, file.read_bytes())
+        found = backup.contents(file, read_seed_file(file))
     except OSError as error:
-        end(BROKEN, f"{file} cannot be read: {error.strerror}")
+        end(BROKEN, f"{input_name(file)} cannot be read: {error.strerror}")
     except SnapshotError as error:
-        end(BROKEN, f"{file} is damaged, or no snapshot: {error}")
+        end(BROKEN, f"{input_name(file)} is damaged, or no snapshot: {error}")
     show([msgspec.structs.asdict(found)], as_json)

@@ -13,8 +13,8 @@ from trex_paxos.dashboard.cli.common import (
     USAGE,
     Call,
     end,
-    given_file,
     on_cluster,
+    reader_may_leave,
 )
 
 if TYPE_CHECKING:
@@ -36,15 +36,16 @@ def txn(
     FILE is JSON, or the same in TOML: {"compare": [{"config": "a", "slot": 12}], "then": [{"put":
     {"key": "a", "value": "1"}}], "else": [{"get": {"key": "a"}}]}. See docs/scripts.md.
 
-    Exit code 0: the comparison held; 1: it did not, and `else` was run; 2: FILE or the transaction
-    was refused, and nothing was changed.
+    Exit code 0: the comparison held; 1: it did not, and `else` was run; 2: nothing was
+    changed, because the transaction was refused or a file cannot be used.
     """
-    from trex_paxos.dashboard.keyfiles.formats import FileFaultError
-    from trex_paxos.dashboard.keyfiles.txnfile import FileError, read_txn
+    from trex_paxos.dashboard.cli.edits import refusals
+    from trex_paxos.dashboard.keyfiles.formats import FileFaultError, read_text
+    from trex_paxos.dashboard.keyfiles.txnfile import TXN_FILE_BYTES_MAX, FileError, read_txn
     from trex_paxos.voters.client import Rejected
 
     try:
-        asked = read_txn(given_file(file)[1])
+        asked = read_txn(read_text(file, TXN_FILE_BYTES_MAX)[1])
     except (FileError, FileFaultError) as error:
         end(USAGE, f"{error}. Nothing was sent")
     held = False
@@ -60,9 +61,11 @@ def txn(
         except Rejected as error:
             end(USAGE, f"{error}. Nothing was changed")
         held = done.held
-        call.show(list(_rows(asked, done, as_json=call.as_json)))
+        with reader_may_leave():
+            call.show(list(_rows(asked, done, as_json=call.as_json)))
 
-    call.run(work)
+    with refusals(USAGE):
+        call.run(work)
     if not held:
         raise typer.Exit(REFUSED)
 

@@ -19,6 +19,7 @@ from trex_paxos.dashboard.cli.common import (
     given_text,
     listener_socket,
     on_cluster,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
     name = f"trex-watch-{os.getpid()}"
     async with open_listener(cluster, credentials, name=name, options=options) as listener:
         await listener.wait_ready(call.deadline_s)
-        typer.echo(f"following {cluster.name} from slot {listener.applied}", err=True)
+        say(f"following {cluster.name} from slot {listener.applied}")
         shown = 0
         async for delivery in listener.changes(since, kind=kind, prefix=prefix):
             match delivery:
@@ -120,20 +121,17 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
 
 
 def _change_json(slot: int, change: Change) -> str:
-    import msgspec
-
-    from trex_paxos.dashboard.fmt import plain
+    from trex_paxos.dashboard.fmt import json_line, plain
 
     old, new = plain(change.old), plain(change.new)
     fields = {"slot": slot, "kind": change.kind, "key": change.key, "old": old, "new": new}
-    return msgspec.json.encode(fields).decode()
+    return json_line(fields, for_terminal=sys.stdout.isatty())
 
 
 def _change_words(slot: int, change: Change) -> str:
-    from trex_paxos.dashboard import fmt
+    from trex_paxos.dashboard.fmt import one_line
 
-    key = fmt.visible(change.key).replace("\n", "\\n")
-    return f"{slot} {change.kind} {key}: {_row(change.old)} -> {_row(change.new)}"
+    return one_line(f"{slot} {change.kind} {change.key}: {_row(change.old)} -> {_row(change.new)}")
 
 
 def _row(row: object) -> str:

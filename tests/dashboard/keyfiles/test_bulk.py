@@ -211,7 +211,7 @@ def test_a_team_prunes_its_own_keys_only(fake, file):
         ("a = 1\nring.spread = 'x'", "'ring/spread' is a setting of the ring: must be"),
         (f"a = 1\n{'k' * 1025} = 2", "The limit is 1024"),
         (f"a = 1\nb = '{'x' * COMMAND_BYTES_MAX}'", "'b' and its value"),
-        ("a = [1]", "'a' is a list"),
+        ("a = 2026-12-22", "'a' is a date"),
         ("", "--prune would remove all"),
     ],
 )
@@ -336,6 +336,34 @@ def test_delete_by_prefix(fake):
     assert stored(fake) == {"apple": "3"} | RING | NOTES
     assert config("delete", "--prefix", "ring/").code == 0
     assert stored(fake) == {"apple": "3"} | NOTES
+
+
+def test_many_keys_take_a_slot_for_each_transaction(fake, raised, file, monkeypatch):
+    monkeypatch.setattr(bulk, "TXN_OPERATIONS_MAX", 10)
+    put(fake, **{f"app/{number}": "1" for number in range(25)})
+    rows = config("delete", "--prefix", "app/", "--json").rows
+    assert (len(rows), len({row["slot"] for row in rows}), stored(fake)) == (25, 3, {})
+    sizes = {"a": 1, "b": COMMAND_BYTES_MAX - 20, "c": 600_000, "d": 600_000, "e": 1}
+    values = {key: "x" * size for key, size in sizes.items()}
+    rows = config("apply", file(json.dumps(values), "keys.json"), "--json").rows
+    assert (len({row["slot"] for row in rows}), stored(fake)) == (4, values)
+
+
+def test_of_several_transactions_only_what_somebody_changed_is_left(
+    fake, portal, raised, monkeypatch
+):
+    monkeypatch.setattr(bulk, "TXN_OPERATIONS_MAX", 2)
+    put(fake, a="1", b="1", c="1", d="1")
+    passed, _ = portal.call(race, fake, {"b": "theirs", "d": "theirs"})
+    assert passed == ("b", "d")
+    assert stored(fake) == {"a": "2", "b": "theirs", "c": "2", "d": "theirs", "new": "2"}
+
+
+def test_a_prefix_that_matches_other_names_is_warned_of(fake, file):
+    put(fake, **{"app/a": "1", "app/b": "2", "app-dev/a": "3", "app-dev/b": "4"})
+    prune = functools.partial(config, "apply", file("app.a = 1"), "--prune", "--dry-run")
+    assert "'app' also matches 'app-dev/'. " in prune("--prefix", "app").err
+    assert prune("--prefix", "app/").err == ""
 
 
 def test_a_file_that_cannot_be_read(fake):

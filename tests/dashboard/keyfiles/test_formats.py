@@ -20,6 +20,7 @@ EXPORTS = Path(__file__).parents[1] / "exports"
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20) | st.text(
     "ab'\"\\\n\t\r :#-~/.\x85\u2028\ufeff\x1b\0", max_size=20
 )
+LAUGHS = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 9}]\n" for n in range(7))
 
 
 def read(text, format_="toml"):
@@ -111,28 +112,119 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("toml", "a = 1\na = 2\nb = 3", "a key stands in it twice (at line 2"),
         ("yaml", "a:\nb: 1", "'a' has no value"),
         ("json", '{"a": null}', "'a' has no value"),
-        ("toml", "a = [1, 2]", "'a' is a list"),
-        ("yaml", "a:\n  b: [1]", "'a/b' is a list"),
+        ("json", '{"a": [{"b": 1, "b": 2}]}', "a name stands twice in a table of 'a'"),
+        ("yaml", "kind: a\n---\nkind: b", "document 2 gives the key 'kind' another value"),
+        ("yaml", "a: !Ref [b]", "line 1: the type !Ref"),
+        ("yaml", "a: {<<: 1}", "<< must be followed by a table"),
+        ("yaml", "a: &x 1\nb: &x [*x]", "line 2: *x repeats nothing"),
+        ("yaml", LAUGHS, "aliases repeat too much"),
+        ("toml", "a" + ".a" * 200 + " = 1", "too deeply"),
+        ("toml", f"[{'k' * 1025}]\na = 1", "is too long"),
+        ("env", "A=1\n\nB", "line 3: it is not NAME=VALUE"),
+        ("env", "A=${HOME}/x", "'${HOME}' begins a variable"),
+        ("env", 'A="pa$word"', "single quotes"),
+        ("env", 'A="x" y', "the quotes do not enclose"),
+        ("env", 'A="x\nB=1', "the quotes do not enclose"),
+        ("env", "A=1\nA=2", "'A' stands in it twice"),
+        ("env", "A=xxxxxxxx\n" + "A=${A}${A}${A}${A}\n" * 13, "variables repeat too much"),
+        ("properties", "a=C:\\users", "line 1: \\u needs four"),
+        ("properties", "[db]\nport=1", "no sections"),
+        (None, "phone=+4930123456", "TOML reads 'phone' differently"),
+        (None, "db.port=1", "TOML reads 'db.port' differently"),
+        (None, "[db]\nmask = 0x1F", "TOML reads '0x1F' differently"),
+        (None, "host=db.example.org", "it is not TOML"),
         ("toml", "a = 2026-12-22", "'a' is a date"),
         ("json", '{"": 1}', "a key in it is empty"),
         ("json", '{"a": "\\ud800"}', "half a character"),
         ("json", "[]", "trex config import"),
         ("json", '{"header": {}, "kvs": []}', "trex config import"),
         ("yaml", "just text", "one table"),
-        ("yaml", "a: &x 1\nb: *x", "line 2: *x repeats"),
         ("yaml", "a: !!python/object:os.system 1", "line 1: the type"),
         ("yaml", "a: 1\n? [b]\n: 2", "list or table"),
         ("yaml", "a: 'b", "line 2"),
         ("yaml", "a: \0", "the file: "),
         ("json", '{"a":' * 100_000, "too deeply"),
-        ("yaml", "[" * 1500, "the file: "),
+        ("yaml", "[" * 101 + "]" * 101, "too deeply"),
     ],
+    ids=lambda each: str(each)[:40],
 )
 def test_what_cannot_be_meant_is_refused_by_name(format_, text, words):
     with pytest.raises(FileFaultError) as refused:
         read(text, format_)
     assert str(refused.value).startswith("the file: ") and words in str(refused.value)
     assert "\n" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("format_", "text"),
+    [
+        ("toml", 'a = [80, "80", 1.50, true, "0755", {b = ["é"]}, []]'),
+        ("json", '{"a": [80, "80", 1.50, true, "0755", {"b": ["é"]}, []]}'),
+        ("yaml", "a: [80, '80', 1.50, True, 0755, {b: [é]}, []]"),
+    ],
+)
+def test_a_list_is_json_text(format_, text):
+    assert read(text, format_) == {"a": '[80,"80",1.50,true,"0755",{"b":["é"]},[]]'}
+
+
+def test_aliases_and_merge_keys_are_expanded():
+    text = "a: &a {x: 1, y: &y 2}\nb: &b {x: 3, z: 4}\nc: {y: 5, <<: [*a, *b]}\nd: {'<<': *y}"
+    found = {key: value for key, value in read(text, "yaml").items() if key > "c"}
+    assert found == {"c/x": "1", "c/y": "5", "c/z": "4", "d/<<": "2"}
+
+
+def test_documents_are_joined_or_chosen():
+    text = "a: {b: 1, c: 2}\n---\na: {b: 1, d: 3}\n---\n"
+    assert read(text, "yaml") == {"a/b": "1", "a/c": "2", "a/d": "3"}
+    assert formats.read(text, "yaml", "x", document=2) == {"a/b": "1", "a/d": "3"}
+    with pytest.raises(FileFaultError, match="no document 4"):
+        formats.read(text, "yaml", "x", document=4)
+
+
+def test_an_empty_table_is_named():
+    said = []
+    assert formats.read("a: {b: {}}\nc: 1", "yaml", "x", remark=said.append) == {"c": "1"}
+    assert len(said) == 1 and "'a/b'" in said[0]
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_env(end):
+    text = r"""# comment
+export A=+49 # comment
+B = x#y z
+C=
+D='$A \n'
+E="one\ntwo \"${A}\" \$ \d" # comment
+F="one
+two"
+G=${A}/C:\new
+H=''
+I= # comment"""
+    assert read(text.replace("\n", end), "env") == {
+        "A": "+49", "B": "x#y z", "C": "", "D": r"$A \n", "E": 'one\ntwo "+49" $ \\d',
+        "F": "one\ntwo", "G": r"+49/C:\new", "H": "", "I": "",
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_properties(end):
+    text = r"""# comment \
+  a.b = 0x1F # no comment
+! comment
+c:"${x}"
+d one, \
+    two\\
+e\ f\=g==\u00e9\ud83e\udd96\t
+alone"""
+    assert read(text.replace("\n", end), "properties") == {
+        "a.b": "0x1F # no comment", "c": '"${x}"', "d": "one, two\\", "e f=g": "=é🦖\t",
+        "alone": "",
+    }  # fmt: skip
+
+
+def test_a_file_without_a_known_name_is_toml_if_it_can_mean_nothing_else():
+    assert read('a = 1\nb = "x"\nc = [1, 2]', None) == {"a": "1", "b": "x", "c": "[1,2]"}
+    assert read('"a.b" = "=+1"\n[c]\nd = +1.5', None) == {"a.b": "=+1", "c/d": "+1.5"}
 
 
 def test_text_in_another_encoding_is_refused_with_its_line():
@@ -146,7 +238,11 @@ def test_text_in_another_encoding_is_refused_with_its_line():
         ("a.YML", "", "yaml"),
         ("a.json", "", "json"),
         ("-", " {}", "json"),
-        ("a.conf", "a=1", "toml"),
+        ("a.conf", "a=1", None),
+        ("app/.env", "", "env"),
+        (".env.production", "", "env"),
+        ("prod.env", "", "env"),
+        ("a.properties", "", "properties"),
     ],
 )
 def test_the_format_is_known_by_the_name_or_the_first_brace(name, text, format_):
@@ -197,7 +293,14 @@ def test_keys_that_are_not_text_are_named():
         ("etcd", "[]", "`etcdctl get --prefix -w json` writes"),
         ("etcd", '{"header": {}, "kvs": [], "more": true}', "without --limit"),
         ("etcd", "", "truncated"),
+        ("etcd", '{"header": {}, "count": 3}', "--count-only"),
+        ("etcd", '{"header": {}, "kvs": [{"key": "YQ=="}]}', "--keys-only"),
+        ("etcd", '{"header": {}, "members": []}', "unknown field `members`"),
+        ("etcd", '{"header": {}, "kvs": [{"key": "YQ==", "Value": ""}]}', "unknown field `Value`"),
+        ("etcd", '{"header": {}, "kvs": [{"key": "YQ=="}], "kvs": []}', "stands twice"),
+        ("etcd", '{"header": ' + '{"a":' * 100_000, "too deeply"),
     ],
+    ids=lambda each: each[:40],
 )
 def test_an_export_of_another_kind_is_refused(format_, text, words):
     with pytest.raises(FileFaultError) as refused:

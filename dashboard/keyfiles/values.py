@@ -1,0 +1,24 @@
+"""What all readers of key files share: their error, and the values that they return."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+EXPANDED_CHARS_MAX: Final = 64 << 20
+"""Maximum text that the aliases or variables of a file may add to it."""
+
+
+class FileFaultError(ValueError):
+    """A file cannot be read as configuration keys. The message gives the reason and a remedy."""
+
+
+class Table(tuple[tuple[str, Any], ...]):
+    """The names and values of a table, in order. A name may occur twice."""
+
+    __slots__ = ()
+
+
+class Bare(str):
+    """Text that stood in the file without quotes, and so may be a number or a truth value."""
+
+    __slots__ = ()

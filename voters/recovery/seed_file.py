@@ -1,0 +1,18 @@
+"""Reading a backup or a seed from a file, a pipe or standard input."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.core.snapshot import read_header
+from trex_paxos.runtime.files import read_file
+
+SEED_BYTES_MAX: Final = 16 << 30
+"""Far above the built-in state, because a custom state machine has no limit of its own."""
+
+
+def read_seed_file(path: Path) -> bytes:
+    """The bytes of a backup or seed. Raises ``OSError``, and ``SnapshotError`` at once if they do
+    not begin like a snapshot."""
+    return read_file(path, SEED_BYTES_MAX, read_header)
