@@ -45,7 +45,7 @@ def verdict_picture(verdict: Verdict, width: int) -> Picture:
 
 def message_picture(level: Level, words: str, width: int) -> Picture:
     """``words`` after the symbol of ``level``, wrapped to ``width``."""
-    first, *rest = wrap(words, width - 3, LINES_MAX)
+    first, *rest = wrap(visible(words), width - 3, LINES_MAX)
     return (
         ((f" {SIGNS[level]} ", level), (first, level)),
         *(((f"   {line}", level),) for line in rest),

@@ -18,6 +18,8 @@ from textual.strip import Strip
 from textual.style import Style as VisualStyle
 from textual.widget import Widget
 
+from trex_paxos.dashboard.fmt import one_line
+
 Piece: TypeAlias = tuple[str, str]
 Line: TypeAlias = tuple[Piece, ...]
 Picture: TypeAlias = tuple[Line, ...]
@@ -138,11 +140,14 @@ class Lines(Widget):
         return max(1, len(self._picture))
 
     def render_line(self, y: int) -> Strip:
-        """Line ``y`` of the picture, in the colours of the theme."""
+        """Line ``y`` of the picture, in the colours of the theme, with control characters
+        escaped."""
         plain = self._style("")
         if not 0 <= y < len(self._picture):
             return Strip.blank(self.size.width, plain)
-        segments = [Segment(words, self._style(name)) for words, name in self._picture[y] if words]
+        segments = [
+            Segment(one_line(words), self._style(name)) for words, name in self._picture[y] if words
+        ]
         return Strip(segments).adjust_cell_length(self.size.width, plain)
 
     def _style(self, name: str) -> Style:

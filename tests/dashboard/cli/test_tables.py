@@ -39,6 +39,16 @@ def test_what_must_be_broken_is_left_to_rich():
     assert tables._lines(["text"], wide, 400, verbatim=False)
 
 
+@pytest.mark.parametrize("letter", ["x", "語"])
+@pytest.mark.parametrize("length", [60, 900])
+def test_many_rows_are_wrapped_without_rich(letter, length, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    rows = [{"key": "k" * 30, "value": letter * length + "\nend", "slot": n} for n in range(3)]
+    drawn = printed(capsys, rows, 1000, monkeypatch)
+    monkeypatch.setattr("rich.console.Console.print", None)
+    assert printed(capsys, rows, 0, monkeypatch) == drawn
+
+
 VALUES = st.none() | st.booleans() | st.integers() | st.text("ab 語é\u0301\n\t", max_size=30)
 
 

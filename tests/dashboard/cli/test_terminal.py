@@ -1,0 +1,162 @@
+"""Control characters in users' text reach no terminal, from any command or from the dashboard."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import shlex
+import sys
+from contextlib import redirect_stderr, redirect_stdout, suppress
+
+import msgspec
+import pytest
+import typer.main
+
+from tests.dashboard import samples
+from tests.dashboard.fakes import FakeFeed, FakeListener
+from tests.dashboard.tui.test_app import settled, staged
+from tests.dashboard.tui.test_members_tab import after
+from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant, MemberJoin
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.dashboard.cli import __main__ as cli
+from trex_paxos.dashboard.health.view import MemberMoved
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.voters.client.blocking import connect_blocking
+
+X = "x\x1b]0;title\x07\x9b2J\x7f\u202e\r\x08y"
+CONTROLS = re.compile(r"[\0-\x09\x0b-\x1f\x7f-\x9f\u202e]")
+COLOURS = re.compile(r"\x1b\[[\d;]*m")
+LINES = """
+config put X X
+config cas X2 X
+config get X
+config get X --raw
+config list
+config export
+config apply X.json --dry-run
+config import X.json --format consul
+config delete X2
+members join X --address X --zone X --attribute X=X
+members update X --state X
+members
+members list
+ring
+ring owner X
+ring join X2 --zone X
+ring plans
+ring run X2 --deadline 0.2
+ring start X2
+ring finish X2
+ring fetched X2 X
+ring cancel X2
+ring move X --zone X3
+ring leave X
+lease grant 60
+lease list
+lease renew 1
+lease revoke 1
+locks
+lock X --deadline 0.2 -- true
+elect X --deadline 0.2 -- true
+txn txn.json
+watch --since 0 --count 5
+sql 'SELECT * FROM config, members' --listener here --read linearizable
+sql 'SELECT 1 AS "X" WHERE false' --listener here
+sql 'SELECT "X"' --listener here
+import X.json --format conftool
+status
+doctor --seconds 1.2
+leader
+leader handover --to 1
+voters
+voters add X
+voters remove 9
+voters replace 9
+upgrade
+upgrade status
+upgrade raise
+snapshot
+snapshot save X.backup
+snapshot verify X.backup
+init X.new --voters 1 --seed X.json
+cert issue X --role reader
+cert issue w --role writer --prefix X
+cert show
+cert renew X
+cert revoke X
+keys show
+keys rotate
+members leave X
+members leave X X
+""".strip().splitlines()
+"""Each command, with X for the text."""
+
+
+def commands(group, before=()):
+    for name, command in group.commands.items():
+        if hasattr(command, "commands"):
+            yield from commands(command, (*before, name))
+        elif not command.hidden:
+            yield " ".join((*before, name))
+
+
+def test_every_command_is_tried():
+    names = commands(typer.main.get_command(cli.app))
+    untried = [name for name in names if not any(f"{a} ".startswith(f"{name} ") for a in LINES)]
+    assert untried == ["demo"], "the demo shows only its own cluster"
+
+
+def on_terminal(*words: str) -> str:
+    screen = io.TextIOWrapper(io.BytesIO(), "utf-8", newline="", write_through=True)
+    screen.isatty = lambda: True
+    with redirect_stdout(screen), redirect_stderr(screen), suppress(SystemExit):
+        cli.app(words, prog_name="trex")
+    return COLOURS.sub("", screen.buffer.getvalue().decode())
+
+
+@pytest.mark.slow
+def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
+    (tmp_path / f"{X}.json").write_text(json.dumps({f"{X}3": X, f"{X}4": {}}))
+    (tmp_path / "txn.json").write_text('{"then": [{"list": {}}, {"members": {}}]}')
+    with LocalCluster(tmp_path / "c", voters=1, name=json.dumps(X)[1:-1]) as cluster:
+        for name, value in {**cluster.environment, "TREX_DEADLINE": "60", "TERM": "xterm"}.items():
+            monkeypatch.setenv(name, value)
+        cluster.start_voter(1)
+        cluster.start_listener("here")
+        with connect_blocking(deadline_s=60) as client, client.lock(X), client.election(X, X):
+            shown = {}
+            for line in LINES:
+                words = [word.replace("X", X) for word in shlex.split(line)]
+                for as_json in "0" if line.startswith("doctor") else "01":
+                    monkeypatch.setenv("TREX_JSON", as_json)
+                    shown[line, as_json] = on_terminal(*words)
+    assert {which: text for which, text in shown.items() if CONTROLS.search(text)} == {}
+    for start in ("config get", "config list", "members list", "locks", "watch", "txn"):
+        assert all("title" in text for (a, _), text in shown.items() if a.startswith(start)), start
+    assert json.loads(shown["config get X", "1"])[0]["value"] == X
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_no_tab_of_the_dashboard_shows_a_control_character():
+    state = after(
+        msgspec.structs.replace(EMPTY, level=2),
+        LeaseGrant(1000),
+        ClaimPut("election", X, 1, False, 1, X),
+        *(MemberJoin(f"{X}{n}", X, f"{X}{n}", attributes={X: X}) for n in range(2)),
+    )
+    world = samples.healthy_world()
+    world.tell(MemberMoved(world.now_ms, world.slot, X, X))
+    view = msgspec.structs.replace(world.view, cluster=X, trouble=X)
+    stage, test = staged((160, 50), feed=FakeFeed(listener=FakeListener(state)), view=view)
+    async with test as pilot:
+        await settled(stage, pilot)
+        for key in ("1", "e", "escape", "2", "3", "e", "escape", "5", "e", "escape", "4"):
+            await pilot.press(key)
+            await settled(stage, pilot)
+            lines = [strip.text for strip in stage.app.screen._compositor.render_strips()]
+            assert not CONTROLS.search("\n".join(lines)), key
+            assert "title" in "".join(lines) or key == "e"
