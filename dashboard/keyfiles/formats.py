@@ -41,6 +41,12 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 """Byte-order marks, and their encodings."""
+_UNSEEN: Final = {
+    "\xa0": "There is a no-break space (U+00A0) near it. Use an ordinary space",
+    r"(?m)^ *\t": "There is a tab before the text. In YAML, indent with spaces",
+    r"\r[^\n]": "Its lines end with CR alone. Save it with LF",
+    r"(?m)^```": "Remove the lines with ```",
+}
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _START_BYTES: Final = 4096
 """How much of a file decides whether it is text."""
@@ -141,13 +147,22 @@ def read(
     except RecursionError as error:
         raise FileFaultError(f"{name}: {TOO_DEEP}") from error
     except ValueError as error:  # includes the parsers' errors
-        raise FileFaultError(f"{name}: {error}") from error
+        raise FileFaultError(f"{name}: {error}{_unseen_cause(text, str(error))}") from error
     if empty:
         remark(
             f"{name}: these tables are empty, and so give no key: {listed(empty)}. To store one, "
             'write "{}" in quotes'
         )
     return values
+
+
+def _unseen_cause(text: str, fault: str) -> str:
+    """A sentence on what an editor does not show, in or just before the line of ``fault``."""
+    if (found := re.search(r"\bline (\d+)", fault)) is None:
+        return ""
+    number = int(found[1])
+    near = "\n".join(text.split("\n", number)[max(0, number - 2) : number]) + "\n"
+    return next((f". {why}" for sign, why in _UNSEEN.items() if re.search(sign, near)), "")
 
 
 def _merged(documents: Iterable[object], empty: list[str]) -> Values:

@@ -125,6 +125,8 @@ def test_bytes_are_a_table_without_a_value_and_any_other_is_the_beginning_of_key
         ("env", 'A="pa$word"', "single quotes"),
         ("env", 'A="x" y', "the quotes do not enclose"),
         ("env", 'A="x\nB=1', "the quotes do not enclose"),
+        ("yaml", "a:\n\tb: 1", "indent with spaces"),
+        ("toml", "a\xa0= 1", "no-break space"),
         ("env", "A=1\nA=2", "'A' stands in it twice"),
         ("env", "A=xxxxxxxx\n" + "A=${A}${A}${A}${A}\n" * 13, "variables repeat too much"),
         ("properties", "a=C:\\users", "line 1: \\u needs four"),
