@@ -142,7 +142,7 @@ def _limited(file: BinaryIO, bytes_max: int) -> Iterator[bytes]:
 def _standard_input() -> BinaryIO:
     global _used_input  # noqa: PLW0603 - a process has one standard input
     if sys.stdin is None:
-        raise OSError(errno.EBADF, "it is closed")
+        raise OSError(errno.EBADF, "standard input is closed")
     if sys.stdin is _used_input:
         raise OSError(errno.EBADF, "it was read already. Give `-` for one file only")
     _used_input = sys.stdin
