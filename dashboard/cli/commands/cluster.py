@@ -89,6 +89,14 @@ def init(
             help="Begin with the data in this backup, or in these files of `trex-voter salvage`.",
         ),
     ] = None,
+    after_slot: Annotated[
+        int,
+        typer.Option(
+            "--after-slot", envvar="TREX_INIT_AFTER_SLOT", min=0,
+            help="With --seed: go on above this slot, the highest that you know of. Give it if "
+            "the data was restored before, so that no fencing token is given out twice.",
+        ),
+    ] = 0,
     accept_loss: Annotated[
         bool,
         typer.Option(
@@ -107,7 +115,9 @@ def init(
 
     if not name.isprintable() or not name or any(each in name for each in '"\\'):
         end(USAGE, "--name must have printable characters only, and no quotes or backslashes")
-    life = _seed_encoder(seed, accept_loss) if seed else None
+    if after_slot and not seed:
+        end(USAGE, "--after-slot is for a restore. Name the backup with --seed")
+    life = _seed_encoder(seed, after_slot, accept_loss) if seed else None
     path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
     print(path)
     typer.echo(
@@ -132,15 +142,19 @@ def init(
 
 
 def _seed_encoder(
-    files: list[Path], accept_loss: bool
+    files: list[Path], after_slot: int, accept_loss: bool
 ) -> Callable[[ClusterConfig], Iterable[bytes]]:
     """A function that encodes the seed of the new cluster. Asks the user if writes may be lost."""
     from trex_paxos.core.machine import TooOld
+    from trex_paxos.core.seed import AFTER_SLOT_MAX
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.voters.recovery.restore import encode_life, first_life
 
-    merged = backup.read_seeds(files)
+    if after_slot > AFTER_SLOT_MAX:
+        end(USAGE, f"--after-slot is too high. The limit is {AFTER_SLOT_MAX}")
+    merged = backup.read_seeds(files).after(after_slot)
     typer.echo(backup.in_words(merged), err=True)
+    typer.echo(backup.slots_in_words(merged), err=True)
     if not (merged.is_backup or merged.is_whole or accept_loss):
         _confirm_loss()
     try:

@@ -109,6 +109,19 @@ def test_a_backup_needs_no_confirmation_and_the_next_steps_are_printed(write, tm
     assert life.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.slow
+def test_a_second_restore_goes_on_above_the_first(write, tmp_path):
+    first = Ran("init", str(tmp_path / "first"), "--voters", "1", "--seed", write("b"))
+    assert f"add --after-slot {LIFE_SLOTS}." in first.err
+    again = ("init", str(tmp_path / "second"), "--voters", "1", "--after-slot")
+    assert Ran(*again, "7").code == 2, "it needs --seed"
+    assert Ran(*again, str(1 << 63), "--seed", write("b")).code == 2
+    piped = (tmp_path / "b").read_bytes()
+    assert Ran(*again, str(LIFE_SLOTS), "--seed", "-", stdin=piped).code == 0
+    (found,) = Ran("snapshot", "verify", str(tmp_path / "second" / "life.seed"), "--json").rows
+    assert (found["slot"], found["keys"]) == (2 * LIFE_SLOTS, 1)
+
+
 def test_what_may_be_lost_is_to_be_accepted(write, tmp_path):
     two = ["--seed", write("2", salvaged(2)), "--seed", write("4", salvaged(4))]
     ran = Ran("init", str(tmp_path / "new"), *two)
