@@ -129,6 +129,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     certificate_until_s: int
     time_ms: int
     counters: dict[str, int]
+    trouble: str | None = None
+    """Why it can follow no voter, and what to do."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals
@@ -192,7 +194,7 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
         why = "it has not heard from any voter yet"
     elif vitals.heard_ms > HEARD_MS:
         why = f"it has not heard from any voter for {vitals.heard_ms / 1000:.0f} s"
-    yield Check("stream", why)
+    yield Check("stream", why and ". ".join(filter(None, (why, vitals.trouble))))
     lacks = vitals.tip - vitals.applied
     behind = f"it is at slot {vitals.applied} of {vitals.tip}"
     if vitals.ready:

@@ -128,6 +128,12 @@ def test_the_metrics_of_a_voter():
     assert values(VOTER, new)["trex_quorum_age_seconds"] == -1
 
 
+def test_a_listener_that_is_not_ready_says_what_it_lacks():
+    lost = replace(LISTENER_A, heard_ms=-1, trouble="It lacks a key")
+    assert dict(checks(lost, lost.at_s))["stream"].endswith("voter yet. It lacks a key")
+    assert not dict(checks(replace(lost, heard_ms=HEARD_MS), lost.at_s))["stream"]
+
+
 def test_the_metrics_of_a_listener():
     found = values(LISTENER, LISTENER_A)
     assert (found["trex_listener_lag_slots"], found["trex_listener_lag_seconds"]) == (2, 1.5)
