@@ -27,7 +27,7 @@ class Unlisted(NamedTuple):
     name: str
 
 
-def first_unlisted(tree: object) -> Unlisted | None:
+def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlisted | None:
     """The first part of a parsed query that is not allowed, at any depth; None if all are."""
     nodes = list(_nodes(tree))
     after_from = {id(node["function"]) for node in nodes if node.get("type") == "TABLE_FUNCTION"}
@@ -51,7 +51,7 @@ def first_unlisted(tree: object) -> Unlisted | None:
                 return Unlisted("table function", name)
         elif "function_name" in node:
             name = node["function_name"].lower()
-            if name not in FUNCTIONS and not name.startswith(COLLATIONS):
+            if name not in functions and not name.startswith(COLLATIONS):
                 return Unlisted("function", name)
     return None
 

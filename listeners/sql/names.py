@@ -48,6 +48,10 @@ TABLE_FUNCTIONS: Final = _names("""
 """Functions after FROM: the store's macros, those that make rows of their arguments, and those that
 describe the catalog."""
 
+SLEEPS: Final = _names("pg_sleep sleep_ms")
+"""The FUNCTIONS that are refused with DuckDB 1, which cannot interrupt them. A query could keep its
+place, and keep the store from closing, for as long as it liked."""
+
 COLLATIONS: Final = ("collate_", "icu_collate_")
 """Prefixes of the functions that make a sort key, one for each language."""
 

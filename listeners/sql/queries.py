@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     import duckdb
 from trex_paxos.listeners.sql.allowed import Unlisted, could_be_file, first_unlisted
 from trex_paxos.listeners.sql.memory import _mapped_bytes
-from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, TABLE_FUNCTIONS, TABLES
+from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
 
 SQL_BYTES_MAX: Final = 1 << 16
 """Maximum length of a query, in bytes of UTF-8. DuckDB holds the GIL while it parses, which blocks
@@ -216,6 +216,8 @@ def run_select(
 def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     """Raise :class:`SqlError` unless ``sql`` is one SELECT that uses only what is allowed. Nothing
     of it is evaluated. (``extract_statements`` would evaluate the arguments of a PRAGMA.)"""
+    import duckdb
+
     ((text,),) = connection.execute("SELECT system.main.json_serialize_sql($1)", (sql,)).fetchall()
     try:
         parsed = json.loads(text)  # msgspec refuses the Infinity that 1e999 becomes
@@ -228,7 +230,8 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     statements = parsed.get("statements")
     if statements is None or len(statements) != 1:
         raise SqlRefusedError(f"exactly one SELECT is run here, this is: {_first_words(sql)}")
-    unlisted = first_unlisted(statements)
+    functions = FUNCTIONS - SLEEPS if duckdb.__version__.startswith("1.") else FUNCTIONS
+    unlisted = first_unlisted(statements, functions)
     if unlisted is not None:
         raise _refusal(connection, unlisted)
 

@@ -145,7 +145,7 @@ BOMBS = (
     ("WITH RECURSIVE t(s) AS (SELECT 'x' UNION ALL SELECT s || s FROM t) SELECT count(s) FROM t",
      LARGE),
     (ENDLESS, SqlDeadlineError),
-    ("SELECT sleep_ms(3_600_000)", (SqlDeadlineError, SqlInvalidError)),
+    ("SELECT sleep_ms(3_600_000)", (SqlDeadlineError, SqlRefusedError)),
     ("SELECT regexp_matches('x', repeat('(a?){1,900}', 900))", LARGE),
     ("SELECT regexp_extract_all(repeat('ab', 20_000_000), 'a')", LARGE),
     ("SELECT length(regexp_replace(repeat('a', 100_000_000), '(a|aa)+$', 'b', 'g'))", LARGE),
