@@ -261,7 +261,7 @@ def _refusal(connection: duckdb.DuckDBPyConnection, unlisted: Unlisted) -> SqlEr
     if known or (could_be_file(name) and name.partition(".")[0] not in SCHEMAS):
         return SqlRefusedError(
             f"the {kind} {name} is not allowed: a query may only read the listener's tables and "
-            "compute values. See docs/sql.md"
+            "compute values. All else is disabled: see docs/sql.md"
         )
     listed = {"table": TABLES, "table function": TABLE_FUNCTIONS, "function": FUNCTIONS}[kind]
     similar = difflib.get_close_matches(name.rpartition(".")[2], listed, 1)
