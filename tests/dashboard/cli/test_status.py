@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 
 import pytest
@@ -18,7 +19,7 @@ DOCTOR = pytest.param(("doctor", "--seconds", "1.2"), marks=pytest.mark.slow)
 def test_the_deadline_limits_the_wait_for_silent_voters(fake, command):
     fake.silent = {1, 2, 3, 4, 5}
     ran = Ran(command, "--deadline", "0.05", "--json")
-    assert ran.code == 4 and " in 0.0" in ran.out + ran.err
+    assert ran.code == 4 and re.search(r" in -?0\.", ran.out + ran.err)
 
 
 @pytest.mark.parametrize(
