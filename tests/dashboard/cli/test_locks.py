@@ -137,7 +137,7 @@ def test_a_command_that_is_not_started_has_an_exit_code_and_a_reason(client, tmp
         (("--", str(tmp_path / "missing")), 127, "cannot be started"),
         (("--", str(tmp_path)), 126, "cannot be started"),
         (("--ttl", "0.3", "--", "true"), common.USAGE, "a lease of 300 ms is too short"),
-        (("--config", "missing.toml", "--", "true"), common.REFUSED, "missing.toml"),
+        (("--config", "missing.toml", "--", "true"), common.USAGE, "missing.toml"),
     ):
         ran = run(*LOCK, *words)
         assert ran.returncode == code and reason in ran.stderr, ran.stderr

@@ -1,6 +1,8 @@
 """A connection that has just ended causes no exception and no log line, on either event loop."""
 
 import asyncio
+import socket
+import struct
 from collections import Counter
 
 import pytest
@@ -16,8 +18,9 @@ from trex_paxos.voters.net.frame_server import FrameConnection, FrameServer
 CLUSTER = make_cluster()
 
 
+@pytest.mark.parametrize("reset", [False, True])
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_a_connection_may_be_used_until_its_end_is_reported(loop, caplog):
+def test_a_connection_may_be_used_until_its_end_is_reported(loop, reset, caplog):
     async def main():
         running, counted = asyncio.get_running_loop(), Counter()
         context = papers(CLUSTER, "voter-1").server
@@ -37,9 +40,12 @@ def test_a_connection_may_be_used_until_its_end_is_reported(loop, caplog):
             while not server.connections:
                 await asyncio.sleep(0)
             (connection,) = server.connections
-            connection.transport.abort()
+            if reset:
+                linger = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                client.get_extra_info("socket").setsockopt(*linger)
+            (client if reset else connection.transport).abort()
             while connection.open:
-                for _ in range(10):
+                for _ in range(1 if reset else 10):
                     connection.write(b"late")
                 keep_alive(connection.transport)
                 assert not links._unanswered(connection.transport)
