@@ -189,6 +189,7 @@ MUTANTS = (
         "src/trex_paxos/runtime/net/keepalive.py",
         "    with suppress(OSError, ValueError):",
         "    with suppress(OSError):",
-        "voters/net/test_closed.py::test_a_connection_may_be_used_until_its_end_is_reported",
+        "voters/net/test_closed.py::test_the_socket_of_an_aborted_connection_may_be_asked",
+        "ValueError",
     ),
 )

@@ -55,3 +55,21 @@ def test_a_connection_may_be_used_until_its_end_is_reported(loop, reset, caplog)
 
     pytest.importorskip(loop).run(main())
     assert not caplog.records
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_the_socket_of_an_aborted_connection_may_be_asked(loop):
+    """With uvloop it is closed at once, and then raises ``ValueError`` instead of ``OSError``."""
+
+    async def main():
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            running = asyncio.get_running_loop()
+            transport, _ = await running.create_connection(asyncio.Protocol, *server.getsockname())
+            keep_alive(transport)
+            transport.abort()
+            for _ in range(3):
+                keep_alive(transport)
+                assert not links._unanswered(transport)
+                await asyncio.sleep(0)
+
+    pytest.importorskip(loop).run(main())
