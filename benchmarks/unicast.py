@@ -16,7 +16,8 @@ watchers of five etcd servers. Printed are
 The last lines are ratios: the voting processes' time at each number of listeners to that at the
 first, with the lowest and highest of the rounds.
 
-    python -m benchmarks.unicast [--listeners 1 50 200 500] [--rate 50] [--processes 4] [--etcd]
+    python -m benchmarks.unicast [--listeners 1 50 200 500] [--rate 50] [--bytes 256]
+        [--processes 4] [--etcd]
 """
 
 from __future__ import annotations
@@ -87,13 +88,14 @@ def follow(config: ClusterConfig, keys: Path, count: int, commits: int, tell: Co
     tell.send(applied)
 
 
-async def write(driver: Driver, run: str, commits: int, rate: float) -> dict[str, float]:
-    """Write at that mean rate, each write at a random time in its place; when each was
+async def write(driver: Driver, run: str, asked: argparse.Namespace) -> dict[str, float]:
+    """Write at the mean rate asked for, each write at a random time in its place; when each was
     acknowledged."""
+    commits, rate = asked.commits, asked.rate
     acknowledged: dict[str, float] = {}
 
     async def one(key: str) -> None:
-        await driver.submit(encode_command(ConfigPut(key, "x" * 256)))
+        await driver.submit(encode_command(ConfigPut(key, "x" * asked.bytes)))
         acknowledged[key] = time.monotonic()
 
     first = time.monotonic()
@@ -143,7 +145,7 @@ async def measure(
         idle = (cpu_s(voters) - idle_s) / IDLE_S
         before = {name: cpu_s(pids) for name, pids in groups.items()}
         run = f"{mode}-{listeners}-{time.monotonic_ns()}"
-        acknowledged = await write(driver, run, asked.commits, asked.rate)
+        acknowledged = await write(driver, run, asked)
         used = {name: cpu_s(pids) - before[name] for name, pids in groups.items()}
         applied = [each for ear in ears for each in await anyio.to_thread.run_sync(told, ear)]
     finally:
@@ -188,7 +190,7 @@ async def main(asked: argparse.Namespace) -> None:
         cluster.start_voters()
         config = parse_cluster(cluster.config_path.read_text())
         async with open_driver(config, cluster.credentials(), deadline_s=START_S) as driver:
-            await write(driver, "warm", asked.commits, asked.rate)
+            await write(driver, "warm", asked)
             for _ in range(asked.rounds):
                 for listeners in asked.listeners:
                     for mode in modes:
@@ -199,7 +201,7 @@ async def main(asked: argparse.Namespace) -> None:
                         found["etcd", listeners].append(
                             await anyio.to_thread.run_sync(watchers, listeners, asked)
                         )
-    common = {"benchmark": "unicast", "rate": asked.rate}
+    common = {"benchmark": "unicast", "rate": asked.rate, "bytes": asked.bytes}
     figures = {
         case: {name: median(each[name] for each in runs) for name in runs[0]}
         for case, runs in found.items()
@@ -219,6 +221,7 @@ if __name__ == "__main__":
     parser.add_argument("--listeners", type=int, nargs="+", default=[1, 50, 200, 500])
     parser.add_argument("--commits", type=int, default=300)
     parser.add_argument("--rate", type=float, default=50.0)
+    parser.add_argument("--bytes", type=int, default=256, help="of each value; not for etcd")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--processes", type=int, default=4)
     parser.add_argument("--etcd", action="store_true", help="installs it from Debian")

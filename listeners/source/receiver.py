@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.stream.parts import PartJoiner, well_formed
 from trex_paxos.core.stream.proof import tip_of
 from trex_paxos.core.stream.roster import (
     REPORTS_PER_S_MAX,
@@ -53,7 +54,8 @@ from trex_paxos.core.wire.messages import (
     WORDS_BYTES,
     ListenerReport,
     RepairRequest,
-    StreamMessage,
+    StreamBody,
+    StreamPart,
     StreamRun,
     StreamTip,
     message_tag,
@@ -206,7 +208,7 @@ class Sockets:
                 tasks.create_task(self._source.relay.serve(revoked))
 
 
-def _sane(message: StreamMessage) -> bool:
+def _sane(message: StreamBody) -> bool:
     """Whether the numbers and values of a decoded message are valid."""
     match message:
         case StreamRun():
@@ -216,6 +218,12 @@ def _sane(message: StreamMessage) -> bool:
                 and len(message.chain_before) == len(message.tip_chain) == CHAIN_BYTES
                 and message.tip_slot >= message.first + len(message.values) - 1
                 and values_good(message.values)
+            )
+        case StreamPart():
+            return (
+                1 <= message.slot <= message.tip_slot
+                and len(message.chain_before) == len(message.tip_chain) == CHAIN_BYTES
+                and well_formed(message)
             )
         case StreamTip():
             return message.tip_slot >= 0 and len(message.tip_chain) == CHAIN_BYTES
@@ -266,6 +274,7 @@ class Source:
         self._cluster_id = cluster.cluster_id_bytes
         self._keep = keep
         self._reassembler = Reassembler()
+        self._joiner = PartJoiner(self._count)
         self._inbox: deque[tuple[int, bytes]] = deque()
         """Undecoded datagrams, each with its origin."""
         # The random incarnation identifies our own datagrams, which the group loops back to us.
@@ -440,6 +449,7 @@ class Source:
     def done(self, slot: int) -> None:
         """Record that everything up to ``slot`` was delivered."""
         self.trust.proof.done(slot)
+        self._joiner.done(slot)
 
     def begin(self, slot: int, chain: bytes) -> None:
         """Record that the listener already has everything up to ``slot``."""
@@ -469,11 +479,13 @@ class Source:
             sender, message = heard
             if isinstance(message, StreamRun):
                 runs.append((sender, message))
+            elif isinstance(message, StreamPart):
+                runs += self._joined(sender, message)
             elif isinstance(message, StreamTip):
-                tips.append(heard)
+                tips.append((sender, message))
                 anchors.append((message.tip_slot, message.tip_chain))
-            else:
-                believed.append(heard)
+            elif not isinstance(message, RepairRequest) or self._joiner.is_served_by(message):
+                believed.append((sender, message))
         proof = self.trust.proof
         drawn: bool | None = None  # a single run gets one draw, like any other
         if len(runs) == 1 and not anchors:
@@ -504,10 +516,18 @@ class Source:
         believed.extend(proven)
         believed.extend(tips)
 
+    def _joined(self, sender: int, part: StreamPart) -> list[tuple[int, StreamRun]]:
+        """The unproven runs that ``part`` completes."""
+        runs = self._joiner.add(sender, part)
+        if runs and not values_good(runs[0][1].values):
+            self._count("dropped_body")
+            return []
+        return runs
+
     def _count(self, name: str) -> None:
         self.counters[name] += 1
 
-    def _decode(self, data: bytes, origin: int) -> Heard | None:
+    def _decode(self, data: bytes, origin: int) -> tuple[int, StreamBody] | None:
         whole = self._opener.open(data)
         is_repair = origin == REPAIR
         if whole.sender == 0 and whole.incarnation == self.instance:
@@ -521,12 +541,12 @@ class Source:
         from_listener = isinstance(message, RepairRequest | ListenerReport)
         if from_listener is not is_repair or not _sane(message):
             raise FrameError("body")
-        again = isinstance(message, StreamRun) and message.repair
+        again = isinstance(message, StreamRun | StreamPart) and message.repair
         if not is_repair and whole.sender == 0 and not again:
             raise FrameError("sender")  # listeners may only retransmit
         if whole.sender and whole.sender not in self.trust.voters.ids:
             # A voter not known here yet is treated like a listener: its runs need proof by others.
-            if not isinstance(message, StreamRun):
+            if not isinstance(message, StreamRun | StreamPart):
                 raise FrameError("sender")
             return 0, replace(message, repair=True)
         match message:
@@ -597,7 +617,7 @@ class Source:
         """Multicast a repair request. Best effort: send errors are counted. Does nothing in unicast
         mode, where only a slow node loses datagrams; catch-up fetches those."""
         if self._following.feed is None:
-            self._send(wanted, "repairs_sent")
+            self._send(self._joiner.narrowed(wanted), "repairs_sent")
 
     def report(self, report: ListenerReport) -> None:
         """Send a report to voters and other listeners. Best effort: send errors are counted."""

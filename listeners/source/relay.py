@@ -24,7 +24,8 @@ from typing import Final
 from trex_paxos.core.access import Holder
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.stream.repair_cache import Piece
+from trex_paxos.core.stream.parts import held_parts
+from trex_paxos.core.stream.repair_cache import PartPiece, Piece
 from trex_paxos.core.wire.crypto import Sealer
 from trex_paxos.core.wire.frames import (
     HEADER_BYTES,
@@ -44,7 +45,6 @@ from trex_paxos.core.wire.messages import (
     Follow,
     RepairRequest,
     SnapshotRequest,
-    StreamRun,
 )
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.credentials import Credentials
@@ -244,7 +244,7 @@ class RepairSender:
 
     def request(self, wanted: RepairRequest) -> None:
         """Queue a request that is addressed to this listener."""
-        self._trust.cache.request(wanted.first, wanted.last)
+        self._trust.cache.request(wanted.first, wanted.last, held_parts(wanted))
         if self._next is None and not self._closed:
             self._next = self._loop.call_soon(self._repair)
 
@@ -262,15 +262,11 @@ class RepairSender:
         if cache.waiting:
             self._next = self._loop.call_later(REPAIR_AGAIN_S, self._repair)
 
-    def _resend(self, piece: Piece) -> int:
+    def _resend(self, piece: Piece | PartPiece) -> int:
         tip = self._trust.proof.newest
-        if tip is None or not piece.values:
+        if tip is None or (isinstance(piece, Piece) and not piece.values):
             return 0
-        run = StreamRun(
-            tip.ballot, piece.first, piece.chain_before, piece.values,
-            tip.slot, tip.chain, True, tip.voter, tip.signature,
-        )  # fmt: skip
-        body = encode_body(run)
+        body = encode_body(piece.message(tip, repair=True))
         (data,) = self._sealer.datagrams(body)
         self._multicast(data)
         return HEADER_BYTES + len(body)

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from tests.simulator.options import FAULTS, SWITCHES, draw_spares
+from tests.simulator.options import FAULTS, SWITCHES, draw_parts, draw_spares
 from tests.simulator.swarm import run_seeds, summary
 from tests.simulator.world import BROKEN
 
@@ -124,3 +124,19 @@ def test_swarm_with_accepts_held_for_spare_followers():
     totals, failures = run_seeds(0, 30, EVENTS, drawn=draw_spares)
     assert not failures, failures[0]
     assert totals["accepts_after_their_commit"] >= 10
+
+
+@pytest.mark.slow
+def test_swarm_with_values_in_parts():
+    totals, failures = run_seeds(0, 60, EVENTS, drawn=draw_parts)
+    assert not failures, failures[0]
+    at_least = {
+        "values_joined": 390,
+        "repairs_of_some_parts": 65,
+        "parts_repaired_by_listeners": 10,
+        "parts_forged": 30,
+        "parts_duplicate": 900,
+        "left_out_of_the_stream": 40,
+    }
+    for name, number in at_least.items():
+        assert totals[name] >= number, f"the worlds were too calm: {name}"

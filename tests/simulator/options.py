@@ -12,6 +12,8 @@ import msgspec
 
 TICK_US = 10_000
 """A nominal tick. Each node's own differs by its clock skew."""
+LARGE_SHARE = 0.3
+"""The share of large commands in the worlds of :func:`draw_parts`, and in no others."""
 
 FAULTS = (
     "crash",
@@ -178,6 +180,16 @@ def draw(seed: int, events: int = 2_000) -> Options:
 def draw_spares(seed: int, events: int = 2_000) -> Options:
     """The same faults, and leaders treat spare followers as they do under load."""
     return msgspec.structs.replace(draw(seed, events), spares=True)
+
+
+def draw_parts(seed: int, events: int = 2_000) -> Options:
+    """The same faults, but many values need parts, and some are too large for the stream."""
+    large = {
+        "listeners": 2,
+        "large": LARGE_SHARE,
+        "large_bytes": (6_000, 20_000, 100_000)[seed % 3],
+    }
+    return msgspec.structs.replace(draw(seed, events), **large, tenants=0, burst=1)
 
 
 def draw_locks(seed: int, events: int = 2_000) -> Options:

@@ -7,10 +7,11 @@ Repair follows RFC 5401. After a gap, the learner waits for a truncated exponent
 for a large group. It suppresses its request if another listener sends the same one. A request names
 one *helper*: first a voter (the leader only if there is no other), then an up-to-date listener.
 
-After REPAIR_ROUNDS_MAX unanswered rounds, when far behind, or when the stream is silent, the
-learner catches up over TCP. It tries one voter after the other for as long as it takes. Once all
-have failed, it also asks listeners in between, for one answer each. A listener cannot lie, because
-voters sign the data, but only a voter is trusted to be fast.
+After REPAIR_ROUNDS_MAX unanswered rounds, when far behind, when the stream is silent, or when a
+voter reports that it left a missing slot out of the stream, the learner catches up over TCP. It
+tries one voter after the other for as long as it takes. Once all have failed, it also asks
+listeners in between, for one answer each. A listener cannot lie, because voters sign the data, but
+only a voter is trusted to be fast.
 """
 
 from __future__ import annotations
@@ -133,6 +134,8 @@ class LearnerState(msgspec.Struct, frozen=True):
     buffer_bytes: int = 0
     """Total size of the values in ``buffer``. It is stored because summing thousands of runs takes
     longer than the time between two datagrams."""
+    left_out: int = 0
+    """The highest slot that a voter has left out of the stream."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -299,6 +302,8 @@ class _LearnerTurn:
                 self.counters.append("earlier_boot")  # a replay must not hide a silence
                 return
             leading, boot = message.leading, message.digest.boot
+            if self.state.left_out < message.digest.left_out <= message.tip_slot:
+                self.set(left_out=message.digest.left_out)
         elif message.repair:  # a repair does not show which voter leads
             leading = known is not None and known.leading
         else:
@@ -485,7 +490,9 @@ class _LearnerTurn:
         return self.now - self.state.heard_ms
 
     def far_behind(self) -> bool:
-        return self.state.tip - self.state.slot > self.config.far_behind_slots
+        """Whether repairs cannot bring what is missing: it is too much, or too large."""
+        state = self.state
+        return state.tip - state.slot > self.config.far_behind_slots or state.slot < state.left_out
 
     def tend_gap(self) -> None:
         state, config = self.state, self.config

@@ -4,7 +4,8 @@ rate.
 Voters and relaying listeners each have one. Its slots are consecutive. Bytes and slots are limited,
 and the oldest are dropped first. A repair request only queues its range; at most REPAIR_RANGES_MAX
 ranges are queued. A token bucket limits the bytes per second of repairs. All listeners receive a
-repair, so a slot is not resent within REPAIR_LINGER_S.
+repair, so a slot is not resent within REPAIR_LINGER_S. Of a value in parts (``parts``), only the
+parts that the listener lacks are resent.
 
 No sockets and no clock: callers pass the time.
 """
@@ -19,9 +20,10 @@ from typing import Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.stream.parts import STREAM_VALUE_BYTES_MAX, SplitValue
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import DATAGRAM_BODY_BYTES_MAX
-from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX
+from trex_paxos.core.wire.messages import DATAGRAM_BYTES_MAX, SignedTip, StreamPart, StreamRun
 
 REPAIR_LINGER_S: Final = 0.010
 """Seconds within which a slot is not resent."""
@@ -29,6 +31,8 @@ REPAIR_RANGES_MAX: Final = 64
 """Maximum number of queued ranges; further requests are dropped and counted."""
 REPAIR_SLOTS_MAX: Final = 1024
 """Maximum number of slots repaired per request; the listener requests the rest again."""
+REPAIR_PARTS_MAX: Final = 256
+"""Maximum number of parts repaired per request, so that one request cannot hold up the others."""
 REPAIR_DATAGRAMS_PER_TURN: Final = 8
 """Maximum number of repair datagrams sent per turn of the loop."""
 _DROPPED_MAX: Final = 256
@@ -53,8 +57,43 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
         """The slot after this piece, or after the slot that is too large."""
         return self.first + max(1, len(self.values))
 
+    def message(self, tip: SignedTip, *, repair: bool) -> StreamRun:
+        """The stream message of this piece."""
+        return StreamRun(
+            tip.ballot, self.first, self.chain_before, self.values,
+            tip.slot, tip.chain, repair, tip.voter, tip.signature,
+        )  # fmt: skip
 
-Resend: TypeAlias = Callable[[Piece], int]
+
+class PartPiece(msgspec.Struct, frozen=True, gc=False):
+    """Part ``index`` of the value in ``slot``, and the chain before that slot."""
+
+    slot: int
+    chain_before: bytes
+    split: SplitValue
+    index: int
+
+    def message(self, tip: SignedTip, *, repair: bool) -> StreamPart:
+        """The stream message of this part."""
+        split, index = self.split, self.index
+        return StreamPart(
+            tip.ballot, self.slot, self.chain_before, index, split.count, split.path(index),
+            split.data(index), tip.slot, tip.chain, repair, tip.voter, tip.signature,
+        )  # fmt: skip
+
+
+class _Requested(msgspec.Struct):
+    """What is left of a request: slots ``first`` to ``last``, from part ``index`` of the first.
+    ``held`` is as in :meth:`RepairCache.request`."""
+
+    first: int
+    last: int
+    held: dict[int, int] | None
+    index: int = 0
+    parts_sent: int = 0
+
+
+Resend: TypeAlias = Callable[[Piece | PartPiece], int]
 """A callback that resends a piece and returns the number of bytes sent."""
 
 
@@ -81,7 +120,9 @@ class RepairCache:
         self._chains: list[bytes] = []
         self._repaired_s: list[float] = []
         self._bytes = 0
-        self._ranges: deque[tuple[int, int]] = deque()
+        self._splits: dict[int, tuple[SplitValue, dict[int, float]]] = {}
+        """By slot, once a part was needed: the parts, and when each was repaired last."""
+        self._ranges: deque[_Requested] = deque()
         self.first = 1
         """The oldest slot held; ``last + 1`` when none is."""
         self.last = 0
@@ -93,6 +134,7 @@ class RepairCache:
         """Start after slot ``last``: at boot, or after a snapshot was installed."""
         self._base, self._values, self._chains, self._repaired_s = last + 1, [], [], []
         self._bytes = 0
+        self._splits.clear()
         self._ranges.clear()
         self.first, self.last, self.chain = last + 1, last, chain
 
@@ -112,6 +154,9 @@ class RepairCache:
             self._bytes -= len(values[at])
             values[at] = b""
             at += 1
+        if self._splits:
+            for slot in range(self.first, self._base + at):
+                self._splits.pop(slot, None)
         self.first = self._base + at
         if at >= _DROPPED_MAX:
             del values[:at], self._chains[:at], self._repaired_s[:at]
@@ -131,6 +176,27 @@ class RepairCache:
                 break
             at += 1
         return Piece(first, self._chains[start], tuple(values[start:at]))
+
+    def part(self, slot: int, index: int) -> PartPiece | None:
+        """Part ``index`` of a held value that :meth:`cut` found too large for a datagram. None if
+        it has fewer parts, or is too large for the stream."""
+        if slot not in self._splits:
+            value = self._values[slot - self._base]
+            if len(value) > STREAM_VALUE_BYTES_MAX:
+                return None
+            self._splits[slot] = SplitValue(value), {}
+        split, _ = self._splits[slot]
+        if index >= split.count:
+            return None
+        return PartPiece(slot, self._chains[slot - self._base], split, index)
+
+    def chain_at(self, slot: int) -> bytes:
+        """The chain at ``slot``, which must be from ``first - 1`` to ``last``."""
+        return self.chain if slot == self.last else self._chains[slot + 1 - self._base]
+
+    def bytes_after(self, slot: int) -> int:
+        """The size of all values after ``slot``, which must be held."""
+        return sum(map(len, self._values[slot + 1 - self._base :]))
 
     def run(self, first: int, last: int) -> Piece | None:
         """Slots ``first`` to ``last``, whatever their size; None if not all are held."""
@@ -159,19 +225,20 @@ class RepairCache:
         """Whether there are requests that :meth:`repair` has not served yet."""
         return bool(self._ranges)
 
-    def request(self, first: int, last: int) -> None:
-        """Queue a request for slots ``first`` to ``last``; :meth:`repair` serves it."""
+    def request(self, first: int, last: int, held: dict[int, int] | None = None) -> None:
+        """Queue a request for slots ``first`` to ``last``; :meth:`repair` serves it. ``held`` comes
+        from ``parts.held_parts``; with None, no parts are sent."""
         first = max(first, self.first)
         last = min(last, first + REPAIR_SLOTS_MAX - 1, self.last)
         if first > last:
             self._count("repair.not_held")
         elif len(self._ranges) >= REPAIR_RANGES_MAX:
             self._count("repair.queue_full")
-        elif (first, last) in self._ranges:
+        elif _Requested(first, last, held) in self._ranges:
             self._count("repair.repeated")
         else:
             self._count("repair.taken")
-            self._ranges.append((first, last))
+            self._ranges.append(_Requested(first, last, held))
 
     def repair(self, now_s: float, send: Resend) -> None:
         """Resend the requested slots through ``send``, as far as the rate limit allows."""
@@ -186,24 +253,48 @@ class RepairCache:
             if self._budget.tokens < DATAGRAM_BYTES_MAX:
                 self._count("repair.capped")
                 return
-            first, last = self._ranges[0]
-            piece = self.cut(first, last)
-            assert piece is not None, "what was skipped to is held"
-            for slot in range(first, piece.after):
-                self._repaired_s[slot - self._base] = now_s
-            self._ranges[0] = (piece.after, last)
-            size = send(piece)
+            size = send(self._next_piece(self._ranges[0], now_s))
             if size:
                 self._budget.spend(size)
                 self._count("repair.sent")
 
+    def _next_piece(self, wanted: _Requested, now_s: float) -> Piece | PartPiece:
+        """Take the next piece off a request. It has no values if there is nothing (more) to send of
+        a large value."""
+        piece = self.cut(wanted.first, wanted.last)
+        assert piece is not None, "what was skipped to is held"
+        if piece.values:
+            for slot in range(piece.first, piece.after):
+                self._repaired_s[slot - self._base] = now_s
+        elif (part := self._next_part(wanted, now_s)) is not None:
+            return part
+        wanted.first, wanted.index = piece.after, 0
+        return piece
+
+    def _next_part(self, wanted: _Requested, now_s: float) -> PartPiece | None:
+        """The next part of the request's first slot that the listener lacks, and that was not
+        repaired a moment ago."""
+        if wanted.held is None or wanted.parts_sent >= REPAIR_PARTS_MAX:
+            return None
+        held = wanted.held.get(wanted.first, 0)
+        while (part := self.part(wanted.first, wanted.index)) is not None:
+            wanted.index += 1
+            _, repaired_s = self._splits[part.slot]
+            is_due = now_s - repaired_s.get(part.index, -math.inf) > REPAIR_LINGER_S
+            if is_due and not held >> part.index & 1:
+                repaired_s[part.index] = now_s
+                wanted.parts_sent += 1
+                return part
+        return None
+
     def _skip_repaired(self, now_s: float) -> bool:
         """Move the oldest range past what was repaired a moment ago; False when it is done."""
-        first, last = self._ranges[0]
-        slot = max(first, self.first)
-        while slot <= last:
+        wanted = self._ranges[0]
+        slot = max(wanted.first, self.first)
+        while slot <= wanted.last:
             if now_s - self._repaired_s[slot - self._base] > REPAIR_LINGER_S:
-                self._ranges[0] = (slot, last)
+                if slot != wanted.first:
+                    wanted.first, wanted.index = slot, 0
                 return True
             slot += 1
         return False

@@ -44,7 +44,7 @@ from trex_paxos.core.wire.messages import (
     ClientRequest,
     PeerMessage,
     SealTold,
-    StreamMessage,
+    StreamBody,
 )
 
 MAGIC: Final = b"Tx"
@@ -132,7 +132,7 @@ _peer: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(PeerMessag
 _link: msgspec.msgpack.Decoder[PeerMessage | SealTold] = msgspec.msgpack.Decoder(
     PeerMessage | SealTold
 )
-_stream: msgspec.msgpack.Decoder[StreamMessage] = msgspec.msgpack.Decoder(StreamMessage)
+_stream: msgspec.msgpack.Decoder[StreamBody] = msgspec.msgpack.Decoder(StreamBody)
 _request: msgspec.msgpack.Decoder[ClientRequest] = msgspec.msgpack.Decoder(ClientRequest)
 _reply: msgspec.msgpack.Decoder[ClientReply] = msgspec.msgpack.Decoder(ClientReply)
 _catchup: msgspec.msgpack.Decoder[CatchupMessage] = msgspec.msgpack.Decoder(CatchupMessage)
@@ -310,7 +310,7 @@ def decode_link(body: bytes) -> PeerMessage | SealTold:
     return _decoded(_link, body)
 
 
-def decode_stream(body: bytes) -> StreamMessage:
+def decode_stream(body: bytes) -> StreamBody:
     """Decode a stream message. Raises :class:`FrameError` ("body")."""
     return _decoded(_stream, body)
 

@@ -8,6 +8,7 @@ Message tree::
 
     PeerMessage      voter  -> voter      UDP, TCP when larger than PEER_DATAGRAMS_MAX datagrams
     StreamMessage    voter  -> listeners  multicast; helping listeners also send repairs
+    StreamPart       voter  -> listeners  the same, for a value of several datagrams
     RepairRequest    listener -> helpers  multicast to voters and helping listeners
     ListenerReport   listener -> all      multicast; the total rate does not grow with listeners
     CatchupMessage   any node <-> archive TCP; also listener <-> helping listener
@@ -454,6 +455,25 @@ class StreamRun(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
     signature: bytes = b""
 
 
+class StreamPart(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False):
+    """Part ``index`` (from 0) of the ``count`` parts of the value in ``slot``, which is too large
+    for a :class:`StreamRun`. ``path`` ties ``data`` to the other parts (``stream.parts``). The
+    other fields are those of a run. Older versions drop this message, and use catch-up."""
+
+    ballot: Ballot
+    slot: Number
+    chain_before: bytes
+    index: Number
+    count: Number
+    path: bytes
+    data: bytes
+    tip_slot: Number
+    tip_chain: bytes
+    repair: bool = False
+    signer: Number = 0
+    signature: bytes = b""
+
+
 LISTENER_REPORT_TAG: Final = 43
 
 
@@ -546,6 +566,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``greets``: it sends every other voter a message each second. A voter that has not heard from
       it for longer is therefore disconnected from it.
     - ``used``: how much its state uses of each of ``metadata.quotas.QUOTAS``. Empty: not reported.
+    - ``left_out``: the newest slot that it has left out of the stream (0: none). A listener that
+      lacks it uses catch-up at once.
     """
 
     role: str
@@ -577,6 +599,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     greets: bool = False
     voters: tuple[int, ...] = ()
     used: tuple[Number, ...] = ()
+    left_out: Number = 0
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -605,16 +628,23 @@ WORDS_BYTES: Final = 66
 
 class RepairRequest(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False):
     """A listener's request that ``responder`` multicast the missing slots ``first``..``last``. The
-    responder is a voter, or a helping listener if its number is above VOTER_ID_MAX."""
+    responder is a voter, or a helping listener if its number is above VOTER_ID_MAX.
+
+    ``held`` lists the slots of which the listener has some parts, each with one bit per part
+    (little endian). These parts are not sent again. None: an older version, which gets no parts.
+    """
 
     listener: str
     responder: Number
     first: Number
     last: Number
+    held: tuple[tuple[Number, bytes], ...] | None = None
 
 
 StreamMessage: TypeAlias = StreamRun | StreamTip | RepairRequest | ListenerReport
 """Voters send the first two to the stream's port; listeners the others to the repair port."""
+StreamBody: TypeAlias = StreamMessage | StreamPart
+"""What a datagram of the stream holds. A listener's receiver joins parts into runs."""
 
 
 # --- catch-up (archive, TCP) ----------------------------------------------------------------

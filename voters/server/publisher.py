@@ -1,10 +1,12 @@
 """Publishing the multicast stream: fixed slots, tips and repairs.
 
 Fixed runs are split into datagrams, each with the chain value before its first slot. A value that
-is too large for a datagram is left out, and the tip announces its slot. Recent fixed slots stay in
-a ``RepairCache``, so repair requests need no disk access. A request costs the loop only reading one
-datagram and recording the range. Repairs have a limit in bytes per second, which newly fixed slots
-do not count against.
+is too large for a datagram is sent in parts (``stream.parts``). If it is too large for that, or the
+stream is far behind, it is left out, and the next tip names its slot.
+
+Recent fixed slots stay in a ``RepairCache``, so repair requests need no disk access. A request
+costs the loop only reading one datagram and recording the range. Repairs have a limit in bytes per
+second, which newly fixed slots do not count against.
 
 :class:`Publisher` builds the datagrams, and uses no sockets and no clock: ``send`` takes an encoded
 datagram body, and callers pass in the time. :class:`StreamScheduler` connects it to the voter's
@@ -22,7 +24,8 @@ from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
-from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, Piece, RepairCache
+from trex_paxos.core.stream.parts import held_parts
+from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, PartPiece, Piece, RepairCache
 from trex_paxos.core.stream.roster import DIGEST_BYTES, REPORTS_PER_S_MAX, Roster
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.address_marks import marked
@@ -35,7 +38,7 @@ from trex_paxos.core.wire.messages import (
     Ballot,
     ListenerDigest,
     RepairRequest,
-    StreamRun,
+    SignedTip,
     StreamTip,
     VoterDigest,
 )
@@ -52,6 +55,9 @@ catch-up."""
 BACKLOG_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
 """A burst continues while more slots than this wait to be sent. They wait in the repair cache, and
 would be evicted if slots were fixed faster than bursts send them."""
+BACKLOG_BYTES_MAX: Final = 4 << 20
+"""A value that needs parts is left out if more bytes than this, or BACKLOG_SLOTS_MAX slots, wait
+behind it. Catch-up carries such amounts faster, and outside the voting loop."""
 EARLY_SLOTS_MAX: Final = WINDOW_SLOTS_MAX
 """A repair request may wait for slots that are at most this far ahead of this voter."""
 EARLY_S_MAX: Final = 0.1
@@ -105,11 +111,16 @@ class Publisher:
         )
         self._queue: deque[tuple[int, int]] = deque()
         """Slot ranges that wait to be sent. Adjacent ranges are merged."""
-        self._early: dict[tuple[int, int], float] = {}
-        """Slot ranges requested before they were fixed here, each with its deadline."""
+        self._part: PartPiece | None = None
+        """The next part of the value that is being sent. It comes before the queue."""
+        self._left_out = 0
+        """The newest slot that was left out of the stream."""
+        self._early: dict[RepairRequest, float] = {}
+        """Requests for slots that are not fixed here yet, each with its deadline."""
         self._ballot = NO_BALLOT
         self.announce = False
-        """Whether the tip should be multicast now: a value was left out of the stream."""
+        """Whether the tip should be multicast now: a value was left out of the stream, or was sent
+        in parts, which listeners of older versions drop."""
 
     # --- fixed slots ------------------------------------------------------------------------
 
@@ -117,6 +128,7 @@ class Publisher:
         """Start after slot ``fixed``: at boot, or after a snapshot was installed."""
         self._cache.reset(fixed, chain)
         self._queue.clear()
+        self._part = None
         self._early.clear()
 
     def fixed(self, run: FixedRun, ballot: Ballot, leading: bool) -> None:
@@ -125,8 +137,8 @@ class Publisher:
         self._ballot = ballot
         if self._early:
             early, self._early = self._early, {}
-            for (first, last), until_s in () if leading else early.items():
-                self._request(first, last, until_s)
+            for request, until_s in () if leading else early.items():
+                self._request(request, until_s)
         if leading:
             # pump() splits and signs all runs of one turn together, after the replies are sent.
             first = run.first
@@ -134,29 +146,17 @@ class Publisher:
                 first, _ = self._queue.pop()
             self._queue.append((first, run.last))
 
-    def _datagram(self, piece: Piece, *, repair: bool) -> bytes | None:
-        """The datagram of a piece; None when its value is too large for one."""
-        if not piece.values:
-            self._count("stream.too_large")
-            self.announce |= not repair  # a requester has the tip, and tips have no rate limit
-            return None
+    def _datagram(self, piece: Piece | PartPiece, tip_slot: int, *, repair: bool) -> bytes:
+        """The datagram of a piece, with the signed tip at ``tip_slot``."""
         ballot = self._marked or self._ballot
-        run = StreamRun(
-            ballot,
-            piece.first,
-            piece.chain_before,
-            piece.values,
-            self._cache.last,
-            self._cache.chain,
-            repair,
-            self._voter,
-            self._tip_signature(ballot),
-        )
-        return encode_body(run)
+        signature = self._tip_signature(ballot, tip_slot)
+        tip = SignedTip(tip_slot, self._signed[1], ballot, self._voter, signature)
+        return encode_body(piece.message(tip, repair=repair))
 
-    def _tip_signature(self, ballot: Ballot) -> bytes:
-        """The signature of the current tip. It is computed once for all datagrams of a burst."""
-        tip = (self._cache.last, self._cache.chain)
+    def _tip_signature(self, ballot: Ballot, slot: int) -> bytes:
+        """The signature of the tip at ``slot``. It is computed once for all datagrams of a
+        burst."""
+        tip = (slot, self._cache.chain_at(slot))
         if tip != self._signed or len(self._signatures) > SIGNATURES_MAX:
             self._signed = tip
             self._signatures.clear()
@@ -179,17 +179,21 @@ class Publisher:
         are dropped from ``digest``."""
         self.announce = False
         mark = self._signer.mark
+        last = self._cache.last
+        if self._part is not None and self._part.slot >= self._cache.first:
+            last = self._part.slot - 1  # else listeners would request parts that are yet to come
+        digest = replace(digest, left_out=self._left_out)
         if mark:
-            signature = self._tip_signature(marked(mark))
+            signature = self._tip_signature(marked(mark), last)
             digest = replace(digest, mark=mark, tip_signature=signature)
         tip = StreamTip(
             ballot,
             leading,
-            self._cache.last,
-            self._cache.chain,
+            last,
+            self._cache.chain_at(last),
             digest,
             self._voter,
-            self._tip_signature(ballot),
+            self._tip_signature(ballot, last),
             bytes(SIGNATURE_BYTES),
         )
         body = encode_body(tip)
@@ -208,14 +212,14 @@ class Publisher:
     def request(self, request: RepairRequest, now_s: float) -> None:
         """Queue a repair request addressed to this voter for :meth:`pump`. Listeners can learn of a
         commit before followers do, so a request may have to wait for its slots."""
-        self._request(request.first, request.last, now_s + EARLY_S_MAX)
+        self._request(request, now_s + EARLY_S_MAX)
 
-    def _request(self, first: int, last: int, until_s: float) -> None:
+    def _request(self, request: RepairRequest, until_s: float) -> None:
         tip = self._cache.last
-        early = max(first, tip + 1), last
-        may_wait = early[0] <= last <= tip + EARLY_SLOTS_MAX
-        if first <= tip or not may_wait:
-            self._cache.request(first, last)
+        early = replace(request, listener="", first=max(request.first, tip + 1))
+        may_wait = early.first <= request.last <= tip + EARLY_SLOTS_MAX
+        if request.first <= tip or not may_wait:
+            self._cache.request(request.first, request.last, held_parts(request))
         if not may_wait:
             return
         if early in self._early:
@@ -239,13 +243,13 @@ class Publisher:
     @property
     def waiting(self) -> bool:
         """Whether :meth:`pump` has something to send."""
-        return bool(self._queue) or self._cache.waiting
+        return bool(self._queue) or self._part is not None or self._cache.waiting
 
     def pump(self, now_s: float) -> bool:
         """Send a burst of new slots, then repairs up to their rate limit. Returns True if there is
         more to send later."""
         for _ in range(self._burst_datagrams):
-            if not self._queue:
+            if not self._queue and self._part is None:
                 break
             self._send_next()
         while self._queue and self._cache.last - self._queue[0][0] >= BACKLOG_SLOTS_MAX:
@@ -255,22 +259,50 @@ class Publisher:
 
     def _send_next(self) -> None:
         """Send the next datagram of new slots."""
+        if self._part is not None:
+            self._send_part(self._part)
+            return
+        cache = self._cache
         first, last = self._queue.popleft()
-        if first < self._cache.first:  # already evicted from the cache: catch-up serves them
-            self._count("stream.skipped")
-        piece = self._cache.cut(max(first, self._cache.first), last)
+        if first < cache.first:  # already evicted from the cache
+            self._leave_out(min(last, cache.first - 1), "stream.skipped")
+        piece = cache.cut(max(first, cache.first), last)
         if piece is None:
             return
         if piece.after <= last:
             self._queue.appendleft((piece.after, last))
-        body = self._datagram(piece, repair=False)
-        if body is not None:
-            self._send(body)
+        slot = piece.first
+        if piece.values:
+            self._send(self._datagram(piece, cache.last, repair=False))
+        elif cache.last - slot >= BACKLOG_SLOTS_MAX or cache.bytes_after(slot) > BACKLOG_BYTES_MAX:
+            self._leave_out(slot, "stream.skipped")
+        elif (part := cache.part(slot, 0)) is not None:
+            self._send_part(part)
+        else:
+            self._leave_out(slot, "stream.too_large")
 
-    def _repair(self, piece: Piece) -> int:
-        body = self._datagram(piece, repair=True)
-        if body is None:
+    def _send_part(self, part: PartPiece) -> None:
+        """Send a part with the tip at its own slot, so that listeners can prove the value without
+        the slots that still wait behind it."""
+        self._part = None
+        if part.slot < self._cache.first:
+            self._leave_out(part.slot, "stream.skipped")
+            return
+        self._send(self._datagram(part, part.slot, repair=False))
+        self._part = self._cache.part(part.slot, part.index + 1)
+        if self._part is None and not self._queue:
+            self.announce = True
+
+    def _leave_out(self, slot: int, counter: str) -> None:
+        """Tell listeners at once to fetch ``slot`` by catch-up."""
+        self._count(counter)
+        self._left_out = slot
+        self.announce = True
+
+    def _repair(self, piece: Piece | PartPiece) -> int:
+        if isinstance(piece, Piece) and not piece.values:
             return 0
+        body = self._datagram(piece, self._cache.last, repair=True)
         self._send(body)
         return HEADER_BYTES + len(body)
 

@@ -558,3 +558,30 @@ def test_early_runs_in_any_order_are_counted_while_they_wait_and_delivered_once(
             kept = [value for piece in state.buffer for value in piece.values]
             assert (state.buffer_slots, state.buffer_bytes) == (len(kept), sum(map(len, kept)))
             assert delivered == values[: min(set(range(6)) - came)], order
+
+
+def left_out(slot: int, tip_slot: int) -> StreamTip:
+    return replace(tip(tip_slot), digest=replace(DIGEST, left_out=slot))
+
+
+def test_a_slot_that_was_left_out_of_the_stream_is_fetched_at_once() -> None:
+    one = Driven(slot=4)
+    one.take(StreamIn(1, left_out(5, 5), 0))
+    assert [asked.first for asked in one.catchup] == [5]
+    one.take(CatchupIn(one.catchup[0].helper, entries(5, 5, 5), 1))
+    assert one.state.slot == 5 and not one.requests
+
+
+def test_a_slot_that_was_left_out_is_remembered_until_it_is_here() -> None:
+    one = Driven(slot=4)
+    one.take(StreamIn(1, left_out(6, 6), 0))
+    one.take(StreamIn(2, left_out(3, 6), 0))
+    assert one.state.left_out == 6
+
+
+@pytest.mark.parametrize("slot", [0, 4, 7])
+def test_other_gaps_are_repaired_whatever_was_left_out(slot: int) -> None:
+    one = Driven(slot=4)
+    one.take(StreamIn(1, left_out(slot, 6), 0))
+    one.take(TimeIs(CONFIG.backoff_ms_max))
+    assert len(one.requests) == 1 and not one.catchup

@@ -8,7 +8,9 @@ import pytest
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.stream import repair_cache
-from trex_paxos.core.stream.repair_cache import RUN_VALUES_BYTES_MAX, Piece, RepairCache
+from trex_paxos.core.stream.parts import PART_BYTES, STREAM_VALUE_BYTES_MAX
+from trex_paxos.core.stream.repair_cache import RUN_VALUES_BYTES_MAX, PartPiece, Piece, RepairCache
+from trex_paxos.core.wire.messages import NO_BALLOT, SignedTip, StreamRun
 
 START = chain_start(bytes(16))
 
@@ -24,6 +26,7 @@ class Filled:
         self.values: list[bytes] = []
         self.chains = [START]
         self.told: list[Piece] = []
+        self.parts: list[tuple[int, int]] = []
         self.shelf.reset(0, START)
         self.add(*sizes)
 
@@ -36,9 +39,20 @@ class Filled:
             self.values += values
             self.chains += chains
 
-    def tell(self, piece: Piece) -> int:
+    def tell(self, piece: Piece | PartPiece) -> int:
+        if isinstance(piece, PartPiece):
+            self.parts.append((piece.slot, piece.index))
+            return PART_BYTES
         self.told.append(piece)
         return sum(map(len, piece.values))
+
+    def repaired_parts(self, now_s: float, step_s: float = 0.0) -> list[tuple[int, int]]:
+        """Serve all requests; the slot and index of each part that was sent."""
+        self.parts = []
+        for turn in range(1000):
+            self.shelf.repair(now_s + turn * step_s, self.tell)
+        assert not self.shelf.waiting
+        return self.parts
 
     def right(self, piece: Piece | None) -> Piece:
         """``piece``, once it was compared with what was put there."""
@@ -176,3 +190,67 @@ def test_slots_keep_their_values_and_chains_while_many_older_ones_are_dropped():
         assert filled.shelf.cut(first, last + 5) == filled.shelf.run(first, last) == held
         assert filled.shelf.cut(first - 1, last) is None
     assert len(filled.shelf._values) < 10 + repair_cache._DROPPED_MAX
+
+
+def test_a_piece_becomes_a_run_under_a_tip():
+    tip = SignedTip(9, b"tip", NO_BALLOT, 2, b"signed")
+    run = StreamRun(NO_BALLOT, 3, b"before", (b"v",), 9, b"tip", True, 2, b"signed")
+    assert Piece(3, b"before", (b"v",)).message(tip, repair=True) == run
+
+
+def test_it_gives_the_parts_of_values_up_to_the_limit_of_the_stream():
+    one = Filled(10, STREAM_VALUE_BYTES_MAX, STREAM_VALUE_BYTES_MAX + 1)
+    part = one.shelf.part(2, 0)
+    assert (part.slot, part.chain_before) == (2, one.chains[1])
+    assert b"".join(map(part.split.data, range(part.split.count))) == one.values[1]
+    assert one.shelf.part(2, part.split.count - 1).split is part.split, "it is hashed once"
+    assert one.shelf.part(2, part.split.count) is one.shelf.part(3, 0) is None
+    assert [one.shelf.chain_at(slot) for slot in (1, 2, 3)] == one.chains[1:]
+    assert [one.shelf.bytes_after(slot) for slot in (2, 3)] == [STREAM_VALUE_BYTES_MAX + 1, 0]
+
+
+def test_only_the_missing_parts_are_repaired():
+    one = Filled(10, 4 * PART_BYTES, 2 * PART_BYTES, STREAM_VALUE_BYTES_MAX + 1, 10)
+    one.shelf.request(1, 5, {2: 0b1010})
+    assert one.repaired_parts(1.0) == [(2, 0), (2, 2), (3, 0), (3, 1)]
+    assert [piece.first for piece in one.told if piece.values] == [1, 5]
+
+
+def test_a_part_is_not_repeated_at_once_but_other_parts_of_its_value_are_sent():
+    one = Filled(4 * PART_BYTES)
+    one.shelf.request(1, 1, {1: 0b1100})
+    one.shelf.request(1, 1, {1: 0b1001})
+    assert one.repaired_parts(1.0) == [(1, 0), (1, 1), (1, 2)]
+    one.shelf.request(1, 1, {1: 0b1101})
+    assert one.repaired_parts(2.0) == [(1, 1)]
+
+
+def test_an_older_listener_gets_no_parts():
+    one = Filled(5000)
+    one.shelf.request(1, 1, None)
+    assert one.repaired_parts(1.0) == []
+
+
+def test_parts_are_sent_once_and_within_the_cap_however_slowly():
+    one = Filled(20 * PART_BYTES, rate=PART_BYTES)
+    one.shelf.request(1, 1, {})
+    one.shelf.repair(1.0, one.tell)
+    assert one.parts == [(1, 0), (1, 1)]
+    assert one.repaired_parts(1.0, step_s=0.1) == [(1, index) for index in range(2, 20)]
+
+
+def test_one_request_brings_a_bounded_number_of_parts():
+    one = Filled(*[STREAM_VALUE_BYTES_MAX] * 10, rate=1 << 30)
+    one.shelf.request(1, 10, {})
+    assert len(one.repaired_parts(1.0)) == repair_cache.REPAIR_PARTS_MAX
+
+
+def test_parts_go_with_their_value_and_the_next_value_is_repaired_from_its_start():
+    one = Filled(20 * PART_BYTES, 2 * PART_BYTES, slots_max=2)
+    one.shelf.request(1, 2, {})
+    one.shelf.repair(1.0, one.tell)
+    one.add(10)
+    assert not one.shelf._splits
+    assert one.repaired_parts(1.0) == [(2, 0), (2, 1)]
+    one.shelf.reset(100, START)
+    assert not one.shelf._splits

@@ -125,7 +125,7 @@ async def test_repair_requests_of_others_are_heard_and_own_are_not(heard):
     request = RepairRequest("other", 2, 5, 9)
     source.request(RepairRequest("me", 2, 5, 9))
     other.request(request)
-    assert await messages(source, 1) == [(0, request)]
+    assert await messages(source, 1) == [(0, replace(request, held=()))]
     assert source.counters["repairs_sent"] == 1
     other.close()
 
@@ -177,7 +177,7 @@ async def test_a_flood_of_reports_is_dropped_unread_and_requests_get_through(bac
     other = Source(backbone.cluster, held(backbone.cluster), Counter())
     for _ in range(300):
         other.report(REPORT)
-    request = RepairRequest("other", 2, 5, 9)
+    request = RepairRequest("other", 2, 5, 9, ())
     other.request(request)
     got: list[StreamMessage] = []
     with anyio.fail_after(DEADLINE_S):

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.stream import repair_cache
+from trex_paxos.core.stream.parts import STREAM_VALUE_BYTES_MAX, PartJoiner
 from trex_paxos.core.stream.repair_cache import REPAIR_LINGER_S
 from trex_paxos.core.stream.roster import NAME_BYTES_MAX, VERSION_BYTES_MAX, Roster
 from trex_paxos.core.wire.crypto import Signer, Verifier
@@ -21,6 +22,7 @@ from trex_paxos.core.wire.messages import (
     Kind,
     ListenerReport,
     RepairRequest,
+    StreamPart,
     StreamRun,
     StreamTip,
     Transition,
@@ -75,8 +77,8 @@ class Stream:
         self.last, self.chain = run.last, chains[-1]
         return run
 
-    def ask(self, first, last):
-        self.publisher.request(RepairRequest("a listener", 1, first, last), 0.0)
+    def ask(self, first, last, held=()):
+        self.publisher.request(RepairRequest("a listener", 1, first, last, held), 0.0)
 
     def sent(self):
         messages = [unsigned(decode_stream(body), body) for body in self.bodies]
@@ -118,13 +120,114 @@ def test_a_run_is_cut_so_that_each_datagram_stands_alone(size):
 
 def test_a_value_too_large_is_left_out_and_the_tip_announces_it():
     stream = Stream()
-    run = stream.fix(10, 5000, 10)
+    run = stream.fix(10, STREAM_VALUE_BYTES_MAX, 10)
     sent = drain(stream)
     assert [(m.first, len(m.values)) for m in sent] == [(1, 1), (3, 1)]
     assert sent[1].chain_before == run.chains[1]
     assert stream.publisher.announce
     stream.publisher.tip(BALLOT, True, DIGEST)
-    assert stream.sent() == [StreamTip(BALLOT, True, 3, run.chains[-1], DIGEST)]
+    assert stream.sent() == [
+        StreamTip(BALLOT, True, 3, run.chains[-1], replace(DIGEST, left_out=2))
+    ]
+    assert not stream.publisher.announce
+
+
+def joined(messages):
+    """The runs that a listener makes of ``messages``."""
+    joiner, runs = PartJoiner(lambda _: None), []
+    for each in messages:
+        runs += [run for _, run in joiner.add(1, each)] if isinstance(each, StreamPart) else [each]
+    return runs
+
+
+def left_out(stream):
+    """The slot that the next tip names as left out; it must be due at once."""
+    assert stream.publisher.announce
+    stream.publisher.tip(BALLOT, True, DIGEST)
+    return stream.sent()[-1].digest.left_out
+
+
+@pytest.mark.parametrize("size", [1100, 4000, 64 << 10])
+def test_a_large_value_is_sent_in_parts_under_the_tip_of_its_own_slot(size):
+    stream = Stream()
+    run = stream.fix(10, size, 10)
+    runs = joined(drain(stream))
+    assert [each.first for each in runs] == [1, 2, 3]
+    assert runs[1] == StreamRun(BALLOT, 2, run.chains[0], run.values[1:2], 2, run.chains[1])
+
+
+def test_a_tip_follows_the_last_part_because_older_listeners_drop_parts():
+    stream = Stream(burst=4)
+    stream.fix(4000)
+    assert stream.publisher.pump(1.0) and not stream.publisher.announce
+    drain(stream)
+    assert left_out(stream) == 0
+
+
+def test_a_tip_amid_parts_does_not_make_them_look_lost():
+    stream = Stream(burst=4)
+    run = stream.fix(10, 4000, 4000)
+    stream.publisher.pump(1.0)
+    stream.publisher.tip(BALLOT, True, DIGEST)
+    assert stream.sent()[-1] == StreamTip(BALLOT, True, 1, run.chains[0], DIGEST)
+
+
+def test_parts_are_paced_and_signed_once(monkeypatch):
+    signed = []
+    sign = Signer.tip
+    monkeypatch.setattr(Signer, "tip", lambda *of: signed.append(of[2]) or sign(*of))
+    stream, counts = Stream(burst=30), []
+    stream.fix(64 << 10, 4000)
+    while stream.publisher.waiting:
+        stream.publisher.pump(1.0)
+        counts.append(len(stream.sent()))
+    assert (counts, signed) == ([30, 30, 14], [1, 2])
+
+
+@pytest.mark.parametrize(
+    ("sizes", "last_left_out"), [([64 << 10] * 70, 6), ([2000] * 1030, 6)], ids=("bytes", "slots")
+)
+def test_large_values_are_left_to_catch_up_while_the_stream_is_far_behind(sizes, last_left_out):
+    stream = Stream(burst=1)
+    stream.fix(*sizes)
+    stream.publisher.pump(1.0)
+    first_turn = stream.sent()
+    assert len(first_turn) <= 1, "the loop is not held up"
+    runs = joined([*first_turn, *drain(stream)])
+    assert [each.first for each in runs] == list(range(last_left_out + 1, len(sizes) + 1))
+    assert left_out(stream) == last_left_out
+
+
+def test_a_value_that_leaves_the_cache_amid_its_parts_is_left_to_catch_up(monkeypatch):
+    monkeypatch.setattr(publisher, "RECENT_BYTES_MAX", 5_000)
+    stream = Stream(burst=2)
+    stream.fix(4000)
+    stream.publisher.pump(1.0)
+    run = stream.fix(4000)
+    stream.publisher.tip(BALLOT, True, DIGEST)
+    assert stream.sent()[-1] == StreamTip(BALLOT, True, 2, run.chains[0], DIGEST)
+    assert [each.first for each in joined(drain(stream))] == [2]
+    assert left_out(stream) == 1
+
+
+def test_no_parts_are_sent_after_a_snapshot_is_installed():
+    stream = Stream(burst=2)
+    stream.fix(4000)
+    stream.publisher.pump(1.0)
+    stream.publisher.reset(1000, bytes(32))
+    assert not stream.publisher.waiting
+
+
+@pytest.mark.parametrize("early", [False, True])
+@pytest.mark.parametrize(("held", "indexes"), [(((1, b"\x15"),), [1, 3]), (None, [])])
+def test_a_follower_repairs_the_parts_that_are_missing(early, held, indexes):
+    stream = Stream()
+    if early:
+        stream.ask(1, 1, held)
+    stream.fix(4000, leading=False)
+    if not early:
+        stream.ask(1, 1, held)
+    assert [(m.index, m.repair) for m in drain(stream)] == [(index, True) for index in indexes]
     assert not stream.publisher.announce
 
 
@@ -314,7 +417,7 @@ def test_the_cap_counts_whole_datagrams_however_small(size):
 
 def test_who_asks_for_a_value_too_large_has_no_tip_multicast():
     stream = Stream()
-    stream.fix(10, 5000, 10)
+    stream.fix(10, STREAM_VALUE_BYTES_MAX, 10)
     drain(stream)
     stream.publisher.tip(BALLOT, True, DIGEST)
     stream.ask(2, 2)
@@ -406,6 +509,7 @@ def test_a_run_larger_than_all_memory_harms_nobody(monkeypatch):
     stream = Stream()
     stream.fix(*[1000] * 20)
     assert [m.first for m in drain(stream)] == [17, 18, 19, 20]
+    assert left_out(stream) == 16
     stream.ask(1, 3)
     assert drain(stream) == []
 

@@ -4,6 +4,7 @@
 from tests.mutants.tree import one
 
 LEARNER = "trex_core/stream/learner.py"
+PARTS = "trex_core/stream/parts.py"
 PROOF = "trex_core/stream/proof.py"
 READ_BATCHING = "trex_core/stream/read_batching.py"
 REPAIR_CACHE = "trex_core/stream/repair_cache.py"
@@ -306,5 +307,109 @@ MUTANTS = (
         "max(0, min(wanted, int(self.refill(now_s))))",
         "min(wanted, int(self.refill(now_s)))",
         "core/stream/test_token_bucket.py::test_a_debt_is_repaid_before_anything_is_given",
+    ),
+    one(
+        "parts-of-any-root",
+        "only parts with the same root are joined",
+        PARTS,
+        "part.count, _root(part))",
+        'part.count, b"")',
+        "core/stream/test_parts.py::test_a_forged_part_falls_alone_wherever_it_comes",
+    ),
+    one(
+        "parts-of-any-chain",
+        "a part under a forged chain falls alone",
+        PARTS,
+        "key = (part.slot, part.chain_before,",
+        'key = (part.slot, b"",',
+        "core/stream/test_parts.py::test_a_forged_part_falls_alone_wherever_it_comes",
+    ),
+    one(
+        "parts-beyond-the-count",
+        "a part's index is below the number of parts",
+        PARTS,
+        "0 <= part.index < part.count",
+        "0 <= part.index",
+        "core/stream/test_parts.py::test_a_part_that_no_split_gives_is_not_well_formed",
+    ),
+    one(
+        "parts-under-the-last-tip",
+        "a forged tip on the last part does not hide the genuine one",
+        PARTS,
+        "if earlier == run else",
+        "if earlier else",
+        "core/stream/test_parts.py::test_a_genuine_part_under_a_forged_tip_does_not_hide_the_genuine_tip",
+    ),
+    one(
+        "parts-without-bounds",
+        "memory for unfinished values is bounded",
+        PARTS,
+        "if self.parts > UNFINISHED_PARTS_MAX:",
+        "if False:",
+        "core/stream/test_parts.py::test_memory_is_bounded_and_the_oldest_value_goes",
+    ),
+    one(
+        "parts-forged-count-as-held",
+        "forged parts do not keep genuine ones from being requested",
+        PARTS,
+        "if len(keys) != 1:",
+        "if not keys:",
+        "core/stream/test_parts.py::test_forged_parts_do_not_keep_genuine_ones_from_being_requested",
+    ),
+    one(
+        "parts-request-overflows",
+        "a repair request fits one datagram",
+        PARTS,
+        "if len(held) == HELD_SLOTS_MAX:",
+        "if False:",
+        "core/stream/test_parts.py::test_the_largest_request_fits_a_datagram",
+    ),
+    one(
+        "parts-of-64-kib-too-large",
+        "a user's value of 64 KiB is streamed with its key",
+        PARTS,
+        "Final = 72 << 10",
+        "Final = 64 << 10",
+        "core/stream/test_parts.py::test_64_kib_with_the_longest_key_qualify",
+    ),
+    one(
+        "parts-all-repaired",
+        "only the missing parts are repaired",
+        REPAIR_CACHE,
+        "if is_due and not held >> part.index & 1:",
+        "if is_due:",
+        "core/stream/test_repair_cache.py::test_only_the_missing_parts_are_repaired",
+    ),
+    one(
+        "parts-repeated-at-once",
+        "a part is not resent within the linger",
+        REPAIR_CACHE,
+        "                repaired_s[part.index] = now_s\n",
+        "",
+        "core/stream/test_repair_cache.py::test_a_part_is_not_repeated_at_once_but_other_parts_of_its_value_are_sent",
+    ),
+    one(
+        "parts-without-end",
+        "one request brings a bounded number of parts",
+        REPAIR_CACHE,
+        "                wanted.parts_sent += 1\n",
+        "",
+        "core/stream/test_repair_cache.py::test_one_request_brings_a_bounded_number_of_parts",
+    ),
+    one(
+        "parts-outlive-their-value",
+        "parts leave the cache with their value",
+        REPAIR_CACHE,
+        "self._splits.pop(slot, None)",
+        "pass",
+        "core/stream/test_repair_cache.py::test_parts_go_with_their_value_and_the_next_value_is_repaired_from_its_start",
+    ),
+    one(
+        "left-out-is-requested",
+        "a slot that was left out of the stream is fetched at once",
+        LEARNER,
+        " or state.slot < state.left_out",
+        "",
+        "core/stream/test_learner.py::test_a_slot_that_was_left_out_of_the_stream_is_fetched_at_once",
     ),
 )
