@@ -18,6 +18,7 @@ from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.runtime import files
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.credentials import Tls, Tokens
 from trex_paxos.runtime.logs import TextLines
 
 DASH = Path("-")
@@ -123,6 +124,14 @@ def test_the_cluster_file_and_credentials_have_limits(tmp_path, words):
             read_cluster(keys)
     with pytest.raises(ConfigError, match=words):
         Credentials(keys.parent, cluster.cluster_id_bytes)
+
+
+def test_tokens_and_certificates_of_http_are_regular_files(tmp_path):
+    os.mkfifo(tmp_path / "pipe", 0o600)
+    with pytest.raises(ConfigError, match="regular file"):
+        Tokens(tmp_path / "pipe")
+    with some_cluster(1) as cluster, pytest.raises(ConfigError, match="regular file"):
+        Tls(Credentials(folder(cluster), cluster.cluster_id_bytes), tmp_path / "pipe")
 
 
 def test_a_link_stays_and_its_file_is_replaced(tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Protocol
@@ -239,7 +240,14 @@ def demo(
     """Show TRex at work in under a minute: a cluster on this machine, whose leader is killed."""
     from trex_paxos.dashboard.demo.scenario import demo as run_demo
     from trex_paxos.dashboard.demo.scenario import demo_on_screen
+    from trex_paxos.runtime.files import input_name, rereadable
 
-    if dash:
-        raise typer.Exit(demo_on_screen(voters, members, import_file, directory))
-    raise typer.Exit(run_demo(voters, members, import_file, keep, directory))
+    with ExitStack() as copies:
+        if import_file is not None:
+            try:
+                import_file = copies.enter_context(rereadable(import_file))
+            except OSError as error:
+                end(REFUSED, f"{input_name(import_file)} cannot be read: {error.strerror}")
+        if dash:
+            raise typer.Exit(demo_on_screen(voters, members, import_file, directory))
+        raise typer.Exit(run_demo(voters, members, import_file, keep, directory))

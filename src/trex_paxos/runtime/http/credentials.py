@@ -11,6 +11,7 @@ from typing import Final
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, why_exposed
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.files import read_regular
 
 TOKEN_CHARS_MIN: Final = 16
 
@@ -35,7 +36,8 @@ class Tokens:
             )
 
     def _read(self) -> list[bytes]:
-        return [line.strip() for line in self._file.read_bytes().splitlines() if line.strip()]
+        data, _ = read_regular(self._file)
+        return [line.strip() for line in data.splitlines() if line.strip()]
 
     def have(self, authorization: str) -> bool:
         """Whether the ``authorization`` header has a valid token. Compares in constant time."""
@@ -68,6 +70,7 @@ class Tls:
         context.verify_mode = ssl.CERT_OPTIONAL
         self._stamp = _stamp_of(certificate)  # first, so that a fault is reported only once
         try:
+            read_regular(certificate)  # OpenSSL would read a pipe or a device without end
             context.load_cert_chain(certificate, password="")  # never ask at the terminal
         except OSError as error:
             raise ConfigError(
