@@ -29,6 +29,7 @@ MUTANTS = (
         " and not could_be_file(name) and",
         " and",
         "listeners/sql/test_allowed.py::test_only_listed_tables_are_tables",
+        dies_of="SqlInvalidError",
     ),
     one(
         "sql-unlisted-is-run",
