@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     Rows,
     end,
     on_cluster,
+    reader_may_leave,
     reports_errors,
 )
 
@@ -217,24 +218,26 @@ def status(
         revoked = await revoked_voters(driver.cluster, folder, found)
         return found, status_report.judge(driver.cluster, found, revoked)
 
-    async def look() -> bool:
-        found, judged = await ask()
+    def show(found: dict[int, Status | Unavailable], judged: Health) -> None:
         if call.as_json:
             tables.show_json(status_report.status_json(found, judged))
-        elif not watch:
+        else:
             tables.show_status(driver.cluster, found, judged)
-        return judged.serves
 
     if watch:
-        anyio.run(_watch_status, driver, ask, look, interval, count, call.as_json)
-    elif not anyio.run(look):
+        anyio.run(_watch_status, driver, ask, show, interval, count, call.as_json)
+        return
+    found, judged = anyio.run(ask)
+    with reader_may_leave():
+        show(found, judged)
+    if not judged.serves:
         raise typer.Exit(NO_QUORUM)
 
 
 async def _watch_status(
     driver: Driver,
     ask: Callable[[], Awaitable[tuple[dict[int, Status | Unavailable], Health]]],
-    look: Callable[[], Awaitable[object]],
+    show: Callable[[dict[int, Status | Unavailable], Health], None],
     interval_s: float,
     count: int,
     as_json: bool,
@@ -245,7 +248,7 @@ async def _watch_status(
     if as_json:
         while count == 0 or updates < count:
             updates += 1
-            await look()
+            show(*await ask())
             sys.stdout.flush()
             if updates != count:
                 await anyio.sleep(interval_s)
@@ -314,12 +317,13 @@ def doctor(
             diagnosis = checks.examine(evidence)
         except (ConfigError, Unauthorized) as error:
             diagnosis = checks.no_cluster(str(error), "credentials")
-    if call.as_json:
-        call.show(diagnosis.as_json())
-    else:
-        from trex_paxos.dashboard.cli import tables
+    with reader_may_leave():
+        if call.as_json:
+            call.show(diagnosis.as_json())
+        else:
+            from trex_paxos.dashboard.cli import tables
 
-        tables.show_lines(functools.partial(checks.lines, diagnosis))
+            tables.show_lines(functools.partial(checks.lines, diagnosis))
     if diagnosis.exit_code:
         raise typer.Exit(diagnosis.exit_code)
 

@@ -131,3 +131,12 @@ def test_the_command_of_a_lock_gets_the_cluster_file(tmp_path, monkeypatch):
         words = ("lock", "a", "--config", "cluster.toml", "--", "printenv", "TREX_CONFIG")
         ran = trex(*words, cwd=tmp_path, stdout=subprocess.PIPE, env={"TREX_CONFIG": "other"})
     assert ran.stdout.decode() == f"{tmp_path / 'cluster.toml'}\n", ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["status --deadline 1", "doctor --seconds 1.2"])
+def test_a_reader_that_left_does_not_make_a_stopped_cluster_healthy(tmp_path, left, words):
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        command = [BIN / "trex", *words.split(), "--json", "--config", cluster.config_path]
+        unbuffered = {**os.environ, "PYTHONUNBUFFERED": "1"}
+        assert subprocess.run(command, stdout=left, env=unbuffered, timeout=120).returncode == 4
