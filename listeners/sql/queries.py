@@ -229,7 +229,10 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
         connection.extract_statements(sql)  # fails in the same way, and shows the place
     statements = parsed.get("statements")
     if statements is None or len(statements) != 1:
-        raise SqlRefusedError(f"exactly one SELECT is run here, this is: {_first_words(sql)}")
+        why = f"exactly one SELECT is run here, this is: {_first_words(sql)}"
+        if "pivot" in sql.lower():  # DuckDB makes several statements of it, to find the values
+            why += ". A PIVOT must list its values: ON zone IN ('a', 'b')"
+        raise SqlRefusedError(why)
     functions = FUNCTIONS - SLEEPS if duckdb.__version__.startswith("1.") else FUNCTIONS
     unlisted = first_unlisted(statements, functions)
     if unlisted is not None:

@@ -216,11 +216,13 @@ def sql(
 
 def _unique(columns: tuple[str, ...]) -> list[str]:
     """The names of columns; where SQL gave two the same name, the second gets a number."""
-    seen: dict[str, int] = {}
-    names = []
+    names: list[str] = []
     for column in columns:
-        seen[column] = seen.get(column, 0) + 1
-        names.append(column if seen[column] == 1 else f"{column}_{seen[column]}")
+        name, number = column, 1
+        while name in names or (number > 1 and name in columns):
+            number += 1
+            name = f"{column}_{number}"
+        names.append(name)
     return names
 
 

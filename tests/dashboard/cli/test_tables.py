@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trex_paxos.dashboard.cli import tables
+from trex_paxos.dashboard.cli.commands import watch_sql
 
 ROWS = [
     {"id": "node-1", "address": None, "joined_slot": 7, "attributes": {"rack": "語 4"}},
@@ -80,3 +81,7 @@ def test_a_table_is_the_same_with_and_without_rich(rows, columns, encoding):
     plain, rich = both(terminal=True)
     assert plain.startswith("\x1b[1m") and rich.startswith("\x1b[1m"), "headings are bold"
     assert re.sub(r"\x1b\[\d+m", "", plain) == re.sub(r"\x1b\[\d+m", "", rich)
+
+
+def test_no_column_of_a_query_replaces_another():
+    assert watch_sql._unique(("a", "a", "a_2", "a")) == ["a", "a_3", "a_2", "a_4"]

@@ -270,3 +270,9 @@ def test_the_queries_in_the_manual_are_allowed(store):
     ]
     assert blocks
     assert [block for block in blocks if unlisted_in(store, block)] == []
+
+
+def test_a_pivot_without_its_values_is_refused_with_advice(store):
+    with pytest.raises(SqlRefusedError, match="A PIVOT must list its values"):
+        run(store, "FROM (PIVOT members ON zone USING count(*))")
+    run(store, "FROM (PIVOT members ON zone IN ('a', 'b') USING count(*))")
