@@ -446,7 +446,7 @@ class Voter:
             self._synced_ready = False
             self._release(self._journal.completed())
         heard_s = self._report.heard_s
-        is_full = self._applier.is_paused and self._applier.is_full
+        is_full = self._applier.is_full
         for event in self._transport.drain(DATAGRAMS_PER_TURN):
             heard_s[event.sender] = now_s
             if is_full and type(event.message) is Accept:

@@ -116,9 +116,29 @@ async def test_a_run_that_takes_its_time_is_applied_in_several_turns(here, monke
     assert set(seen) >= set(range(session, session + 41))
 
 
+def hold_in_the_thread(voter, opened):
+    voter.replica.preparation = lambda *_: lambda: opened.wait(SOON_S)
+
+
+def hold_in_slices(voter, opened):
+    """As if each run had more slots than the slices can apply until ``opened`` is set."""
+    steps_of = voter._applier._steps_of
+
+    def steps(run):
+        while not opened.is_set():
+            yield 1, b"", None
+        yield from steps_of(run)
+
+    voter._applier._steps_of = steps
+
+
 @pytest.mark.slow
-async def test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up(tmp_path, monkeypatch):
+@pytest.mark.parametrize("hold", [hold_in_the_thread, hold_in_slices])
+async def test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up(
+    tmp_path, monkeypatch, hold
+):
     monkeypatch.setattr(applier, "BACKLOG_SLOTS_MAX", 0)
+    monkeypatch.setattr(applier, "SLICE_S", 0)
     opened = threading.Event()
     with some_cluster() as cluster:
         async with Here(cluster, tmp_path) as voters:
@@ -128,10 +148,10 @@ async def test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up(tmp_p
             async with connect(cluster, folder(cluster), deadline_s=SOON_S) as client:
                 await client.put("k", "")
                 await voters.until(lambda: slow.replica.applied == leader.replica.applied)
-                slow.replica.preparation = lambda *_: lambda: opened.wait(SOON_S)
+                hold(slow, opened)
                 try:
                     await client.put("k", "")
-                    await voters.until(lambda: slow._applier.is_paused)
+                    await voters.until(lambda: slow._applier.is_full)
                     held = slow.state.last_accepted
                     for number in range(20):
                         last = await client.put("k", str(number))
@@ -263,3 +283,26 @@ async def test_a_voter_reports_the_use_of_its_quotas(here):  # noqa: F811
     assert report.digest(state, 0.0, (0, 0)).used == (66, 1, 0, 0, 0, 0)
     vitals = report.vitals(state, 0.0, clients=0, listeners=0, revoked=False)
     assert vitals.quotas["keys"] == (1, 200_000) and len(vitals.quotas) == 6
+
+
+async def test_a_command_that_is_fixed_but_not_applied_is_in_doubt_after_a_hand_over(here, gate):  # noqa: F811
+    await here.start()
+    old = await here.leader()
+    async with Asker(here.cluster, old.config.voter) as client:
+        session = await client.open_session()
+        fixed = client.begin(submit(session, 1, LONG))
+        await here.until(lambda: all(v._applier.is_paused for v in here.running.values()))
+        queued = client.begin(put(session, 2))
+        await client.ask(StatusRequest)
+        assert await old.hand_over(SOON_S)
+        async with asyncio.timeout(SOON_S):
+            assert (await fixed).reason == RefusalReason.LEADERSHIP_LOST
+            assert (await queued).reason == RefusalReason.NOT_LEADER
+    new = old.state.leader.voter
+    async with Asker(here.cluster, new) as client:
+        read = client.begin(query(ConfigGet("k1")))
+        await ticks(here)
+        assert not read.done(), "the new leader has the same backlog"
+        gate.set()
+        async with asyncio.timeout(SOON_S):
+            assert decode_reply((await read).body).value == "long"

@@ -460,6 +460,14 @@ MUTANTS = (
         "voters/server/test_applier.py::test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up",
     ),
     one(
+        "backlog-of-slices-without-bounds",
+        "the limit of the backlog also holds in the turns that apply a slice",
+        VOTER,
+        "is_full = self._applier.is_full",
+        "is_full = self._applier.is_paused and self._applier.is_full",
+        "voters/server/test_applier.py::test_a_follower_with_a_full_backlog_takes_no_more_and_catches_up",
+    ),
+    one(
         "bytes-trigger-no-snapshot",
         "large values trigger snapshots",
         VOTER,
