@@ -208,15 +208,42 @@ def status(
     from trex_paxos.dashboard.health.revoked import revoked_voters
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.driver.errors import Unavailable
 
     cluster, base = call.read_cluster()
     folder = reading_credentials(base, call.credentials)
     driver = Driver(cluster, folder)
 
+    async def judge(found: dict[int, Status | Unavailable]) -> Health:
+        revoked = await revoked_voters(driver.cluster, folder, found)
+        return status_report.judge(driver.cluster, found, revoked)
+
     async def ask() -> tuple[dict[int, Status | Unavailable], Health]:
         found = await ask_statuses(driver, call.deadline_s)
-        revoked = await revoked_voters(driver.cluster, folder, found)
-        return found, status_report.judge(driver.cluster, found, revoked)
+        return found, await judge(found)
+
+    async def ask_until_current() -> tuple[dict[int, Status | Unavailable], Health]:
+        """Ask the voters that answered a second time if their answers grew old while others were
+        waited for, or if the leader may not have noticed yet that it lost its majority."""
+        began_s = anyio.current_time()
+        found, judged = await ask()
+        answered = [voter for voter, each in found.items() if not isinstance(each, Unavailable)]
+        is_old = anyio.current_time() > began_s + 2 * STATUS_S and len(answered) < len(found)
+        if not (is_old or (judged.serves and judged.writes is None)):
+            return found, judged
+
+        async def ask_again(voter: int) -> None:
+            try:
+                found[voter] = await driver.status(voter, call.deadline_s)
+            except Unavailable as error:
+                found[voter] = error
+
+        timing = driver.cluster.timing
+        await anyio.sleep_until(began_s + timing.election_ticks_max * timing.tick_ms / 1000)
+        async with anyio.create_task_group() as group:
+            for voter in answered:
+                group.start_soon(ask_again, voter)
+        return found, await judge(found)
 
     def show(found: dict[int, Status | Unavailable], judged: Health) -> None:
         if call.as_json:
@@ -227,7 +254,7 @@ def status(
     if watch:
         anyio.run(_watch_status, driver, ask, show, interval, count, call.as_json)
         return
-    found, judged = anyio.run(ask)
+    found, judged = anyio.run(ask_until_current)
     with reader_may_leave():
         show(found, judged)
     if not judged.serves:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.dashboard.cli.test_cli import Ran, fake, portal  # noqa: F401 - fixtures
+from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.cluster_file import reading_credentials
 
 # ruff: noqa: F811 - the fixtures
@@ -52,3 +53,18 @@ def test_credentials_that_were_named_are_never_replaced(tmp_path, monkeypatch):
     assert reading_credentials(tmp_path, tmp_path / "missing") == tmp_path / "missing"
     monkeypatch.setenv("TREX_CREDENTIALS", str(tmp_path / "missing"))
     assert reading_credentials(tmp_path, None) == tmp_path / "missing"
+
+
+@pytest.mark.slow
+def test_status_fails_at_once_after_the_majority_was_killed(tmp_path, monkeypatch):
+    with LocalCluster(tmp_path, voters=3) as cluster:
+        monkeypatch.setenv("TREX_CONFIG", str(cluster.config_path))
+        cluster.start_voters()
+        for voter in cluster.voter_ids:
+            cluster.voter(voter).wait_for_line(r"voter\.ready", 60)
+        assert Ran("config", "put", "a", "1", "--deadline", "60").code == 0
+        (row,) = Ran("leader", "--json", "--deadline", "60").rows
+        for voter in set(cluster.voter_ids) - {row["leader"]}:
+            cluster.voter(voter).kill()
+        ran = Ran("status")
+    assert ran.code == 4, ran.out
