@@ -121,6 +121,7 @@ class Chaos:
         return Client(
             SimpleNamespace(
                 deadline_s=1e6,
+                round_trip_s=0.0,
                 cluster=SimpleNamespace(voter_ids=(1,)),
                 submit=self.submit,
                 query=self.query,

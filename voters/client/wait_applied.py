@@ -97,8 +97,8 @@ async def _behind(
         voter = voters[(turn + number) % len(voters)]
         left_s = max(0.0, ends - anyio.current_time())
         wait_s = min(wait_s, left_s)
-        answer_s = min(ANSWER_S, max(left_s, ANSWER_S_MIN))
-        answer_s += ROUND_TRIPS * client.driver.round_trip_s
+        answer_s = ANSWER_S + ROUND_TRIPS * client.driver.round_trip_s
+        answer_s = min(answer_s, max(left_s, ANSWER_S_MIN))
         try:
             return await client.driver.behind(voter, slot, names, wait_s, wait_s + answer_s)
         except Unavailable as failure:
