@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -93,6 +93,14 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     if isinstance(report.longrepr, tuple) and report.longrepr[2].endswith(NO_RECORDINGS):
         report.longrepr = (__file__, 1, report.longrepr[2])
     return report
+
+
+@pytest.fixture(autouse=True)
+def signals_stay_unblocked() -> Iterator[None]:
+    """Fail a test that leaves signals blocked: the processes of later tests would inherit that."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    yield
+    assert signal.pthread_sigmask(signal.SIG_SETMASK, before) == before
 
 
 @pytest.fixture(scope="session")

@@ -250,6 +250,10 @@ class Connection(asyncio.Transport):
 
     # --- as the process sees it -------------------------------------------------------------
 
+    def is_closing(self) -> bool:
+        """Never: a write after the end is lost, like one on a broken path."""
+        return False
+
     async def dial(self) -> None:
         """Connect. On a path that is cut nobody ever answers."""
         assert self.loop is not None

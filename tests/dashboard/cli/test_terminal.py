@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import re
 import shlex
+import subprocess
 import sys
 from contextlib import redirect_stderr, redirect_stdout, suppress
 
@@ -107,7 +109,23 @@ def test_every_command_is_tried():
     assert untried == ["demo"], "the demo shows only its own cluster"
 
 
+def in_a_process(*words: str) -> str:
+    """For the commands that take over the signals of their process."""
+    screen, terminal = os.openpty()
+    command = [sys.executable, "-m", "trex_paxos.dashboard.cli", *words]
+    shown = b""
+    with subprocess.Popen(command, stdin=terminal, stdout=terminal, stderr=terminal):
+        os.close(terminal)
+        with suppress(OSError):  # EIO, once the command has closed its end
+            while data := os.read(screen, 1 << 16):
+                shown += data
+    os.close(screen)
+    return COLOURS.sub("", shown.decode().replace("\r\n", "\n"))
+
+
 def on_terminal(*words: str) -> str:
+    if words[0] in ("lock", "elect"):
+        return in_a_process(*words)
     screen = io.TextIOWrapper(io.BytesIO(), "utf-8", newline="", write_through=True)
     screen.isatty = lambda: True
     with redirect_stdout(screen), redirect_stderr(screen), suppress(SystemExit):
@@ -134,7 +152,7 @@ def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
                     monkeypatch.setenv("TREX_JSON", as_json)
                     shown[line, as_json] = on_terminal(*words)
     assert {which: text for which, text in shown.items() if CONTROLS.search(text)} == {}
-    for start in ("config get", "config list", "members list", "locks", "watch", "txn"):
+    for start in ("config get", "config list", "members list", "lock", "elect", "watch", "txn"):
         assert all("title" in text for (a, _), text in shown.items() if a.startswith(start)), start
     assert json.loads(shown["config get X", "1"])[0]["value"] == X
 

@@ -14,8 +14,8 @@ from trex_paxos.dashboard.keyfiles import bulk
 from trex_paxos.dashboard.local import LocalCluster
 
 KEYS = 5000
-WRITTEN = 2000
-"""Ctrl-C comes when so many keys are written."""
+WRITTEN = 2048
+"""Ctrl-C comes after this number of keys, which is one transaction."""
 
 
 def test_an_interrupted_apply_is_completed_by_the_same_command(tmp_path, monkeypatch):
