@@ -106,7 +106,7 @@ def dash(
             "--at",
             envvar="TREX_DASH_AT",
             min=0,
-            help="Begin a replay so many seconds after its start.",
+            help="Begin a replay at this second.",
         ),
     ] = None,
     credentials: Annotated[

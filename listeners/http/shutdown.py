@@ -1,6 +1,6 @@
 """Ending long requests when the server of a mounted application stops.
 
-uvicorn waits for all responses before it tells an application to stop, and ASGI has no earlier
+uvicorn waits for all responses before it asks an application to stop, and ASGI has no earlier
 notice. So one follower would keep the server running for ever.
 """
 

@@ -1,4 +1,4 @@
-"""Detours of catch-up: whom a listener asks when the voter that it chose cannot help.
+"""Detours of catch-up: the nodes to ask when the voter that it chose cannot help.
 
 - A voter offers a snapshot, because its log no longer has the slots. Another voter's log may still
   have them, and then no change is skipped.
@@ -7,7 +7,7 @@
   listener would: by keys.toml. This trust holds only for their answers over TLS, never for the
   stream.
 
-If that fails too, the listener is *lost*, and :class:`Detours` says why.
+If that fails too, the listener is *lost*, and :class:`Detours` explains it.
 """
 
 from __future__ import annotations

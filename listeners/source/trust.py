@@ -136,7 +136,7 @@ class Trust:
         """Accept the address mark in ``tip``, which ``voter`` sent over TLS from its address in the
         log or in the cluster file. That proves that the mark belongs to this cluster. Without a
         key of that voter its certificate must do: otherwise the voters would ignore the reports in
-        which this listener says that it lacks the key."""
+        which this listener notes that it lacks the key."""
         mark = mark_in(tip.ballot)
         if (
             mark != self.marks.given_by(voter)

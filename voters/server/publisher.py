@@ -294,7 +294,7 @@ class Publisher:
             self.announce = True
 
     def _leave_out(self, slot: int, counter: str) -> None:
-        """Tell listeners at once to fetch ``slot`` by catch-up."""
+        """Ask listeners at once to fetch ``slot`` by catch-up."""
         self._count(counter)
         self._left_out = slot
         self.announce = True

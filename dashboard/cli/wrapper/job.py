@@ -31,7 +31,7 @@ _CHANGED: Final = STOPS | {signal.SIGCHLD}
 
 
 class Job(NamedTuple):
-    """A command, the name of its lock, and the options that say how it ends."""
+    """A command, the name of its lock, and the options for how it ends."""
 
     name: str
     command: list[str]
