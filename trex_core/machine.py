@@ -19,6 +19,17 @@ UNDO_BYTES_MIN: Final = 1 << 20
 UNDO_COMMANDS_MAX: Final = 16_384
 """Maximum number of commands that a guard keeps since its base, and replays after a failure."""
 
+METADATA: Final = "metadata"
+"""The name of the built-in machine. Nodes compare names; an older node gives the empty one."""
+OWN_MACHINE: Final = "machine"
+"""The name of a :class:`Machine` of the user's, whatever its class."""
+SERVICE_PREFIX: Final = "service:"
+
+
+def service_machine(name: str) -> str:
+    """The name of the machine that runs the service ``name`` beside the metadata."""
+    return SERVICE_PREFIX + name
+
 
 class TooOld(Exception):  # noqa: N818 - an established name
     """A fixed slot needs a higher feature level than this program supports.
@@ -41,6 +52,10 @@ class TooOld(Exception):  # noqa: N818 - an established name
 
 class QueryFailed(Exception):  # noqa: N818 - reports a failure of the user's code
     """A user's ``query`` raised an exception. The message is the exception's class name."""
+
+
+class StateUnwritable(ValueError):  # noqa: N818 - reports a failure of the user's code
+    """A service's state gives no snapshot that could be loaded. The message names the attribute."""
 
 
 class Machine(Protocol):

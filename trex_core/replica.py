@@ -14,7 +14,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, genesis_of
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.machine import GuardedMachine, Machine, TooOld
+from trex_paxos.core.machine import OWN_MACHINE, GuardedMachine, Machine, TooOld
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
 from trex_paxos.core.sessions_fastpath import Delivery
@@ -44,6 +44,11 @@ class Leveled(Protocol):
     def level_command(self, level: int) -> bytes:
         """The command that raises the state to ``level``, and does nothing if it is there already.
         A program that does not know ``level`` must raise ``TooOld`` when it applies it."""
+
+
+def name_of(machine: Machine) -> str:
+    """The name by which nodes tell whether they run the same machine."""
+    return machine.name if isinstance(machine, MetadataMachine) else OWN_MACHINE
 
 
 class LevelNotReached(Exception):  # noqa: N818 - its name is what the client gets

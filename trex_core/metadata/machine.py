@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.machine import METADATA
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
@@ -48,6 +49,7 @@ class MetadataMachine:
 
     level_known: Final = limits.LEVEL
     """The highest feature level that this machine supports."""
+    name: str = METADATA
 
     def __init__(self, state: MetadataState = EMPTY) -> None:
         self.state = state

@@ -384,8 +384,8 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     The sender encrypts its datagrams with the voter key of ``epoch`` and with ``secret``
     (``crypto``). Its next datagram has number ``counter``. ``seat`` is its own incarnation, key and
     addresses. ``level_known`` is the highest feature level that it supports (0: an older version).
-    ``others`` are the seats that other voters announced to it. The receiver's shell handles this
-    message; ``step`` never sees it.
+    ``others`` are the seats that other voters announced to it. ``machine`` names its state machine
+    (``core.machine``). The receiver's shell handles this message; ``step`` never sees it.
     """
 
     epoch: Number
@@ -394,6 +394,7 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     seat: Seat | None = None
     level_known: Number = 0
     others: tuple[Seat, ...] = ()
+    machine: str = ""
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
@@ -999,7 +1000,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     fixed the first slot, or is too old to support changes of voters. ``seat`` is its own seat, and
     ``others`` are the seats that other voters announced to it. ``level`` is the feature level of
     its state, and ``level_known`` the highest that it supports (0: an older version, which supports
-    level 1). ``used`` is as in :class:`VoterDigest`.
+    level 1). ``used`` is as in :class:`VoterDigest`. ``machine`` is as in :class:`SealTold`.
     """
 
     id: int
@@ -1035,6 +1036,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     level_known: Number = 0
     others: tuple[Seat, ...] = ()
     used: tuple[Number, ...] = ()
+    machine: str = ""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status
