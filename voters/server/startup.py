@@ -10,7 +10,7 @@ import logging
 import os
 import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -132,6 +132,7 @@ async def open_voter(
     credentials: Path | str | None = None,
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
+    _archive: Callable[[ArchiveSetup], ArchiveChild] = ArchiveChild,  # for trex_paxos.testing
 ) -> AsyncIterator[Voter]:
     """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
 
@@ -220,7 +221,7 @@ async def open_voter(
             str(held.folder),
             site,
         )
-        voter.start(ArchiveChild(setup), scope.cancel)
+        voter.start(_archive(setup), scope.cancel)
         log(
             logging.INFO,
             "voter.ready",
