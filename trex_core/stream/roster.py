@@ -124,6 +124,7 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
         report.resets,
         report.uptime_s,
         report.level_known,
+        report.service_level_known,
     )
 
 

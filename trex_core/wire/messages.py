@@ -385,7 +385,8 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     (``crypto``). Its next datagram has number ``counter``. ``seat`` is its own incarnation, key and
     addresses. ``level_known`` is the highest feature level that it supports (0: an older version).
     ``others`` are the seats that other voters announced to it. ``machine`` names its state machine
-    (``core.machine``). The receiver's shell handles this message; ``step`` never sees it.
+    (``core.machine``). ``service_level_known`` is the highest level of its service's class (0: no
+    service). The receiver's shell handles this message; ``step`` never sees it.
     """
 
     epoch: Number
@@ -395,6 +396,7 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     level_known: Number = 0
     others: tuple[Seat, ...] = ()
     machine: str = ""
+    service_level_known: Number = 0
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
@@ -493,6 +495,7 @@ class ListenerReport(
     ``leaving`` marks the last report before a clean shutdown. ``level_known`` is the highest
     feature level that it supports (1 for older versions). ``lost``: it can follow no voter, so
     its ``tip`` may be old. ``lacks_keys``: the cause is that it lacks a voter's public key.
+    ``service_level_known`` is the highest level of a read replica's class (0: it has no class).
     """
 
     name: str
@@ -514,6 +517,7 @@ class ListenerReport(
     helps_ipv6: str = ""
     lost: bool = False
     lacks_keys: bool = False
+    service_level_known: Number = 0
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -866,10 +870,12 @@ class LevelQuery(msgspec.Struct, frozen=True, array_like=True, tag=88):
 
 class LevelRequest(msgspec.Struct, frozen=True, array_like=True, tag=89):
     """Raise the cluster's feature level to ``level``, for an admin. Answered by the leader once it
-    has that level (body: the encoded level), or refused."""
+    has that level (body: the encoded level), or refused. With ``service``, the level of the
+    cluster's service, if it has one, is raised too: to the highest that any voter knows."""
 
     id: int
     level: Number
+    service: bool = False
 
 
 class Await(msgspec.Struct, frozen=True, array_like=True, tag=90):
@@ -919,12 +925,14 @@ ClientRequest: TypeAlias = (
 
 
 class ListenerLevel(msgspec.Struct, frozen=True, array_like=True):
-    """The highest feature level that a listener supports, as reported ``age_ms`` ago."""
+    """The highest feature level that a listener supports, as reported ``age_ms`` ago.
+    ``service_level_known`` is as in its report."""
 
     name: str
     level_known: Number
     version: str
     age_ms: Number
+    service_level_known: Number = 0
 
 
 class Levels(msgspec.Struct, frozen=True, array_like=True):
@@ -1001,6 +1009,7 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     ``others`` are the seats that other voters announced to it. ``level`` is the feature level of
     its state, and ``level_known`` the highest that it supports (0: an older version, which supports
     level 1). ``used`` is as in :class:`VoterDigest`. ``machine`` is as in :class:`SealTold`.
+    ``service_level`` and ``service_level_known`` are the two levels of a service (0: it has none).
     """
 
     id: int
@@ -1037,6 +1046,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     others: tuple[Seat, ...] = ()
     used: tuple[Number, ...] = ()
     machine: str = ""
+    service_level: Number = 0
+    service_level_known: Number = 0
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -286,7 +286,7 @@ class Admin:
             )
         wanted = level or max(leader.level, leader.level_known)
         answer = await self._request_change(
-            lambda number: LevelRequest(number, wanted),
+            lambda number: LevelRequest(number, wanted, service=not level),
             Kind.ENGINE,
             "The level may still be raised",
             "ask again, or read the level in the status of a voter",

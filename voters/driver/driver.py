@@ -581,7 +581,8 @@ class Driver:
 
     async def raise_level(self, level: int = 0, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that the leader
-        supports). Returns the resulting level. It is safe to repeat.
+        supports, and the level of its service too). Returns the resulting feature level. It is safe
+        to repeat.
 
         Raises Rejected (naming the nodes that do not support the level, and what to do),
         Unauthorized, Unavailable, NoQuorum, and OutcomeUnknown if it may still be raised."""

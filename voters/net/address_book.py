@@ -59,6 +59,8 @@ class AddressBook:
         self.levels: Final[dict[int, int]] = {}
         """The highest feature level that each voter reports to support; 0 if its version has no
         levels."""
+        self.service_levels: Final[dict[int, int]] = {}
+        """The same for the level of the service; 0 without one."""
         self.use(eras)
 
     def use(self, eras: Eras | None) -> None:

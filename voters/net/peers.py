@@ -237,7 +237,13 @@ class Transport:
         self._secret_sent_to.add(holder.serial)
         me, level = self._seats.me, self._seats.levels.get(self._me.id, 0)
         told = SealTold(
-            self._voter_key.epoch, self._secret, self._sealer.counter, me, level, self._seats.others
+            self._voter_key.epoch,
+            self._secret,
+            self._sealer.counter,
+            me,
+            level,
+            self._seats.others,
+            service_level_known=self._seats.service_levels.get(self._me.id, 0),
         )
         return frame(self._identity, Channel.PEER, encode_body(told))
 
@@ -357,6 +363,7 @@ class Transport:
                     self._on_input()
                 raise
             self._seats.levels[who.sender] = message.level_known
+            self._seats.service_levels[who.sender] = message.service_level_known
             seat = message.seat
             if seat is not None and (seat.id, seat.incarnation) == (who.sender, who.incarnation):
                 self._seats.pass_on(message.others)
