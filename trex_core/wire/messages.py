@@ -397,6 +397,8 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     others: tuple[Seat, ...] = ()
     machine: str = ""
     service_level_known: Number = 0
+    revoked: tuple[str, ...] = ()
+    """The sender's list of revoked certificates, if it keeps one (:class:`RevokeRequest`)."""
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
@@ -907,6 +909,15 @@ class AppliedWait(msgspec.Struct, frozen=True, array_like=True, tag=92):
     wait_ms: int
 
 
+class RevokeRequest(msgspec.Struct, frozen=True, array_like=True, tag=93):
+    """Add ``serials`` to the list of revoked certificates that a voter with a ``Machine`` of the
+    user's keeps beside the log. Without any, it only reads the list. Any voter replies, once they
+    are on its disk and in force (body: the whole list, as ``access.revoked_text``)."""
+
+    id: int
+    serials: tuple[str, ...]
+
+
 ClientRequest: TypeAlias = (
     Submit
     | Query
@@ -921,6 +932,7 @@ ClientRequest: TypeAlias = (
     | Await
     | AwaitEnd
     | AppliedWait
+    | RevokeRequest
 )
 
 

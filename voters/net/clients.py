@@ -29,6 +29,7 @@ from trex_paxos.core.wire.messages import (
     Refusal,
     RefusalReason,
     Renew,
+    RevokeRequest,
     Submit,
 )
 from trex_paxos.runtime.credentials import Credentials
@@ -67,6 +68,8 @@ def bytes_of(request: ClientRequest) -> int:
             return len(query)
         case Renew(leases=leases):
             return 8 * len(leases)
+        case RevokeRequest(serials=serials):
+            return sum(8 + len(serial) for serial in serials)
         case _:
             return 0
 

@@ -151,6 +151,9 @@ class Transport:
         self._secret = secrets.token_bytes(KEY_BYTES)
         self._secret_sent_to: set[str] = set()
         """Serials of the certificates whose holders were sent the secret."""
+        self._shared_revoked: tuple[str, ...] = ()
+        self.revoked_by_peers: Final[set[str]] = set()
+        """The serials that other voters have passed on with :meth:`share_revoked`."""
         self._voter_key = keys.voter.first
         self._sealer = Sealer(Channel.PEER, identity, keys.voter.first, self._secret)
         self._opener = PeerOpener(identity.cluster_id, keys.voter)
@@ -243,6 +246,7 @@ class Transport:
             me,
             level,
             self._seats.others,
+            revoked=self._shared_revoked,
             service_level_known=self._seats.service_levels.get(self._me.id, 0),
         )
         return frame(self._identity, Channel.PEER, encode_body(told))
@@ -272,6 +276,11 @@ class Transport:
             self._sealer.use(self._voter_key, self._secret)
             self._last_message = None
             self._tls.greet()
+
+    def share_revoked(self, serials: frozenset[str]) -> None:
+        """Pass a list of revoked certificates to the other voters, now and on each new link."""
+        self._shared_revoked = tuple(sorted(serials))
+        self._tls.greet()
 
     # --- between voters ---------------------------------------------------------------------
 
@@ -364,6 +373,7 @@ class Transport:
                 raise
             self._seats.levels[who.sender] = message.level_known
             self._seats.service_levels[who.sender] = message.service_level_known
+            self.revoked_by_peers.update(message.revoked)
             seat = message.seat
             if seat is not None and (seat.id, seat.incarnation) == (who.sender, who.incarnation):
                 self._seats.pass_on(message.others)
