@@ -558,6 +558,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's status, sent in its stream heartbeat.
 
     - ``role``: "follower", "polling", "candidate", "leader", or "learner" if its disk has no seat.
+    - ``machine``: as in :class:`SealTold`.
     - ``fsync_us``: the duration of the last sync.
     - ``time_ms``: its wall clock (informational).
     - ``proposed``: the highest slot that it has proposed as leader; 0 in other roles.
@@ -607,6 +608,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     voters: tuple[int, ...] = ()
     used: tuple[Number, ...] = ()
     left_out: Number = 0
+    machine: str = ""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -679,13 +681,14 @@ class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
     """Fixed entries from slot ``first``, with the chain at ``first - 1``. ``end`` proves them: it
     is a signed tip at the last of these slots. ``tip`` is the newest fixed slot that the sender
     knows, also signed. If ``values`` is empty, the sender has nothing from ``first`` yet, and
-    ``end`` is the tip."""
+    ``end`` is the tip. ``machine`` is as in :class:`SealTold`; listeners leave it empty."""
 
     first: Number
     chain_before: bytes
     values: tuple[bytes, ...]
     end: SignedTip
     tip: SignedTip
+    machine: str = ""
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):

@@ -12,7 +12,13 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access import voter_of
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
-from trex_paxos.core.wire.messages import AskOther, CatchupMessage, CatchupRequest, Follow
+from trex_paxos.core.wire.messages import (
+    AskOther,
+    CatchupEntries,
+    CatchupMessage,
+    CatchupRequest,
+    Follow,
+)
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
@@ -72,6 +78,7 @@ class ArchiveServer:
         self._sessions: set[CatchupPeer] = set()
         """All sessions with a permitted certificate, including followers."""
         self._revoked: frozenset[str] = frozenset()
+        self._machine = ""
         self._acceptor: TlsAcceptor | None = None
         self._bandwidth = Bandwidth()
         self._closing = asyncio.Event()
@@ -110,7 +117,7 @@ class ArchiveServer:
         """Apply the voter's settings: close connections of revoked certificates, and update the
         addresses of other archives."""
         serials = frozenset(settings.revoked)
-        self._revoked = serials
+        self._revoked, self._machine = serials, settings.machine
         self.relay.use(settings.archives)
         self.relay.revoke(serials)
         for session in list(self._sessions):
@@ -173,6 +180,8 @@ class ArchiveServer:
         if pace and isinstance(request, CatchupRequest):
             request = replace(request, bytes_max=min(request.bytes_max, CHUNK_BYTES_MAX))
         answer, cursor = await self.archive.answer(request, self._cursors.pop(session, None))
+        if isinstance(answer, CatchupEntries):
+            answer = replace(answer, machine=self._machine)
         if cursor is not None:
             self._cursors[session] = cursor
             if len(self._cursors) > CURSORS_MAX:

@@ -74,11 +74,12 @@ class ArchiveChannel:
 
 
 class ArchiveSettings(msgspec.Struct, frozen=True):
-    """Settings that a voter sends to its archive: the serials of revoked certificates, and the
-    addresses of the other voters' archives."""
+    """Settings that a voter sends to its archive: the serials of revoked certificates, the
+    addresses of the other voters' archives, and the name of its state machine."""
 
     revoked: tuple[str, ...] = ()
     archives: dict[int, Places] = {}
+    machine: str = ""
 
     def encode(self) -> bytes:
         """Encode as one line of JSON."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.runtime.supervisor import Supervisor
 from trex_paxos.voters.config import ArchiveSetup
@@ -41,11 +43,15 @@ class ArchiveChild(Supervisor):
 
     def revoke(self, serials: frozenset[str]) -> None:
         """Send the archive the revoked certificates, now and after each restart."""
-        self._update(ArchiveSettings(tuple(sorted(serials)), self._settings.archives))
+        self._update(replace(self._settings, revoked=tuple(sorted(serials))))
 
     def use_archives(self, archives: Mapping[int, Places]) -> None:
         """Send the archive the addresses of the other archives, now and after each restart."""
-        self._update(ArchiveSettings(self._settings.revoked, dict(archives)))
+        self._update(replace(self._settings, archives=dict(archives)))
+
+    def name_machine(self, name: str) -> None:
+        """Send the archive the name of the state machine, now and after each restart."""
+        self._update(replace(self._settings, machine=name))
 
     def _update(self, settings: ArchiveSettings) -> None:
         if settings != self._settings:

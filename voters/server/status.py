@@ -18,6 +18,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.quotas import QUOTAS
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
+from trex_paxos.core.replica import name_of
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
@@ -321,6 +322,7 @@ class StatusReporter:
                 for number, at_s, change in self._transitions
             ),
             certificate_until_s=self._credentials.holder.not_after_s,
+            machine=name_of(self._replica.machine),
             greets=True,
             voters=voters,
             used=self._replica.used,

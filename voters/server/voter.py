@@ -58,6 +58,7 @@ from trex_paxos.core.paxos.state import (
     Tick,
     voters_now,
 )
+from trex_paxos.core.replica import name_of
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.crypto import Signer
@@ -923,7 +924,8 @@ class Voter:
                 self._events.append(moved)
 
     def _update_archive(self) -> None:
-        """Give the archive process the addresses of the other voters' archives."""
+        """Give the archive process the other archives' addresses, and the machine's name."""
+        self._archive.name_machine(name_of(self.replica.machine))
         where = self._seats.where
         self._archive.use_archives(
             {
