@@ -1003,6 +1003,11 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=102, gc=False):
     detail: str
 
 
+QUERY_RAISED: Final = "the state machine raised "
+"""The start of a refusal's ``detail`` if a user's ``query`` raised. The exception's class name
+follows, and from newer voters ": " and its message."""
+
+
 class PeerView(msgspec.Struct, frozen=True, array_like=True):
     """One voter's view of a peer: milliseconds since it was last heard from (-1: never), and its
     fixed and accepted slots."""

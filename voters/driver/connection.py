@@ -28,6 +28,7 @@ from trex_paxos.core.wire.frames import (
     decode_reply,
 )
 from trex_paxos.core.wire.messages import (
+    QUERY_RAISED,
     Answer,
     ClientReply,
     ClientRequest,
@@ -42,6 +43,7 @@ from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError, addresses_of
 from trex_paxos.voters.driver.errors import (
+    Failed,
     NoQuorum,
     Rejected,
     TooLarge,
@@ -342,6 +344,9 @@ def _refused(refusal: Refusal) -> TrexError:
             return TooLarge(refusal.detail)
         case RefusalReason.UNAUTHORIZED:
             return Unauthorized(refusal.detail)
+        case RefusalReason.MALFORMED if refusal.detail.startswith(QUERY_RAISED):
+            name, _, message = refusal.detail.removeprefix(QUERY_RAISED).partition(": ")
+            return Failed("failed", name, 0, message)
         case RefusalReason.MALFORMED:
             return Rejected("refused", refusal.detail)
         case RefusalReason.NOT_LEADER:

@@ -383,7 +383,7 @@ class Driver:
         quorum. Otherwise any reachable voter answers, as of the slot that it has applied. The
         answer is as of slot ``at_least`` or a later one.
 
-        Raises: Unavailable, NoQuorum, Rejected.
+        Raises: Unavailable, NoQuorum, Failed (the state machine raised), Rejected.
         """
         question = _checked_bytes(question, "query", QUERY_BYTES_MAX)
         deadline_s = self._left_s(deadline_s)

@@ -56,13 +56,27 @@ class Rejected(TrexError):
 
 
 class Failed(Rejected):
-    """The state machine raised an exception of class ``detail``. Its state is unchanged."""
+    """The state machine raised an exception of class ``detail``, in the command of ``slot`` or in a
+    query (``slot`` is 0). ``message`` is the exception's text, if the cluster has reported it.
+    ``undone`` is false if the machine keeps what the command changed before it raised."""
+
+    def __init__(
+        self, reason: str, detail: str = "", slot: int = 0, message: str = "", undone: bool = True
+    ) -> None:
+        super().__init__(reason, detail, slot)
+        self.message = message
+        self.undone = undone
 
     def __str__(self) -> str:
-        return (
-            f"the state machine raised {self.detail} in slot {self.slot}. Its state is as before. "
-            "The traceback is in the log of each voter"
-        )
+        where = f"in slot {self.slot}" if self.slot else "in a query"
+        raised = f"the state machine raised {self.detail} {where}"
+        if self.message:
+            raised += f": {self.message}"
+        if not self.slot:
+            return raised
+        if not self.undone:
+            return f"{raised}. What it changed before that is kept"
+        return f"{raised}. Its state is as before. The traceback is in the log of each voter"
 
 
 class TooLarge(TrexError):
