@@ -246,6 +246,41 @@ class Tip(msgspec.Struct, frozen=True, array_like=True, gc=False):
     counted: Number
 
 
+class Fingerprints(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A replica's newest hashes, each as (slot, hash): of the ``results`` of the CHAIN_CHECK_SLOTS
+    slots that end there, and of the ``states`` there. Results are comparable if ``machine`` is
+    equal, states if ``shape`` is too (``monitoring.fingerprints``)."""
+
+    machine: Number
+    shape: Number
+    results: tuple[tuple[Number, Number], ...] = ()
+    states: tuple[tuple[Number, Number], ...] = ()
+
+
+class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What the sender found by comparing itself with one disk of ``voter``. ``results`` and
+    ``states`` are the first and last slot at which these differed; None if they do not differ.
+    ``equal_*`` is the newest slot at which they were equal (0: none)."""
+
+    voter: Number
+    incarnation: int
+    results: tuple[Number, Number] | None = None
+    states: tuple[Number, Number] | None = None
+    equal_results: Number = 0
+    equal_states: Number = 0
+
+
+class Divergence(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A voter's report that it differs from ``voters``, first seen at slot ``since``. ``outvoted``:
+    they are a majority that agrees. ``only_bytes``: only the snapshots of a ``Machine`` of the
+    user's differ, which equal states may cause too."""
+
+    since: Number
+    voters: tuple[Number, ...]
+    outvoted: bool = False
+    only_bytes: bool = False
+
+
 # --- voter to voter -------------------------------------------------------------------------
 
 
@@ -359,10 +394,14 @@ class HandOver(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
 
 
 class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """The sender's chain at ``slot``, a multiple of CHAIN_CHECK_SLOTS."""
+    """The sender's chain at ``slot``, a multiple of CHAIN_CHECK_SLOTS. The other fields are added
+    by the shell once the slots are applied, and ``step`` ignores them (``monitoring.comparison``).
+    """
 
     slot: Number
     chain: bytes
+    fingerprints: Fingerprints | None = None
+    compared: tuple[Compared, ...] = ()
 
 
 class StaleJournal(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
@@ -520,6 +559,8 @@ class ListenerReport(
     lost: bool = False
     lacks_keys: bool = False
     service_level_known: Number = 0
+    differs_since: Number = 0
+    """The slot at which it first differed from a majority of the voters; 0: it does not."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -609,6 +650,11 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     used: tuple[Number, ...] = ()
     left_out: Number = 0
     machine: str = ""
+    agreed: Fingerprints | None = None
+    """Its newest hashes that a majority of the voters shares, for listeners to compare with."""
+    divergence: Divergence | None = None
+    snapshot_error: str = ""
+    """Why its last snapshot failed, shortened; "" if it did not."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1068,6 +1114,11 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     machine: str = ""
     service_level: Number = 0
     service_level_known: Number = 0
+    divergence: Divergence | None = None
+    snapshot_error: str = ""
+    """Why its last snapshot failed; "" if it did not."""
+    differing_listeners: tuple[tuple[str, Number], ...] = ()
+    """Some of the listeners that report a ``differs_since``, by name, with that slot."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status
