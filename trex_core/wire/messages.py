@@ -438,6 +438,8 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     service_level_known: Number = 0
     revoked: tuple[str, ...] = ()
     """The sender's list of revoked certificates, if it keeps one (:class:`RevokeRequest`)."""
+    is_settled: bool = False
+    """Whether ``machine`` is known to be the cluster's, and not only what the sender runs."""
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
@@ -740,7 +742,8 @@ class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):
     """An offer of a snapshot, because the log no longer contains the requested slot. The snapshot
     holds the state at ``slot``, where the chain is ``chain``. It has ``size_bytes`` bytes and the
-    BLAKE2b-256 hash ``digest``. Voter ``signer`` signed the offer with ``signature``."""
+    BLAKE2b-256 hash ``digest``. Voter ``signer`` signed the offer with ``signature``. ``machine``
+    is as in :class:`CatchupEntries`."""
 
     slot: Number
     chain: bytes
@@ -748,6 +751,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):
     digest: bytes
     signer: Number = 0
     signature: bytes = b""
+    machine: str = ""
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True, tag=63):
@@ -877,9 +881,11 @@ class Renew(msgspec.Struct, frozen=True, array_like=True, tag=83):
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True, tag=84):
-    """A request for a voter's :class:`Status`. Any voter replies at once."""
+    """A request for a voter's :class:`Status`. Any voter replies at once. With ``compares``, the
+    client looks at ``Status.machine`` before it sends commands; older clients do not."""
 
     id: int
+    compares: bool = False
 
 
 class HandOverRequest(msgspec.Struct, frozen=True, array_like=True, tag=85):

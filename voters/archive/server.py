@@ -18,6 +18,7 @@ from trex_paxos.core.wire.messages import (
     CatchupMessage,
     CatchupRequest,
     Follow,
+    SnapshotOffer,
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import TlsAcceptor
@@ -180,7 +181,7 @@ class ArchiveServer:
         if pace and isinstance(request, CatchupRequest):
             request = replace(request, bytes_max=min(request.bytes_max, CHUNK_BYTES_MAX))
         answer, cursor = await self.archive.answer(request, self._cursors.pop(session, None))
-        if isinstance(answer, CatchupEntries):
+        if isinstance(answer, CatchupEntries | SnapshotOffer):
             answer = replace(answer, machine=self._machine)
         if cursor is not None:
             self._cursors[session] = cursor
