@@ -1,0 +1,236 @@
+"""Comparing the hashes of replicas (``fingerprints``) where their slots are equal.
+
+A difference lasts until there is proof that it is gone: equal states at that slot or a later one.
+If results differed, the newest span must be equal too, unless one of the two has restarted since.
+Voters repeat their findings to each other, so one that restarts learns again that it differs.
+
+:class:`VoterComparison` is a voter's part, and :class:`ListenerComparison` a listener's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import combinations
+from typing import Final, TypeAlias
+
+from trex_paxos.core.monitoring.fingerprints import HASHES_SENT, Hashes, OwnHashes, keep
+from trex_paxos.core.wire.messages import Compared, Divergence, Fingerprints
+
+_Range: TypeAlias = tuple[int, int] | None
+
+
+class _Series:
+    """One kind of hash, of this replica (``own``) and of another."""
+
+    def __init__(self, own: Hashes) -> None:
+        self.own: Final = own
+        self.other: Final[Hashes] = {}
+        self.unread: Final[set[int]] = set()
+        """The slots of ``other`` that this replica had not reached at the last comparison."""
+        self.differs: _Range = None
+        """The first and the last slot with a difference that is not known to be gone."""
+        self.equal = 0
+        self.unequal = 0
+        """The newest slots that were compared with either outcome since both replicas started."""
+
+    def hear(self, hashes: tuple[tuple[int, int], ...]) -> None:
+        for slot, value in hashes[-HASHES_SENT:]:
+            keep(self.other, slot, value)
+            self.unread.add(slot)
+        self.unread.intersection_update(self.other)
+
+    def compare(self) -> None:
+        for slot in sorted(self.unread.intersection(self.own)):
+            self.unread.remove(slot)
+            if self.own[slot] == self.other[slot]:
+                self.equal = max(self.equal, slot)
+                continue
+            if self.equal == slot:  # a state can change without a slot, by a query for example
+                self.equal = 0
+            self.unequal = max(self.unequal, slot)
+            self.widen((slot, slot))
+
+    def widen(self, slots: _Range) -> None:
+        if slots is not None:
+            first, last = self.differs or slots
+            self.differs = min(first, slots[0]), max(last, slots[1])
+
+    def restart(self) -> None:
+        """Forget all but the difference: a restart may have changed the other replica's state."""
+        self.other.clear()
+        self.unread.clear()
+        self.equal = self.unequal = 0
+
+
+class _Pair:
+    """This replica and one other."""
+
+    def __init__(self, own: OwnHashes) -> None:
+        self._own = own
+        self.results: Final = _Series(own.results)
+        self.states: Final = _Series(own.states)
+
+    def hear(self, heard: Fingerprints) -> None:
+        if heard.machine == self._own.machine:
+            self.results.hear(heard.results)
+            if heard.shape == self._own.shape:
+                self.states.hear(heard.states)
+
+    def compare(self) -> None:
+        results, states = self.results, self.states
+        results.compare()
+        states.compare()
+        if states.differs and states.equal >= states.differs[1]:
+            states.differs = None
+        is_over = results.equal >= results.unequal
+        if results.differs and is_over and states.equal >= results.differs[1]:
+            results.differs = None
+
+    def since(self, *, states: bool = True) -> int:
+        """The first slot at which results, or else ``states``, were seen to differ; 0: none."""
+        ranges = (self.results.differs, self.states.differs if states else None)
+        return min((each[0] for each in ranges if each), default=0)
+
+
+class _Peer(_Pair):
+    """This voter and one disk of another."""
+
+    def __init__(self, own: OwnHashes) -> None:
+        super().__init__(own)
+        self.boot = 0
+        self.compared: tuple[Compared, ...] = ()
+        """What that voter found by its own comparisons."""
+
+
+Disk: TypeAlias = tuple[int, int]
+"""A voter's id and the incarnation of its journal."""
+
+
+class VoterComparison:
+    """What the voter ``me`` knows about its differences from the others. ``states_count`` is false
+    for a ``Machine`` of the user's, whose snapshots may differ although its states are equal."""
+
+    def __init__(self, me: Disk, own: OwnHashes, *, states_count: bool) -> None:
+        self._me = me
+        self._own = own
+        self._states_count = states_count
+        self._peers: dict[Disk, _Peer] = {}
+        self._majority = 0
+
+    def use_voters(self, disks: Collection[Disk]) -> None:
+        """Compare with these voters from now on. Differences from all others end."""
+        self._majority = len(disks) // 2 + 1
+        others = sorted(set(disks) - {self._me}) if self._me in disks else []
+        self._peers = {disk: self._peers.get(disk) or _Peer(self._own) for disk in others}
+
+    def hear(
+        self, sender: Disk, boot: int, heard: Fingerprints, compared: tuple[Compared, ...]
+    ) -> None:
+        """Take the hashes and findings of another voter. Call :meth:`compare` afterwards."""
+        peer = self._peers.get(sender)
+        if peer is None or boot < peer.boot:
+            return
+        if boot > peer.boot:
+            peer.boot = boot
+            peer.results.restart()
+            peer.states.restart()
+        peer.hear(heard)
+        peer.compared = compared
+        for each in compared:
+            if (each.voter, each.incarnation) == self._me:
+                peer.results.widen(each.results)
+                peer.states.widen(each.states)
+
+    def compare(self) -> None:
+        """Compare all that was heard with this voter's own hashes."""
+        for peer in self._peers.values():
+            peer.compare()
+
+    def compared(self) -> tuple[Compared, ...]:
+        """This voter's findings, for the others."""
+        return tuple(
+            Compared(*disk, p.results.differs, p.states.differs, p.results.equal, p.states.equal)
+            for disk, p in self._peers.items()
+        )
+
+    def divergence(self) -> Divergence | None:
+        """How this voter differs from the others; None if it is not known to."""
+        for states in (self._states_count, True):
+            found = {disk: peer.since(states=states) for disk, peer in self._peers.items()}
+            if voters := tuple(voter for (voter, _), since in found.items() if since):
+                since = min(filter(None, found.values()))
+                only_bytes = states != self._states_count
+                return Divergence(since, voters, bool(self.outvoted_by()), only_bytes)
+        return None
+
+    def outvoted_by(self) -> tuple[int, ...]:
+        """A majority of voters that agree with each other and differ from this one, or nothing."""
+        differing = [
+            disk for disk, peer in self._peers.items() if peer.since(states=self._states_count)
+        ]
+        for group in combinations(differing, self._majority):
+            if all(self._agree(a, b) and self._agree(b, a) for a, b in combinations(group, 2)):
+                return tuple(voter for voter, _ in group)
+        return ()
+
+    def _agree(self, one: Disk, other: Disk) -> bool:
+        """Whether ``one`` has found ``other`` equal where this voter differs from it, or later."""
+        peer = self._peers[one]
+        for each in peer.compared:
+            if (each.voter, each.incarnation) == other:
+                if each.results or (each.states and self._states_count):
+                    return False
+                if peer.results.differs and each.equal_results >= peer.results.differs[0]:
+                    return True
+                return each.equal_states >= peer.since(states=self._states_count)
+        return False
+
+    def agreed(self) -> Fingerprints:
+        """This voter's newest hashes that a majority shares."""
+        own, peers = self._own, self._peers.values()
+        results = self._shared(own.results, [peer.results.other for peer in peers])
+        states = self._shared(own.states, [peer.states.other for peer in peers])
+        return Fingerprints(own.machine, own.shape, results, states if self._states_count else ())
+
+    def _shared(self, own: Hashes, others: list[Hashes]) -> tuple[tuple[int, int], ...]:
+        shared = [
+            (slot, own[slot])
+            for slot in sorted(own)[-4 * HASHES_SENT :]
+            if 1 + sum(other.get(slot) == own[slot] for other in others) >= self._majority > 0
+        ]
+        return tuple(shared[-HASHES_SENT:])
+
+
+class ListenerComparison:
+    """Whether a listener differs from the hashes on which a majority of the voters agrees.
+
+    Create it with the ``hashes`` of the listener's ``MachineReplica``, which hashes its results by
+    itself. Pass ``digest.agreed`` of every verified heartbeat to :meth:`hear`, and report
+    :attr:`differs_since`. If the voters run another machine than the listener, such as a service
+    whose class it lacks, nothing is compared.
+
+    Comparing states is optional, but only equal states end a difference. If :meth:`wants_state` is
+    true, call ``capture()``, compute ``state_hash(capture.sessions, capture.machine)`` in any
+    thread, and pass that to ``hashes.add_state``. Use the comparison itself in one thread only.
+    """
+
+    def __init__(self, own: OwnHashes) -> None:
+        self._voters = _Pair(own)
+
+    def hear(self, agreed: Fingerprints | None) -> None:
+        """Take the hashes of a voter's heartbeat. They may be ahead of this listener."""
+        if agreed is not None:
+            self._voters.hear(agreed)
+            self._voters.compare()
+
+    def wants_state(self, applied: int) -> bool:
+        """Whether the voters have hashed their state at slot ``applied``, and this listener has
+        not. That happens when the cluster is quiet."""
+        states = self._voters.states
+        return applied in states.other and applied not in states.own
+
+    @property
+    def differs_since(self) -> int:
+        """The slot at which this listener was first seen to differ; 0 if it does not differ."""
+        self._voters.compare()
+        return self._voters.since()
