@@ -14,8 +14,9 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, genesis_of
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.machine import OWN_MACHINE, GuardedMachine, Machine, TooOld
+from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX, GuardedMachine, Machine, TooOld
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.monitoring.fingerprints import OwnHashes
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
 from trex_paxos.core.sessions_fastpath import Delivery
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, encode_snapshot
@@ -49,6 +50,12 @@ class Leveled(Protocol):
 def name_of(machine: Machine) -> str:
     """The name by which nodes tell whether they run the same machine."""
     return machine.name if isinstance(machine, MetadataMachine) else OWN_MACHINE
+
+
+def _hashes_of(machine: Machine) -> OwnHashes:
+    if name_of(machine).startswith(SERVICE_PREFIX):
+        return OwnHashes(name_of(machine), getattr(machine, "shape", ""))
+    return OwnHashes(name_of(machine))
 
 
 class LevelNotReached(Exception):  # noqa: N818 - its name is what the client gets
@@ -141,6 +148,8 @@ class MachineReplica(Generic[_M]):
             self._guard = GuardedMachine(machine, total=True)
         else:
             self._guard = GuardedMachine(_UserMachine(machine, self._is_client_command, on_error))
+        self.hashes: Final = _hashes_of(machine)
+        """The hashes by which this replica is compared with others."""
         self.sessions = NO_SESSIONS
         self.applied = 0
         """The newest slot that is applied."""
@@ -193,11 +202,12 @@ class MachineReplica(Generic[_M]):
         Raises ``TooOld`` if this program must be upgraded. The earlier slots stay applied.
         """
         assert run.first == self.applied + 1, "slots are applied in order, without a gap"
-        deliver = self._delivery.deliver
+        deliver, hash_result = self._delivery.deliver, self.hashes.applied
         slots = zip(count(run.first), run.values, values or decode_values(run.values), run.chains)
         for slot, value, decoded, chain in slots:
             self.value = decoded
             delivered = deliver(slot, decoded)
+            hash_result(slot, decoded.command, delivered)
             self.applied, self.chain = slot, chain
             if self.eras is None or self.eras.coming is not None or decoded.kind == Kind.ERA:
                 if self.genesis is None and decoded.kind == Kind.GENESIS:
