@@ -279,6 +279,8 @@ class ClientServer(FrameServer):
         """Called instead of ``on_input`` for commands of the only writing client."""
         self.on_gone: Callable[[ClientConnection], None] = lambda _client: None
         """Called with each client whose connection has ended."""
+        self.voters: Callable[[], tuple[int, ...]] = tuple
+        """Returns the voters that have a seat now. Their certificates may write."""
         self._revoked_before: frozenset[str] = frozenset()
 
     @classmethod
@@ -335,8 +337,9 @@ class ClientServer(FrameServer):
             client.turn_away(requests[0].id)
             return
         grant, commands = client.holder.grant, 0
+        voters = self.voters() if grant.role == "voter" else ()
         for request in requests:
-            if why := why_denied(grant, request, self._names):
+            if why := why_denied(grant, request, self._names, voters):
                 self.count("client.unauthorized")
                 client.reply(Refusal(request.id, RefusalReason.UNAUTHORIZED, 0, why))
                 continue

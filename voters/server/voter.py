@@ -278,6 +278,7 @@ class Voter:
         )
         self._clients.on_alone = self._on_alone
         self._clients.on_gone = self._forget
+        self._clients.voters = lambda: voters_now(self.config, self.state)
         self._requests = RequestDispatcher(
             self._clients,
             self.replica,

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from trex_paxos.runtime.aio.forks import keep_from_children
+
 
 class Disk:
     """The file operations of the journal and the snapshots.
@@ -20,6 +22,7 @@ class Disk:
         """Open a file or directory, and lock it for this process until the descriptor is closed."""
         fd = os.open(path, flags, 0o600)
         try:
+            keep_from_children(fd)  # else a forked child would hold the lock after this process
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BaseException:
             os.close(fd)

@@ -67,6 +67,14 @@ MUTANTS = (
         "core/test_access.py::test_each_role_may_what_it_may",
     ),
     one(
+        "removed-voter-may-write",
+        "a voter's certificate writes only while the voter has a seat",
+        ACCESS,
+        "        if voter in voters:\n",
+        "        if voters:\n",
+        "core/test_access.py::test_a_voter_is_a_writer_while_it_has_a_seat",
+    ),
+    one(
         "certificate-of-another-cluster",
         "a certificate of another cluster is none here",
         ACCESS,

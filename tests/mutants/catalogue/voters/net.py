@@ -48,7 +48,7 @@ MUTANTS = (
         "rights-are-not-asked",
         "each request is asked of the certificate it came under",
         CLIENTS,
-        "            if why := why_denied(grant, request, self._names):\n",
+        "            if why := why_denied(grant, request, self._names, voters):\n",
         '            if why := "":\n',
         "voters/net/test_clients.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
     ),
