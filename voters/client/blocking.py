@@ -10,7 +10,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+)
 
 import anyio
 
@@ -37,6 +47,7 @@ MAIN_ENDED_S: Final = 0.2
 
 P = ParamSpec("P")
 A_co = TypeVar("A_co", covariant=True)
+C = TypeVar("C")
 
 
 def _blocking_block(
@@ -62,7 +73,7 @@ def _closed_too_early() -> Fenced:
 class Facade(Protocol[A_co]):
     """A class whose methods are made by :func:`blocking`."""
 
-    def _target(self) -> tuple[BlockingClient, A_co]:
+    def _target(self) -> tuple[Threaded[Any], A_co]:
         """The client whose event loop runs the methods, and the object to call them on."""
 
 
@@ -79,25 +90,25 @@ def blocking(
     return call
 
 
-class BlockingClient:
-    """The methods of :class:`Client` for threaded programs. Created by :func:`connect_blocking`.
+class Threaded(Generic[C]):
+    """An asynchronous client of any kind, held open on an event loop in its own thread.
 
-    Any thread may call them. In a process that was forked after the client was created, the first
+    Any thread may use it. In a process that was forked after the client was created, the first
     call opens a separate connection and session for that process.
     """
 
-    def __init__(self, opener: Callable[[], AbstractAsyncContextManager[Client]]) -> None:
+    def __init__(self, opener: Callable[[], AbstractAsyncContextManager[C]]) -> None:
         self._opener = opener
         self._closed = False
         self._threads = {os.getpid(): self._open()}
 
-    def _open(self) -> LoopThread[Client]:
+    def _open(self) -> LoopThread[C]:
         check_threads()
         thread = LoopThread("client", self._opener)
         weakref.finalize(self, thread.stop).atexit = False  # at exit it is closed, not only stopped
         return thread
 
-    def _thread(self) -> LoopThread[Client]:
+    def _thread(self) -> LoopThread[C]:
         """The event loop of this process."""
         if self._closed:
             raise Unavailable("This client is closed. Open a new one.")
@@ -109,7 +120,7 @@ class BlockingClient:
                 opened.close()
         return thread
 
-    def _target(self) -> tuple[Self, Client]:
+    def _target(self) -> tuple[Self, C]:
         return self, self.client
 
     def __enter__(self) -> Self:
@@ -131,7 +142,7 @@ class BlockingClient:
             thread.close()
 
     @property
-    def client(self) -> Client:
+    def client(self) -> C:
         """The asynchronous client. Use it in :meth:`run` only."""
         return self._thread().value
 
@@ -141,6 +152,10 @@ class BlockingClient:
             return self._thread().run(work)
         except LoopEndedError as error:
             raise (TrexError if error.begun else Unavailable)(str(error)) from error
+
+
+class BlockingClient(Threaded[Client]):
+    """The methods of :class:`Client` for threaded programs. Created by :func:`connect_blocking`."""
 
     @property
     def slot(self) -> int:
