@@ -1,30 +1,117 @@
-"""Detection of voters that run with a revoked certificate.
+"""The cluster's revoked certificates: reading the list, and which voters have one or lack the list.
 
-The other voters close their connections to such a voter, so it appears to be cut off. No voter
-reports the certificate of another, so this module compares the certificate that each one presents
-with the revocation list.
+The list is a key of the metadata. With a ``Machine`` of the user's, each voter has its own copy.
+
+The other voters close their connections to a voter with a revoked certificate, so it appears to be
+cut off. No voter reports the certificate of another, so this module compares the certificate that
+each one presents with the list.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
 import anyio
 
-from trex_paxos.core.access import REVOKED_KEY, revoked_in
+from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_serials
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.wire.messages import Status
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.wire.messages import RevokeRequest, Status
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.voters.client import connect
+from trex_paxos.voters.driver.connection import answer_of, ask_voter
 from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 ASK_S: Final = 1.0
 """Time limit for reading the revocation list, and again for contacting the voters."""
 REFUSED: Final = "peer_tcp.revoked"
 """The voters' counter of connections closed because of a revoked certificate."""
+
+
+def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
+    """Whether these voters run a ``Machine`` of the user's. A voter of 0.2.0 names no machine, but
+    the built-in one of that version knows feature level 2."""
+    answered = [each for each in found if isinstance(each, Status)]
+    if named := {each.machine for each in answered} - {""}:
+        return OWN_MACHINE in named
+    return any(each.level_known == 1 for each in answered)
+
+
+async def ask_lists(
+    cluster: ClusterConfig,
+    credentials: Credentials,
+    voters: Iterable[int],
+    deadline_s: float,
+    add: Iterable[str] = (),
+) -> dict[int, frozenset[str] | TrexError]:
+    """Have ``voters``, which run a ``Machine`` of the user's, revoke the serials ``add``. Returns
+    the list that each has afterwards, or the error instead."""
+    request = RevokeRequest(1, tuple(sorted(add)))
+    found: dict[int, frozenset[str] | TrexError] = {}
+
+    async def ask(voter: int) -> None:
+        try:
+            reply = await ask_voter(cluster, credentials, voter, request, deadline_s)
+            found[voter] = revoked_serials(answer_of(reply).body.decode())
+        except TrexError as error:
+            found[voter] = error
+
+    async with anyio.create_task_group() as group:
+        for voter in voters:
+            group.start_soon(ask, voter)
+    return dict(sorted(found.items()))
+
+
+def joined(lists: Mapping[int, frozenset[str] | TrexError]) -> frozenset[str]:
+    """The serials that are on any of the lists of :func:`ask_lists`."""
+    return frozenset().union(*(each for each in lists.values() if isinstance(each, frozenset)))
+
+
+async def read_revoked(
+    cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
+) -> frozenset[str]:
+    """The revoked serials of the cluster whose voters have these statuses. Raises ``TrexError``
+    and :class:`ConfigError`."""
+    if not has_own_machine(found.values()):
+        async with connect(cluster, folder, deadline_s=ASK_S) as client:
+            return revoked_in(await client.get(REVOKED_KEY))
+    lists = await _lists_of(cluster, folder, found)
+    if not any(isinstance(each, frozenset) for each in lists.values()):
+        raise Unavailable("no voter has sent its list of revoked certificates")
+    return joined(lists)
+
+
+async def missed_revocations(
+    cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
+) -> dict[int, frozenset[str]]:
+    """The voters that answered and still accept certificates that others have revoked, with the
+    serials of those. Sends no request unless the voters run a ``Machine`` of the user's."""
+    if not has_own_machine(found.values()):
+        return {}
+    lists = await _lists_of(cluster, folder, found)
+    revoked = joined(lists)
+    for voter, status in found.items():
+        if isinstance(status, Status) and not status.machine:  # its version keeps no list
+            lists[voter] = frozenset()
+    return {
+        voter: revoked - each
+        for voter, each in lists.items()
+        if isinstance(each, frozenset) and each != revoked
+    }
+
+
+async def _lists_of(
+    cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
+) -> dict[int, frozenset[str] | TrexError]:
+    voters = [
+        voter
+        for voter in cluster.voter_ids
+        if isinstance(status := found.get(voter), Status) and status.machine
+    ]
+    return await ask_lists(cluster, Credentials(folder, cluster.cluster_id_bytes), voters, ASK_S)
 
 
 async def revoked_voters(
@@ -39,9 +126,7 @@ async def revoked_voters(
     credentials = Credentials(folder, cluster.cluster_id_bytes)
     revoked: set[int] = set()
     try:
-        async with connect(cluster, folder, deadline_s=ASK_S) as client:
-            held = await client.get(REVOKED_KEY)
-        serials = revoked_in(held)
+        serials = await read_revoked(cluster, folder, found)
         with anyio.move_on_after(ASK_S):
             for voter in suspects:
                 if await _serial(cluster, credentials, voter) in serials:

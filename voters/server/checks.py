@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from trex_paxos.core.access import REVOKED_KEY, revoked_in, voter_name
+from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text, voter_name
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
@@ -14,12 +14,13 @@ from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, State, voters_now
-from trex_paxos.core.wire.messages import Genesis
+from trex_paxos.core.wire.messages import Answer, Genesis, Refusal, RefusalReason, RevokeRequest
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientServer
+from trex_paxos.voters.server.admin.revocations import RevocationFile
 
 TOO_EARLY_MAX: Final = 3
 """If this many clients in a row have a certificate that is not valid yet, the voter assumes that
@@ -100,14 +101,20 @@ class ChecksCertificates(Protocol):
 
 
 class RevocationCheck:
-    """Passes the replicated list of revoked certificates to ``parts`` whenever it changes."""
+    """Passes the list of revoked certificates to ``parts`` whenever it changes. The list is a key
+    of the metadata, or else, with a ``Machine`` of the user's, in ``file``."""
 
     def __init__(
-        self, voter: int, credentials: Credentials, parts: Sequence[ChecksCertificates]
+        self,
+        voter: int,
+        credentials: Credentials,
+        parts: Sequence[ChecksCertificates],
+        file: RevocationFile | None = None,
     ) -> None:
         self._voter = voter
         self._credentials = credentials
         self._parts = parts
+        self._file = file
         self._entry: ConfigEntry | None = None
         self._serials: frozenset[str] = frozenset()
 
@@ -117,18 +124,34 @@ class RevocationCheck:
         return self._credentials.holder.serial in self._serials
 
     def run(self, machine: Machine) -> None:
-        """Read the list from ``machine``. Only the metadata state machine has one."""
-        entry = (
-            machine.state.config.get(REVOKED_KEY) if isinstance(machine, MetadataMachine) else None
-        )
+        """Read the list from ``machine``, or from the file and the other voters."""
+        if self._file is not None:
+            self._file.follow_peers()
+            self._enforce(self._file.serials)
+        elif isinstance(machine, MetadataMachine):
+            self._read(machine.state.config.get(REVOKED_KEY))
+
+    def answer(self, request: RevokeRequest) -> Answer | Refusal:
+        """Carry out ``request``, and return the reply."""
+        if self._file is None:
+            why = f"this cluster keeps its revoked certificates in the key {REVOKED_KEY}"
+        elif not (why := self._file.add(frozenset(request.serials))):
+            self._enforce(self._file.serials)
+            return Answer(request.id, 0, revoked_text(self._serials).encode())
+        return Refusal(request.id, RefusalReason.MALFORMED, 0, why)
+
+    def _read(self, entry: ConfigEntry | None) -> None:
         if entry == self._entry:
             return
         self._entry = entry
         try:
-            serials = revoked_in(entry)
-        except ConfigError as error:
+            self._enforce(revoked_in(entry))
+        except ConfigError as error:  # the previous list stays in force
             log(logging.ERROR, "voter.revocation.unreadable", voter=self._voter, why=str(error))
-            return  # the previous list stays in force
+
+    def _enforce(self, serials: frozenset[str]) -> None:
+        if serials == self._serials:
+            return
         self._serials = serials
         for part in self._parts:
             part.revoke(serials)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NoReturn
 
 import typer
 
 from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
     REFUSED,
     USAGE,
     Call,
@@ -22,13 +24,19 @@ if TYPE_CHECKING:
     from trex_paxos.core.access import Holder
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.credentials import Keys
+    from trex_paxos.core.wire.messages import Status
+    from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.client import Client
+    from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 cert_app = typer.Typer(help="Certificates: issue, renew, list, revoke.", no_args_is_help=True)
 keys_app = typer.Typer(help="Keys that encrypt datagrams: list, rotate.", no_args_is_help=True)
 
 REVOKED_S: Final = 1.0
 """Seconds that `trex cert show` waits for the revocation list of the cluster."""
+RETRY_S: Final = 0.1
+"""Seconds between two attempts of `trex cert revoke` to reach a voter."""
 Days = Annotated[
     int | None,
     typer.Option(
@@ -167,15 +175,18 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     """The revoked serials, from the cluster or, if it does not answer, from the authority."""
     import anyio
 
-    from trex_paxos.core.access import REVOKED_KEY, revoked_in
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.admin.authority import read_authority
-    from trex_paxos.voters.client import TrexError, connect
+    from trex_paxos.dashboard.health.revoked import read_revoked
+    from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
     async def ask() -> frozenset[str]:
-        async with connect(cluster, folder, deadline_s=REVOKED_S) as client:
-            held = await client.get(REVOKED_KEY)
-            return revoked_in(held)
+        driver = Driver(cluster, folder)
+        found = await driver.statuses(REVOKED_S)
+        if all(isinstance(each, Unavailable) for each in found.values()):
+            raise Unavailable("no voter answered")
+        return await read_revoked(driver.cluster, folder, found)
 
     try:
         return anyio.run(ask)
@@ -231,7 +242,11 @@ def cert_revoke(
 
     A stolen certificate of a listener or an admin comes with the stream key: replace that, too
     (`trex keys rotate`).
+
+    With a `Machine` of your own, each voter must confirm. Exit code 4 names those that have not.
     """
+    import anyio
+
     from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import (
@@ -241,6 +256,9 @@ def cert_revoke(
         serials_known,
         serials_of,
     )
+    from trex_paxos.dashboard.health.revoked import has_own_machine
+    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.voters.driver.driver import Driver
 
     cluster, base = call.read_cluster()
     serials = serials_of(base, who, cluster.cluster_id_bytes)
@@ -272,7 +290,96 @@ def cert_revoke(
             read_authority(base, cluster).save_revoked(revoked)
         call.show([{"revoked": each, "slot": done.slot} for each in sorted(serials)])
 
-    call.run(work)
+    folder = call.credentials_folder(base)
+    driver = Driver(cluster, folder)
+    found = anyio.run(_find_voters, driver, call.deadline_s)
+    if not has_own_machine(found.values()):
+        call.run(work)
+        return
+    credentials = Credentials(folder, cluster.cluster_id_bytes)
+    revoked, missing = anyio.run(
+        _revoke_at_each, driver.cluster, credentials, found, frozenset(serials), call.deadline_s
+    )
+    if authority_is_here and revoked:
+        authority = read_authority(base, cluster)
+        authority.save_revoked(authority.revoked() | revoked)
+    if missing:
+        _end_unconfirmed(missing, len(found))
+    call.show([{"revoked": each, "slot": None} for each in sorted(serials)])
+
+
+async def _find_voters(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
+    """The status of each voter, once any of them answers. Raises ``Unavailable``."""
+    import anyio
+
+    from trex_paxos.dashboard.cli.commands.cluster import ask_statuses
+    from trex_paxos.voters.driver.errors import Unavailable
+
+    ends_s = anyio.current_time() + deadline_s
+    while True:
+        found = await ask_statuses(driver, deadline_s)
+        if not all(isinstance(each, Unavailable) for each in found.values()):
+            return found
+        if anyio.current_time() + RETRY_S >= ends_s:
+            raise Unavailable(f"nothing was revoked: {next(iter(found.values()))}")
+        await anyio.sleep(RETRY_S)
+
+
+async def _revoke_at_each(
+    cluster: ClusterConfig,
+    credentials: Credentials,
+    found: Mapping[int, Status | Unavailable],
+    serials: frozenset[str],
+    deadline_s: float,
+) -> tuple[frozenset[str], dict[int, TrexError]]:
+    """Send ``serials`` to each voter until it answers. Returns all that the voters have revoked,
+    and the reason for each voter that has not confirmed."""
+    import anyio
+
+    from trex_paxos.dashboard.health.revoked import ask_lists, joined
+    from trex_paxos.voters.driver.errors import TrexError, Unauthorized, Unavailable
+
+    missing: dict[int, TrexError] = {
+        voter: TrexError("it runs an older version of TRex, which keeps no such list")
+        for voter, status in found.items()
+        if not isinstance(status, Unavailable) and not status.machine
+    }
+    revoked: frozenset[str] = frozenset()
+    own = credentials.holder.serial
+    ends_s = anyio.current_time() + deadline_s
+    voters = [voter for voter in cluster.voter_ids if voter not in missing]
+    while True:
+        left_s = max(RETRY_S, ends_s - anyio.current_time())
+        lists = await ask_lists(cluster, credentials, voters, left_s, serials)
+        for voter, answer in lists.items():
+            # An admin that revokes itself is turned away by a voter that was told by another one.
+            if own in serials and isinstance(answer, Unauthorized) and own in str(answer):
+                lists[voter] = serials
+        revoked |= joined(lists)
+        for voter, answer in lists.items():
+            if isinstance(answer, frozenset):
+                missing.pop(voter, None)
+            else:
+                missing.setdefault(voter, answer)
+        voters = [voter for voter, each in lists.items() if isinstance(each, Unavailable)]
+        if not voters or anyio.current_time() + RETRY_S >= ends_s:
+            break
+        await anyio.sleep(RETRY_S)
+    return revoked, missing
+
+
+def _end_unconfirmed(missing: Mapping[int, TrexError], voters: int) -> NoReturn:
+    from trex_paxos.voters.driver.errors import Rejected, Unavailable
+
+    for voter, error in sorted(missing.items()):
+        why = error.detail if isinstance(error, Rejected) else error
+        say(f"Voter {voter} has not confirmed: {why}")
+    done = voters - len(missing)
+    text = f"{done} of {voters} voters have confirmed the revocation. "
+    if done:
+        text += "They pass it on to the others, which may accept the certificate until then. "
+    is_down = any(isinstance(each, Unavailable) for each in missing.values())
+    end(NO_QUORUM if is_down else REFUSED, text + "Repeat this command until all have confirmed")
 
 
 @keys_app.command("show")
