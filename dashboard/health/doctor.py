@@ -115,6 +115,8 @@ class Evidence(msgspec.Struct, frozen=True):
     """When the certificate used here expires; 0: not known."""
     revoked: frozenset[int] = frozenset()
     """The voters whose certificates were revoked."""
+    missed_revocations: Mapping[int, frozenset[str]] = {}
+    """The serials that a voter still accepts, although other voters have revoked them."""
     unicast: str = ""
     """The route by which ``view`` arrived, if not multicast: "unicast through voter 2"."""
     multicast: frozenset[int] = frozenset()
@@ -703,6 +705,12 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
     now_s = evidence.view.now_ms // 1_000
     if evidence.certificate_until_s:
         yield from topics.certificate("here", evidence.certificate_until_s - now_s)
+    for voter, serials in evidence.missed_revocations.items():
+        yield Finding(
+            "certificates", "bad", f"voter {voter}",
+            f"it still accepts {plural(len(serials), 'certificate')} that other voters refuse",
+            f"`trex cert revoke {min(serials)}` sends the revocation again, or says why it fails.",
+        )  # fmt: skip
     ends_s = [each.certificate_until_s for each in evidence.facts.reports.values()]
     soonest_s = min(filter(None, (*ends_s, evidence.certificate_until_s)), default=None)
     if soonest_s is None:

@@ -42,7 +42,7 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
 )
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
-from trex_paxos.dashboard.health.revoked import revoked_voters
+from trex_paxos.dashboard.health.revoked import missed_revocations, revoked_voters
 from trex_paxos.dashboard.health.status_report import why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.catchup import COPY_FOUND, CatchupClient, CatchupError
@@ -196,6 +196,7 @@ async def gather(
         here=msgspec.structs.replace(here[0], trouble=best.trouble, unreachable=unreachable),
         certificate_until_s=held.holder.not_after_s,
         revoked=await revoked_voters(today, credentials, answers),
+        missed_revocations=await missed_revocations(today, credentials, answers),
         unicast=best.way if best.is_unicast and best.heard else "",
         multicast=receivers[0].heard,
         has_copy=any(each.counters[COPY_FOUND] for each in receivers),

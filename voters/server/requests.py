@@ -17,12 +17,14 @@ from trex_paxos.core.wire.messages import (
     AppliedWait,
     Await,
     AwaitEnd,
+    ClientReply,
     HandOverRequest,
     LevelQuery,
     LevelRequest,
     Query,
     RefusalReason,
     Renew,
+    RevokeRequest,
     SessionQuery,
     SnapshotNow,
     Status,
@@ -80,6 +82,7 @@ class RequestDispatcher:
         status: Callable[[int], Status],
         refuse: Refuse,
         fold: Callable[[Event], State],
+        revoke: Callable[[RevokeRequest], ClientReply],
     ) -> None:
         self.deferred_reads: deque[tuple[Caller, Read]] = deque()
         """Reads that arrived during an election, or were left over when a leadership ended."""
@@ -97,6 +100,7 @@ class RequestDispatcher:
         self._status = status
         self._refuse = refuse
         self._fold = fold
+        self._revoke = revoke
 
     def dispatch(self, state: State, leadership: Leadership | None) -> bool:
         """Handle queued requests. Returns True if the budget of this turn was used up, so that
@@ -127,6 +131,8 @@ class RequestDispatcher:
                     self._levels.take(client, request)
                 case AppliedWait():
                     self._listener_waits.take(client, request)
+                case RevokeRequest():
+                    client.reply(self._revoke(request))
                 case Submit():
                     raise AssertionError("commands have their own queue")
             if used_up():

@@ -246,6 +246,7 @@ class StatusReporter:
             level_known=self._replica.level_known,
             others=self._seats.others,
             used=self._replica.used,
+            machine=name_of(self._replica.machine),
         )
 
     def vitals(

@@ -69,10 +69,12 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     ChainReport,
+    ClientReply,
     PeerMessage,
     Prepare,
     Refusal,
     RefusalReason,
+    RevokeRequest,
     Status,
     decode_value,
 )
@@ -88,6 +90,7 @@ from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admin.revocations import RevocationFile
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 from trex_paxos.voters.server.leadership import Caller, Leadership
@@ -289,7 +292,12 @@ class Voter:
             status=self.status,
             refuse=self._refuse,
             fold=self._fold_now,
+            revoke=self._revoke,
         )
+        self._revocation_file = None
+        if not isinstance(self.replica.machine, MetadataMachine):
+            directory = self._snapshots.directory.parent
+            self._revocation_file = RevocationFile(self._me, directory, self._transport)
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
         """Start taking part in the cluster, and run ``archive`` alongside. If the voter has to stop
@@ -300,9 +308,8 @@ class Voter:
         me, credentials, clients = self._me, self._credentials, self._clients
         self._seat_check = SeatCheck(self.config, self.state, self._seats, clients)
         self._credential_check = CredentialCheck(me, credentials, clients)
-        self._revocation_check = RevocationCheck(
-            me, credentials, (clients, self._transport, archive, self._catchup)
-        )
+        parts = clients, self._transport, archive, self._catchup
+        self._revocation_check = RevocationCheck(me, credentials, parts, self._revocation_file)
         self._disk_check = DiskCheck(me, self.cluster.journal.free_bytes_min)
         self._update_archive()
         self._tasks.append(self._loop.create_task(archive.run()))
@@ -850,6 +857,9 @@ class Voter:
     def _is_heard(self, voter: int) -> bool:
         timeout_ms = self.config.election_ticks_min * self._timing.tick_ms
         return 0 <= self._heard_ms(voter) <= timeout_ms
+
+    def _revoke(self, request: RevokeRequest) -> ClientReply:
+        return self._revocation_check.answer(request)
 
     def _change_voters(self) -> None:
         """Take the next steps for the requested changes of the voters."""
