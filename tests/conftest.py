@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
+
 ROOT = Path(__file__).parent.parent
 COMPUTES_S = 1800
 """Longest time of a test that is marked as ``computes``: on a machine with twenty busy processes it

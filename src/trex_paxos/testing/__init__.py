@@ -1,10 +1,23 @@
-"""Tools for the tests of programs that use TRex. docs/testing.md describes them."""
+"""Tools for the tests of programs that use TRex. docs/testing.md describes them.
+
+:func:`open_cluster` and :func:`open_cluster_blocking` run a cluster in the process of a test.
+``plugin`` offers it to pytest as a fixture.
+"""
 
 from typing import TYPE_CHECKING
 
 from trex_paxos.lazy import lazily
 
-__all__: list[str] = []
+if TYPE_CHECKING:
+    from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
+    from trex_paxos.testing.cluster import InProcessCluster, open_cluster
+
+__all__ = [
+    "BlockingCluster",
+    "InProcessCluster",
+    "open_cluster",
+    "open_cluster_blocking",
+]
 
 if not TYPE_CHECKING:  # else a type checker would take any name for one of this package
-    __getattr__ = lazily(__name__, __all__, ())
+    __getattr__ = lazily(__name__, __all__, ("testing.cluster", "testing.blocking"))

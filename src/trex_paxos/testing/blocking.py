@@ -1,0 +1,122 @@
+"""The cluster for tests without asyncio: the same methods, on an event loop in its own thread."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self
+
+from trex_paxos.core.machine import Machine
+from trex_paxos.runtime.aio.green_threads import check_threads
+from trex_paxos.runtime.aio.loop_thread import LoopThread
+from trex_paxos.runtime.cluster_file import ADMIN
+from trex_paxos.testing.cluster import (
+    DEADLINE_S,
+    InProcessCluster,
+    Options,
+    T,
+    lease_id,
+    open_cluster,
+)
+from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
+from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.client.locks import HeldClaim
+from trex_paxos.voters.driver.errors import Rejected, Unavailable
+
+if TYPE_CHECKING:
+    from trex_paxos.listeners.blocking import BlockingListener
+
+P = ParamSpec("P")
+
+
+def _blocking(
+    method: Callable[Concatenate[InProcessCluster, P], Awaitable[T]],
+) -> Callable[Concatenate[BlockingCluster, P], T]:
+    @functools.wraps(method)
+    def call(self: BlockingCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._thread.run(functools.partial(method, self._thread.value, *args, **kwargs))
+
+    return call
+
+
+class BlockingCluster:
+    """The methods of :class:`InProcessCluster` for tests without asyncio. Created by
+    :func:`open_cluster_blocking`. What it opens is blocking too."""
+
+    def __init__(self, thread: LoopThread[InProcessCluster]) -> None:
+        self._thread = thread
+        self.config_path: Final = thread.value.config_path
+        self.voter_ids: Final = thread.value.voter_ids
+        self.deadline_s: Final = thread.value.deadline_s
+        self._opened = ExitStack()
+        self._opened.callback(thread.close)
+        self._clients: list[BlockingClient] = []
+        self._numbers = itertools.count(1)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close what the cluster has opened, stop the voters, and delete the files. A second call
+        does nothing. Raises ``VoterFailedError`` if a voter has stopped itself."""
+        self._opened.close()
+
+    def credentials(self, name: str = ADMIN) -> Path:
+        """As :meth:`InProcessCluster.credentials`."""
+        return self._thread.value.credentials(name)
+
+    def client(self, **options: Any) -> BlockingClient:  # noqa: ANN401
+        """As :meth:`InProcessCluster.client`."""
+        self._clients.append(client := self._keep(connect_blocking, ADMIN, options))
+        return client
+
+    def listener(self, **options: Any) -> BlockingListener:  # noqa: ANN401
+        """As :meth:`InProcessCluster.listener`."""
+        from trex_paxos.listeners.blocking import BlockingListener
+
+        options.setdefault("name", f"listener-{next(self._numbers)}")
+        listener = self._keep(BlockingListener, "listener", options)
+        listener.barrier(self.deadline_s)
+        return listener
+
+    def _keep(
+        self, opener: Callable[..., AbstractContextManager[T]], name: str, options: Options
+    ) -> T:
+        """Open something with the credentials ``name``, until the cluster closes."""
+        if not self._thread.running:
+            raise RuntimeError("This cluster is closed. Open a new one.")
+        options.setdefault("credentials", self.credentials(name))
+        return self._opened.enter_context(opener(self.config_path, **options))
+
+    leader = _blocking(InProcessCluster.leader)
+    stop_leader = _blocking(InProcessCluster.stop_leader)
+    stop = _blocking(InProcessCluster.stop)
+    start = _blocking(InProcessCluster.start)
+    cut_off = _blocking(InProcessCluster.cut_off)
+    heal = _blocking(InProcessCluster.heal)
+
+    def end_lease(self, lease: int | HeldLease | HeldClaim) -> None:
+        """As :meth:`InProcessCluster.end_lease`."""
+        self._thread.run(lambda: self._thread.value.end_lease(lease))
+        for client in self._clients.copy():
+            with suppress(Rejected, Unavailable):  # the lease is gone; the client is closed
+                client.revoke(lease_id(lease), deadline_s=self.deadline_s)
+
+
+def open_cluster_blocking(
+    voters: int = 1,
+    *,
+    machine: Callable[[], Machine] | None = None,
+    deadline_s: float = DEADLINE_S,
+) -> BlockingCluster:
+    """As :func:`open_cluster`, with the voters in a thread of their own. Use it in a ``with``
+    statement, or call ``close()``."""
+    check_threads()
+    opener = functools.partial(open_cluster, voters, machine=machine, deadline_s=deadline_s)
+    return BlockingCluster(LoopThread("cluster", opener))

@@ -1,0 +1,324 @@
+"""A throw-away cluster in the event loop of a test.
+
+Its voters run the real protocol, with TLS and synced journals, on loopback ports that are reserved
+for it. Listeners get the stream by unicast. Everything that it opens or writes ends with its block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+import anyio
+
+import trex_paxos
+from trex_paxos.core.access import voter_name
+from trex_paxos.core.credentials import FOLDER
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.paxos.state import Follower, Leader, Polling, Tick
+from trex_paxos.dashboard.admin.authority import make_authority
+from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
+from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
+from trex_paxos.testing.archive import ArchiveTask
+from trex_paxos.testing.group import VoterGroup
+from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.client.locks import HeldClaim
+from trex_paxos.voters.driver.driver import Driver, open_driver
+from trex_paxos.voters.driver.errors import NoQuorum, Rejected
+from trex_paxos.voters.server.startup import open_voter
+from trex_paxos.voters.server.voter import Voter
+
+if TYPE_CHECKING:
+    from trex_paxos.listeners.listener import Listener
+
+DEADLINE_S: Final = 30.0
+"""Default for the longest wait of a method of the cluster, in seconds."""
+TIMING: Final = {"tick_ms": 10}
+"""Elections take half as long as by default."""
+JOURNAL: Final = {"segment_bytes": 1 << 20}
+"""Each start of a voter allocates a segment."""
+HURRIED_POLLS: Final = 20
+"""How often the first election is brought forward, before it is left to the voters' timers."""
+POLL_S: Final = 0.005
+"""Seconds between two of these attempts."""
+
+T = TypeVar("T")
+Options: TypeAlias = dict[str, Any]
+
+
+class InProcessCluster:
+    """A running cluster, created by :func:`open_cluster`.
+
+    The methods that stop, start, cut off or heal voters return when the cluster has settled: the
+    connected voters follow one leader and have caught up with it, or no voter leads if they are no
+    majority. They raise ``TimeoutError`` after ``deadline_s`` seconds, and ``VoterFailedError`` if
+    a voter has stopped itself.
+    """
+
+    def __init__(
+        self, config_path: Path, machine: Callable[[], Machine], deadline_s: float
+    ) -> None:
+        self.config_path: Final = config_path
+        """The cluster file. The credentials are beside it, where every program looks for them."""
+        self.deadline_s: Final = deadline_s
+        self._config = read_cluster(config_path)
+        self.voter_ids: Final = self._config[0].voter_ids
+        self._machine = machine
+        self._group = VoterGroup(self._open_voter, deadline_s)
+        self._changing = asyncio.Lock()
+        self._opened = AsyncExitStack()
+        self._clients: list[Client] = []
+        self._numbers = itertools.count(1)
+        self._is_closed = False
+
+    def credentials(self, name: str = ADMIN) -> Path:
+        """The credentials folder of ``name``: "admin", "listener", "voter-1", ..."""
+        return self.config_path.parent / FOLDER / name
+
+    # --- what uses the cluster --------------------------------------------------------------
+
+    async def client(self, **options: Any) -> Client:  # noqa: ANN401
+        """A new client. ``options`` are those of ``connect``."""
+        self._clients.append(await self._keep(connect, ADMIN, options))
+        return self._clients[-1]
+
+    async def driver(self, **options: Any) -> Driver:  # noqa: ANN401
+        """A new driver, for a machine of your own. ``options`` are those of ``open_driver``."""
+        return await self._keep(open_driver, ADMIN, options)
+
+    async def listener(self, **options: Any) -> Listener:  # noqa: ANN401
+        """A new listener that has applied all earlier writes. ``options`` are those of
+        ``open_listener``; SQL needs a ``directory``."""
+        options.setdefault("name", f"listener-{next(self._numbers)}")
+        listener = await self._keep(trex_paxos.open_listener, "listener", options)
+        await listener.barrier(self.deadline_s)
+        return listener
+
+    async def _keep(
+        self, opener: Callable[..., AbstractAsyncContextManager[T]], name: str, options: Options
+    ) -> T:
+        """Open something with the credentials ``name``, until the cluster closes."""
+        self._check_open()
+        options.setdefault("credentials", self.credentials(name))
+        return await self._opened.enter_async_context(opener(self._config, **options))
+
+    # --- faults -----------------------------------------------------------------------------
+
+    async def leader(self) -> int:
+        """The id of the leader. Raises NoQuorum at once if too few voters are connected."""
+        return (await self._leader()).config.voter
+
+    async def stop_leader(self) -> int:
+        """Stop the leader as :meth:`stop` does, and return its id."""
+        await self.stop(leader := await self.leader())
+        return leader
+
+    async def stop(self, voter: int) -> None:
+        """Stop a voter as a crash does: it hands nothing over, and its connections break. Its
+        files stay."""
+        async with self._change([voter]):
+            if voter in self._group.running:
+                self._group.cut_off(voter)
+                for failure in await self._group.crash(voter):
+                    raise failure
+
+    async def start(self, *voters: int) -> None:
+        """Start these stopped voters again, or all. Each gets a new machine, and recovers from its
+        files."""
+        async with self._change(voters):
+            for voter in voters or self.voter_ids:
+                if voter not in self._group.running:
+                    await self._group.start(voter)
+
+    async def cut_off(self, voter: int) -> None:
+        """Cut a voter off from the other voters, until :meth:`heal` or :meth:`stop`. It keeps
+        running, and clients still reach it."""
+        async with self._change([voter]):
+            if len(self.voter_ids) == 1:
+                raise ValueError(
+                    "This cluster has one voter, so there is no other to cut it off from. Open the "
+                    "cluster with voters=3, or use stop()"
+                )
+            if voter not in self._group.running:
+                raise ValueError(f"Voter {voter} is stopped. Start it before you cut it off")
+            self._group.cut_off(voter)
+
+    async def heal(self, *voters: int) -> None:
+        """Connect these voters again, or all that are cut off."""
+        async with self._change(voters):
+            for voter in voters or self.voter_ids:
+                self._group.heal(voter)
+
+    async def end_lease(self, lease: int | HeldLease | HeldClaim) -> None:
+        """End a lease now, given by its id, or as what ``lease()``, ``lock()`` or ``election()``
+        yields. Its keys, members and locks go with it. A holder from :meth:`client` knows at once,
+        any other by its next renewal. Rejected: lease_not_found."""
+        number = lease_id(lease)
+        await self._leader()
+        async with connect(self._config, self.credentials(), deadline_s=self.deadline_s) as admin:
+            await admin.revoke(number)
+        for client in self._clients.copy():
+            with suppress(Rejected):  # from which the client learns that the lease is gone
+                await client.revoke(number, deadline_s=self.deadline_s)
+
+    @asynccontextmanager
+    async def _change(self, voters: Iterable[int]) -> AsyncIterator[None]:
+        """A block that changes ``voters``. Afterwards, wait until the cluster has settled."""
+        for voter in voters:
+            if voter not in self.voter_ids:
+                known = ", ".join(map(str, self.voter_ids))
+                raise ValueError(f"There is no voter {voter!r}. The cluster has {known}")
+        async with self._changing:
+            self._check_open()
+            yield
+            await self._settle()
+
+    # --- waiting ----------------------------------------------------------------------------
+
+    @property
+    def _has_majority(self) -> bool:
+        return 2 * len(self._group.connected) > len(self.voter_ids)
+
+    async def _leader(self) -> Voter:
+        self._check_open()
+        for voter in self._group.running.values():
+            if voter.failure is not None:
+                raise voter.failure
+        if not self._has_majority:
+            raise NoQuorum(
+                f"No voter can lead: only {len(self._group.connected)} of {len(self.voter_ids)} "
+                "are running and connected. Call start() or heal() first"
+            )
+        with self._waiting("The voters have not agreed on a leader"):
+            return await self._group.leader()
+
+    async def _settle(self) -> None:
+        group, leader = self._group, None
+        if self._has_majority:
+            leader = await self._leader()
+            slot = leader.state.fixed
+            with self._waiting(f"Not all connected voters have applied slot {slot}"):
+                await group.until(lambda: all(_is_at(each, slot) for each in group.connected))
+        outside = [v for v in group.running.values() if not leader or v not in group.connected]
+        with self._waiting("A voter without a majority has not stepped down"):
+            await group.until(lambda: not any(isinstance(v.state.role, Leader) for v in outside))
+
+    @contextmanager
+    def _waiting(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except TimeoutError:
+            raise TimeoutError(
+                f"{what} within {self.deadline_s:g} s. See the log of `trex.voter`. If the machine "
+                "is only slow, open the cluster with a larger deadline_s"
+            ) from None
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise RuntimeError("This cluster is closed. Open a new one.")
+
+    # --- beginning and end ------------------------------------------------------------------
+
+    def _open_voter(self, voter: int) -> AbstractAsyncContextManager[Voter]:
+        folder = self.credentials(voter_name(voter))
+        return open_voter(
+            self._config, voter, None, self._machine(), credentials=folder, _archive=ArchiveTask
+        )
+
+    @asynccontextmanager
+    async def _running(self) -> AsyncIterator[None]:
+        try:
+            for voter in self.voter_ids:
+                await self._group.start(voter)
+            await self._hurry_election()
+            await self._settle()
+            async with self._opened:
+                try:
+                    yield
+                finally:
+                    self._is_closed = True
+        finally:
+            with anyio.CancelScope(shield=True):
+                failures = await self._group.crash()
+        for failure in failures:
+            raise failure
+
+    async def _hurry_election(self) -> None:
+        """Put the clock of the first voter forward to its next poll, until an election begins. The
+        protocol allows any clock."""
+        voters = self._group.connected
+        for _ in range(HURRIED_POLLS):
+            if not all(isinstance(each.state.role, Follower | Polling) for each in voters):
+                return
+            state = voters[0].state
+            for _ in range(state.deadline - state.tick):
+                voters[0].inject(Tick())
+            await asyncio.sleep(POLL_S)
+
+
+def _is_at(voter: Voter, slot: int) -> bool:
+    """Whether a voter has applied ``slot``, and the feature level with which a cluster begins."""
+    return voter.replica.applied >= slot and voter.replica.level >= voter.replica.level_first
+
+
+def lease_id(lease: int | HeldLease | HeldClaim) -> int:
+    """The id of a lease, or of the lease of a lock. Raises ``TypeError``."""
+    if isinstance(lease, HeldClaim):
+        lease = lease._lease  # noqa: SLF001
+    if isinstance(lease, HeldLease):
+        return lease.id
+    if type(lease) is not int:
+        raise TypeError(f"lease must be the id of a lease, a held lease or a lock, not {lease!r}")
+    return lease
+
+
+@in_own_task
+async def open_cluster(
+    voters: int = 1,
+    *,
+    machine: Callable[[], Machine] | None = None,
+    deadline_s: float = DEADLINE_S,
+) -> AsyncIterator[InProcessCluster]:
+    """Run a new, empty cluster of ``voters`` voters in this event loop while the block lasts.
+
+    It runs the metadata service, or a machine of your own that ``machine()`` makes for each start
+    of a voter. On entry it has a leader. ``deadline_s`` limits each wait of its methods. If a voter
+    has stopped itself, the end of the block raises ``VoterFailedError``.
+    """
+    if type(voters) is not int or voters not in VOTER_COUNTS:
+        raise ValueError(f"voters must be 1, 3, 5 or 7, not {voters!r}")
+    if not deadline_s > 0:
+        raise ValueError(f"deadline_s is {deadline_s}. It must be above 0")
+    if machine is not None and not callable(machine):
+        raise TypeError(
+            f"machine must be a class or a function that makes a machine, not {machine!r:.100}: "
+            "each voter needs its own"
+        )
+    with closing(PortBlock()) as block, tempfile.TemporaryDirectory(prefix="trex-test-") as folder:
+        path = Path(folder) / "cluster.toml"
+        hosts = ["127.0.0.1"] * voters
+        path.write_text(
+            cluster_file("test", hosts, block.ports, mode="unicast", timing=TIMING, journal=JOURNAL)
+        )
+        config, base = read_cluster(path)
+        make_authority(base, config)
+        format_voters(path, config)
+        cluster = InProcessCluster(path, machine or MetadataMachine, deadline_s)
+        async with cluster._running():  # noqa: SLF001
+            yield cluster

@@ -1,0 +1,47 @@
+"""The pytest plugin: the fixtures ``trex_cluster`` and ``trex_client``, and the marker ``trex``.
+
+pytest loads it in every run wherever TRex is installed. So only a fixture imports more of TRex.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from trex_paxos.testing.blocking import BlockingCluster
+    from trex_paxos.voters.client.blocking import BlockingClient
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker."""
+    config.addinivalue_line(
+        "markers",
+        "trex(voters=1, service=None, level=None, machine=None, deadline_s=30): the arguments of "
+        "the fixture trex_cluster",
+    )
+
+
+@pytest.fixture
+def trex_cluster(request: pytest.FixtureRequest) -> Iterator[BlockingCluster]:
+    """A new TRex cluster in this process, which TREX_CONFIG names during the test. It has one
+    voter, unless the test is marked: @pytest.mark.trex(voters=3, service=Accounts)."""
+    from trex_paxos.testing.blocking import open_cluster_blocking
+
+    options: dict[str, Any] = {}
+    for marker in request.node.iter_markers("trex"):  # the closest comes first
+        if marker.args:
+            raise TypeError("The marker trex takes only keywords: @pytest.mark.trex(voters=3)")
+        options = {**marker.kwargs, **options}
+    with open_cluster_blocking(**options) as cluster, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TREX_CONFIG", str(cluster.config_path))
+        patch.delenv("TREX_CREDENTIALS", raising=False)
+        yield cluster
+
+
+@pytest.fixture
+def trex_client(trex_cluster: BlockingCluster) -> BlockingClient:
+    """A blocking client of the TRex cluster of this test."""
+    return trex_cluster.client()
