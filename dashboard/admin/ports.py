@@ -30,13 +30,17 @@ class PortBlock:
         addresses = [each for _, each in interfaces() if is_loopback(each)]
         blocks = list(range(PORTS_FIRST, PORTS_LAST, BLOCK_PORTS))
         random.shuffle(blocks)
-        for base in blocks:
+        # The port of a closed connection stays in use for a minute, but a voter can bind it. Such
+        # a block is the second choice: quick tests use up all others in less time.
+        for reuses, base in product((False, True), blocks):
             guard = socket.socket()
             try:
                 guard.bind(("127.0.0.1", base))
                 for address, port in product(addresses, range(base + 1, base + BLOCK_PORTS)):
                     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                         with socket_for(address, kind) as probe:
+                            if reuses and kind == socket.SOCK_STREAM:
+                                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                             probe.bind((address, port))
             except OSError:
                 guard.close()
