@@ -64,6 +64,11 @@ KNOWN = {
     # who decodes -> the decoders that try it; or why none need be
     "trex_core/wire/frames.py": "wire.",
     "trex_core/metadata/commands.py": "metadata.",
+    "trex_core/metadata/calls.py": "calls.",
+    "src/trex_paxos/service/codec.py": "service.",
+    "src/trex_paxos/service/methods.py": "service.",
+    "src/trex_paxos/service/outcomes.py": "service.",
+    "src/trex_paxos/service/state.py": "service.",
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own

@@ -7,8 +7,8 @@ command cannot stop the cluster.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, Protocol
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol, TypeAlias
 
 from trex_paxos.core.wire.messages import OutcomeStatus
 
@@ -18,6 +18,12 @@ UNDO_BYTES_MIN: Final = 1 << 20
 """Minimum bytes of commands before their size makes a guard take a new base snapshot."""
 UNDO_COMMANDS_MAX: Final = 16_384
 """Maximum number of commands that a guard keeps since its base, and replays after a failure."""
+MESSAGE_CHARS_MAX: Final = 4096
+"""The message of a user's exception is cut to this length."""
+
+OnError: TypeAlias = Callable[[str, int, Exception], None]
+"""Callback for an exception of a user's code. Its arguments are the name of the method, the slot (0
+for a query) and the exception. It must not raise."""
 
 METADATA: Final = "metadata"
 """The name of the built-in machine. Nodes compare names; an older node gives the empty one."""
@@ -60,7 +66,10 @@ class StateUnwritable(ValueError):  # noqa: N818 - reports a failure of the user
 
 class Machine(Protocol):
     """A deterministic state machine. The same commands in the same slots must give the same results
-    and the same snapshot bytes, regardless of host, time and hash seed."""
+    and the same snapshot bytes, regardless of host, time and hash seed.
+
+    An exception in ``apply`` is undone, at the cost of restoring the whole state. A machine with
+    the attribute ``undo = False`` keeps what ``apply`` changed before it raised."""
 
     def apply(self, slot: int, command: bytes) -> bytes:
         """Apply one command of at most COMMAND_BYTES_MAX bytes; return at most RESULT_BYTES_MAX
@@ -72,9 +81,9 @@ class Machine(Protocol):
         ...
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as chunks of bytes. The call must capture the state. The chunks are read
-        later, possibly in another thread while ``apply`` continues, so each should be quick to
-        produce."""
+        """Return the state as chunks of bytes. A generator or other iterator is run at once. Any
+        other iterable must have captured the state: it is read later, in another thread while
+        ``apply`` continues, so each chunk should be quick to produce."""
         ...
 
     def restore(self, data: bytes) -> None:
@@ -90,26 +99,29 @@ class GuardedMachine:
     the base and replays the commands. It takes a new base after a failure, and when the commands
     become larger than the base, so the cost stays proportional to the work done. ``total=True``
     declares that ``apply`` raises only :class:`TooOld`, as in the built-in machine. The guard then
-    keeps nothing.
+    keeps nothing. With ``undo=False`` it keeps nothing either: the state stays as the exception
+    left it, and a line break and the exception's message follow the class name.
 
     ``MemoryError`` is not caught. It depends on the host, not on the command, so a replica that
     turned it into a result would diverge. Exceptions from ``snapshot`` and ``restore`` are not
     caught either.
     """
 
-    def __init__(self, machine: Machine, *, total: bool = False) -> None:
+    def __init__(self, machine: Machine, *, total: bool = False, undo: bool = True) -> None:
         self.machine: Final = machine
         self._total = total
+        self._undoes = undo and not total
         self._base = b""
         self._since: list[tuple[int, bytes]] = []
         self._since_bytes = 0
-        if not total:
+        if self._undoes:
             self._renew(b"".join(machine.snapshot()))
 
     def apply(self, slot: int, command: bytes) -> tuple[int, bytes]:
         """Apply; return (``OutcomeStatus.APPLIED``, result) or (``FAILED``, class name)."""
         if self._total:
             return OutcomeStatus.APPLIED, self.machine.apply(slot, command)
+        message = ""
         try:
             result = self.machine.apply(slot, command)
             failure = _refused_result(result)
@@ -117,6 +129,11 @@ class GuardedMachine:
             raise
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
             failure = type(error).__name__
+            message = "" if self._undoes else message_of(error)
+        if not self._undoes:
+            if failure:
+                return OutcomeStatus.FAILED, f"{failure}\n{message}".encode("utf-8", "replace")
+            return OutcomeStatus.APPLIED, result
         if failure:
             self._undo()
             return OutcomeStatus.FAILED, failure.encode("utf-8", "replace")
@@ -142,7 +159,7 @@ class GuardedMachine:
     def restore(self, data: bytes) -> None:
         """Replace the state."""
         self.machine.restore(data)
-        if not self._total:
+        if self._undoes:
             self._renew(data)
 
     def _undo(self) -> None:
@@ -156,6 +173,14 @@ class GuardedMachine:
         self._base = base
         self._since = []
         self._since_bytes = 0
+
+
+def message_of(error: BaseException) -> str:
+    """The message of a user's exception, as text that can be sent."""
+    try:
+        return str(error)[:MESSAGE_CHARS_MAX].encode("utf-8", "replace").decode()
+    except Exception:  # noqa: BLE001 - its __str__ is the user's code too
+        return ""
 
 
 def _refused_result(result: object) -> str:

@@ -8,23 +8,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count
-from typing import Final, Generic, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Final, Generic, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, genesis_of
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX, GuardedMachine, Machine, TooOld
+from trex_paxos.core.machine import (
+    OWN_MACHINE,
+    SERVICE_PREFIX,
+    GuardedMachine,
+    Machine,
+    OnError,
+    TooOld,
+)
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.fingerprints import OwnHashes
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
 from trex_paxos.core.sessions_fastpath import Delivery
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import NO_BALLOT, Eras, Genesis, Kind, Value, decode_values
-
-OnError: TypeAlias = Callable[[str, int, Exception], None]
-"""Callback for an exception of a user's machine. Its arguments are the method ("apply" or "query"),
-the slot (0 for a query) and the exception. It must not raise."""
 
 _M = TypeVar("_M", bound=Machine)
 
@@ -64,7 +67,7 @@ class LevelNotReached(Exception):  # noqa: N818 - its name is what the client ge
 
 class _UserMachine:
     """A wrapper around a user's machine that checks result types and reports exceptions to
-    ``on_error``. The client only gets the name of the exception's class.
+    ``on_error``.
 
     If the machine has feature levels, only the leader's own command may stop a replica with
     ``TooOld``: the leader proposes it once all replicas know the level. Otherwise any client could
@@ -94,7 +97,10 @@ class _UserMachine:
             raise
 
     def snapshot(self) -> Iterable[bytes]:
-        return self._machine.snapshot()
+        chunks = self._machine.snapshot()
+        if isinstance(chunks, Iterator | list):  # read later, it could see later commands
+            return tuple([bytes(memoryview(chunk)) for chunk in chunks])
+        return chunks
 
     def restore(self, data: bytes) -> None:
         self._machine.restore(data)
@@ -146,8 +152,10 @@ class MachineReplica(Generic[_M]):
         self.machine: Final = machine
         if isinstance(machine, MetadataMachine):  # it raises nothing but TooOld
             self._guard = GuardedMachine(machine, total=True)
+            machine.slot_time_ms, machine.on_error = lambda: self.value.time_ms, on_error
         else:
-            self._guard = GuardedMachine(_UserMachine(machine, self._is_client_command, on_error))
+            wrapped = _UserMachine(machine, self._is_client_command, on_error)
+            self._guard = GuardedMachine(wrapped, undo=getattr(machine, "undo", True) is not False)
         self.hashes: Final = _hashes_of(machine)
         """The hashes by which this replica is compared with others."""
         self.sessions = NO_SESSIONS

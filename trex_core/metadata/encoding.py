@@ -37,7 +37,7 @@ _head: Final = msgspec.msgpack.Decoder(tuple[int, int])
 def state_chunks(state: MetadataState) -> Iterator[bytes]:
     """Encode a state as chunks. Equal states give equal bytes. Each chunk takes under 1 ms to
     produce. A single row may be larger than CHUNK_BYTES."""
-    yield _piece(_encoder.encode((state.level, state.slot)))
+    yield piece_of(_encoder.encode((state.level, state.slot)))
     yield from _pieces(state.leases[name] for name in sorted(state.leases))
     yield from _pieces(map(state.config.__getitem__, chain.from_iterable(state.keys.chunks)))
     yield from _pieces(state.members[name] for name in state.ids)
@@ -51,13 +51,14 @@ def _pieces(rows: Iterator[Row]) -> Iterator[bytes]:
         held.append(body)
         size += len(body)
         if len(held) == CHUNK_ROWS or size >= CHUNK_BYTES:
-            yield _piece(_ARRAY.pack(_ARRAY_32, len(held)), *held)
+            yield piece_of(_ARRAY.pack(_ARRAY_32, len(held)), *held)
             held, size = [], 0
     if held:
-        yield _piece(_ARRAY.pack(_ARRAY_32, len(held)), *held)
+        yield piece_of(_ARRAY.pack(_ARRAY_32, len(held)), *held)
 
 
-def _piece(*parts: bytes) -> bytes:
+def piece_of(*parts: bytes) -> bytes:
+    """The joined ``parts``, after their length."""
     body = b"".join(parts)
     return _PIECE.pack(len(body)) + body
 
@@ -66,7 +67,7 @@ def state_from(data: bytes) -> MetadataState:
     """Decode a state from its concatenated chunks. Raises :class:`StateError`, or :class:`TooOld`
     if this program does not support its feature level."""
     try:
-        bodies = _bodies(data)
+        bodies = pieces_in(data)
         level, slot = _head.decode(next(bodies, b""))
         if level < 1:
             raise StateError(f"no metadata state has feature level {level}")
@@ -79,7 +80,8 @@ def state_from(data: bytes) -> MetadataState:
         raise StateError(f"no metadata state: {error}") from error
 
 
-def _bodies(data: bytes) -> Iterator[memoryview]:
+def pieces_in(data: bytes | memoryview) -> Iterator[memoryview]:
+    """The data of each piece. Raises :class:`StateError`."""
     view = memoryview(data)
     at = 0
     while at < len(view):

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.machine import METADATA
+from trex_paxos.core.machine import METADATA, OnError
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
@@ -58,6 +58,10 @@ class MetadataMachine:
         self._prepared: tuple[MetadataState, int, bytes, _Result] | None = None
         """The arguments and the result of :func:`apply`, from a :meth:`preparation`."""
         self._decoded: tuple[bytes, MetadataState] | None = None
+        self.slot_time_ms: Callable[[], int] = int
+        """The time in the slot that is being applied. The replica sets this and ``on_error``, for
+        a subclass that runs a service."""
+        self.on_error: OnError = lambda *_: None
 
     @property
     def state(self) -> MetadataState:
@@ -125,6 +129,10 @@ class MetadataMachine:
             self.state, result, self.changes = apply(state, slot, command)
         self.kept_ring.note(self.changes)
         return result
+
+    def why_no_call(self, command: bytes) -> str:  # noqa: ARG002 - a subclass looks at it
+        """Why a leader must not propose this command for a service; "" if it may."""
+        return "this cluster runs no service. Its voters were started without --service"
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
         """For a command that may take long: a function that computes its effect on the current

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.machine import Machine, TooOld
+from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import level_of, why_inadmissible
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
@@ -78,6 +79,8 @@ class Replica(MachineReplica[Machine]):
         level that some replica does not know would stop that replica, and again at each restart."""
         if level_of(command) <= 1 or not isinstance(self.machine, MetadataMachine):
             return ""
+        if is_service(command):
+            return self.machine.why_no_call(command)
         if why := why_inadmissible(command):
             return why
         needed, level = level_of(command), self.level

@@ -1,0 +1,10 @@
+"""Replicate a class of your own: mark its methods with :func:`command` and :func:`query`.
+
+The annotated attributes of the class are its state. In a command, :data:`current` has the time and
+the random numbers that are equal at every replica. See docs/guides/service.md.
+"""
+
+from trex_paxos.service.context import current
+from trex_paxos.service.marks import ServiceError, command, query
+
+__all__ = ["ServiceError", "command", "current", "query"]

@@ -1,0 +1,139 @@
+"""Reading a user's class: its name, its marked methods and the types of its state."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import importlib
+import inspect
+import sys
+from pathlib import Path
+from typing import Any, ClassVar, Final, get_args, get_origin
+
+from trex_paxos.service.codec import Codec
+from trex_paxos.service.marks import MARK, ServiceError
+from trex_paxos.service.methods import Method, codec_for, hints_of
+
+NAME_CHARS_MAX: Final = 100
+_SETTINGS: Final = ("service_name", "raises")
+"""The attributes by which a class describes itself. They are no part of its state."""
+
+
+class Service:
+    """A class that can be replicated. Use :func:`service_of`."""
+
+    def __init__(self, cls: type) -> None:
+        self.cls: Final[type[Any]] = cls
+        self.name: Final = _name_of(cls)
+        self.methods: Final = _methods_of(cls)
+        self.level_known: Final = max(method.level for method in self.methods.values())
+        self.raises: Final = _raises_of(cls)
+        """The exceptions that callers get as they are, by name, besides the built-in ones."""
+        own = [
+            name
+            for name in ("snapshot", "restore")
+            if name not in self.methods and callable(getattr(cls, name, None))
+        ]
+        self.has_own_snapshot: Final = own == ["snapshot", "restore"]
+        if own == ["snapshot"] and "restore" not in self.methods:
+            raise ServiceError(
+                f"{cls.__name__} has a method snapshot, but no restore. Add restore(self, data), "
+                "or rename snapshot"
+            )
+        self.attributes: Final = {} if self.has_own_snapshot else _attributes_of(cls)
+        """The state, sorted by name. A SQLite connection has no codec."""
+        shapes = [(name, codec and codec.shape) for name, codec in self.attributes.items()]
+        self.shape: Final = hashlib.blake2b(
+            repr((self.level_known, shapes)).encode(), digest_size=8
+        ).digest()
+        """Equal for versions of the class that write equal states as equal bytes."""
+
+
+def service_of(cls: object) -> Service:
+    """The service that ``cls`` defines. Raises :class:`ServiceError` if it cannot work."""
+    if not isinstance(cls, type):
+        raise ServiceError(f"a service is a class, not an instance of {type(cls).__name__}")
+    return _service_of(cls)
+
+
+_service_of: Final = functools.lru_cache(maxsize=64)(Service)
+
+
+def load_service(path: str) -> type:
+    """Import and check the class ``MODULE:CLASS``. The module may be in the current folder. Raises
+    :class:`ServiceError`."""
+    module, _, name = path.partition(":")
+    if not all(part.isidentifier() for part in (*module.split("."), *name.split("."))):
+        raise ServiceError(
+            f"name a service as MODULE:CLASS, such as accounts:Accounts, not {path!r}"
+        )
+    if (folder := str(Path.cwd())) not in sys.path:
+        sys.path.insert(0, folder)
+    try:
+        found: Any = importlib.import_module(module)
+    except (Exception, SystemExit) as error:
+        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+            raise ServiceError(
+                f"there is no module {module} in {folder} or among the installed ones. Start in "
+                "its folder, or set PYTHONPATH"
+            ) from error
+        raise ServiceError(f"importing {module} raised {type(error).__name__}: {error}") from error
+    try:
+        return service_of(functools.reduce(getattr, name.split("."), found)).cls
+    except AttributeError as error:
+        raise ServiceError(f"the module {module} ({found.__file__}) has no class {name}") from error
+
+
+def _name_of(cls: type) -> str:
+    name = getattr(cls, "service_name", cls.__name__)
+    if not isinstance(name, str) or not 0 < len(name) <= NAME_CHARS_MAX or not name.isprintable():
+        raise ServiceError(
+            f"{cls.__name__}.service_name must be a text of 1 to {NAME_CHARS_MAX} characters"
+        )
+    return name
+
+
+def _methods_of(cls: type) -> dict[str, Method]:
+    methods = {}
+    for base in reversed(cls.__mro__):
+        for name, member in vars(base).items():
+            inner = getattr(member, "__func__", None) or getattr(member, "fget", None)
+            if hasattr(inner, MARK):
+                raise ServiceError(f"{cls.__name__}.{name} must be a plain method of an instance")
+            if hasattr(member, MARK):
+                methods[name] = member
+            elif name in methods:
+                raise ServiceError(
+                    f"{base.__name__}.{name} replaces a marked method. Mark it with @command or "
+                    "@query too"
+                )
+    if not methods:
+        raise ServiceError(
+            f"{cls.__name__} has no method to call. Mark some with @command and @query from "
+            "trex_paxos.service"
+        )
+    return {name: Method(cls, name, each, getattr(each, MARK)) for name, each in methods.items()}
+
+
+def _raises_of(cls: type) -> dict[str, type[Exception]]:
+    listed = getattr(cls, "raises", ())
+    listed = listed if isinstance(listed, tuple | list | set | frozenset) else (listed,)
+    if not all(isinstance(each, type) and issubclass(each, Exception) for each in listed):
+        raise ServiceError(f"{cls.__name__}.raises must be a tuple of exception classes")
+    named = {each.__name__: each for each in listed}
+    if len(named) < len(set(listed)):
+        raise ServiceError(f"two classes in {cls.__name__}.raises have the same name")
+    return named
+
+
+def _attributes_of(cls: type) -> dict[str, Codec | None]:
+    attributes: dict[str, Codec | None] = {}
+    connection = getattr(sys.modules.get("sqlite3"), "Connection", None)
+    for name, hint in sorted(hints_of(cls.__name__, cls, {}).items()):
+        if name in _SETTINGS or ClassVar in (hint, get_origin(hint)):
+            continue
+        kind = get_args(hint)[0] if get_origin(hint) is Final else hint
+        is_database = inspect.isclass(kind) and connection and issubclass(kind, connection)
+        what = f"the attribute {cls.__name__}.{name}"
+        attributes[name] = None if is_database else codec_for(what, kind)
+    return attributes

@@ -1,0 +1,249 @@
+"""The state machine of a service: a user's class, with the metadata beside it in the same log."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, service_machine
+from trex_paxos.core.metadata.calls import (
+    CallResult,
+    Declined,
+    Lost,
+    Returned,
+    ServiceCall,
+    ServiceDescribe,
+    ServiceHead,
+    ServiceParse,
+    ServiceRaise,
+    decode_request,
+    encode_call_result,
+    encode_request,
+    is_service,
+    joined_state,
+    split_state,
+)
+from trex_paxos.core.metadata.commands import CommandError
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service import state
+from trex_paxos.service.codec import encode_unsorted
+from trex_paxos.service.context import MOMENT, Moment, with_room
+from trex_paxos.service.definition import service_of
+from trex_paxos.service.methods import Method
+from trex_paxos.service.outcomes import raised_of
+
+VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
+"""Largest encoded result of a method, in bytes."""
+
+_NONE: Final = encode_call_result(Returned(encode_unsorted(None)))
+
+
+class ClassTooOld(TooOld):
+    """The log holds a call or a level that this version of the user's class does not know."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self._what}. Start this replica with a version of the class that knows it. Its "
+            "files are intact, and it goes on from them"
+        )
+
+
+class ServiceMachine(MetadataMachine):
+    """A replica of the class ``cls``. Make it in the thread that applies, because a SQLite
+    connection belongs to one thread. Raises ``ServiceError`` if the class cannot work.
+
+    A method's exception is a result, and nothing is undone. So ``apply`` raises only ``TooOld``
+    and ``MemoryError``.
+    """
+
+    def __init__(self, cls: type) -> None:
+        super().__init__()
+        self.service: Final = service_of(cls)
+        self.name = service_machine(self.service.name)
+        self.shape: Final = self.service.shape
+        self.instance: Any = state.new_instance(self.service)
+        """The user's object. A restore replaces it."""
+        self.service_level = 1
+        self._time_ms = 0
+        self._databases = [name for name, codec in self.service.attributes.items() if not codec]
+        self._loaded: tuple[bytes, ServiceHead, bytes, state.Loaded] | None = None
+
+    def service_level_command(self, level: int) -> bytes:
+        """The command that raises the service's level."""
+        return encode_request(ServiceRaise(level))
+
+    def why_no_call(self, command: bytes) -> str:
+        """Why a leader must not propose a client's command for the service; "" if it may. Any
+        replica with the same class can then run it."""
+        try:
+            call = decode_request(command)
+            if not isinstance(call, ServiceCall):
+                return "a client can only call the commands of the service"
+            self._method(call, is_command=True).decode_call(call)
+        except (CommandError, TypeError) as error:
+            return str(error)
+        return ""
+
+    def why_not_reached(self, method: str, level: int) -> str:
+        """Why a method of ``level`` cannot be called yet; "" if it can."""
+        if level <= self.service_level:
+            return ""
+        return (
+            f"{self.service.name}.{method[:100]} needs level {level} of the service, and the "
+            f"cluster is at level {self.service_level}. An admin can raise it: `trex upgrade raise`"
+        )
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        """Apply a command of the service or of the metadata."""
+        if not is_service(command):
+            return super().apply(slot, command)
+        self.changes = ()
+        try:
+            request = decode_request(command)
+        except CommandError as error:
+            raise TooOld(f"slot {slot} holds an unknown command for a service") from error
+        if isinstance(request, ServiceRaise):
+            self._check_level(request.level)
+            self.service_level = max(self.service_level, request.level)
+            return _NONE
+        if not isinstance(request, ServiceCall) or request.level > self.service_level:
+            return encode_call_result(Declined("this is no command of the service's level"))
+        try:
+            method = self._method(request, is_command=True)
+            args, kwargs = method.decode_call(request)
+        except TypeError as error:  # the leader's class took it, so to go on would be to differ
+            raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
+        self._time_ms = max(self._time_ms, self.slot_time_ms())
+        token = MOMENT.set(Moment(slot, self.service_level, self._time_ms))
+        try:
+            return encode_call_result(with_room(lambda: self._run(slot, method, args, kwargs)))
+        finally:
+            MOMENT.reset(token)
+
+    def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
+        """As for the metadata. A service's command has none."""
+        return None if is_service(command) else super().preparation(slot, command)
+
+    def query(self, query: bytes) -> bytes:
+        """Answer a query of the service or of the metadata; total."""
+        if not is_service(query):
+            return super().query(query)
+        try:
+            return encode_call_result(self._answer(query))
+        except (CommandError, TypeError, MemoryError) as error:
+            return encode_call_result(Declined(str(error) or "the voter is out of memory"))
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Encode the current state. Reading the chunks may raise ``StateUnwritable``."""
+        service = self.service
+        head = ServiceHead(service.name, self.service_level, service.level_known, self._time_ms)
+        return joined_state(head, super().snapshot(), state.captured(service, self.instance))
+
+    def prepare_restore(self, data: bytes | None) -> None:
+        """As for the metadata."""
+        self._loaded = None if data is None else self._load(data)
+        super().prepare_restore(self._loaded and self._loaded[2])
+
+    def restore(self, data: bytes) -> None:
+        """Replace the state. Raises ``StateError`` or ``TooOld``, and then leaves it unchanged."""
+        ready, self._loaded = self._loaded, None
+        _, head, metadata, loaded = ready if ready and ready[0] is data else self._load(data)
+        try:
+            instance = state.restored(self.service, loaded)
+        except MemoryError:
+            raise
+        except Exception as error:
+            raise StateError(f"{self.service.name} cannot load the snapshot: {error!r}") from error
+        super().restore(metadata)
+        self.instance, self.service_level, self._time_ms = instance, head.level, head.time_ms
+
+    def _load(self, data: bytes) -> tuple[bytes, ServiceHead, bytes, state.Loaded]:
+        head, metadata, own = split_state(data)
+        if head is None or head.name != self.service.name:
+            found = "no service" if head is None else f"the service {head.name!r}"
+            raise StateError(f"the snapshot holds {found}, and this is {self.service.name!r}")
+        self._check_level(head.level)
+        is_newer = head.level_known > self.service.level_known
+        return data, head, metadata, state.decoded(self.service, own, is_newer=is_newer)
+
+    def _check_level(self, level: int) -> None:
+        if level > self.service.level_known:
+            raise ClassTooOld(
+                f"the service {self.service.name} is at level {level}, and this class knows levels "
+                f"up to {self.service.level_known}"
+            )
+
+    def _named(self, name: str) -> Method:
+        if (method := self.service.methods.get(name)) is None:
+            raise TypeError(f"the service {self.service.name} has no method {name[:100]!r}")
+        return method
+
+    def _method(self, call: ServiceCall, *, is_command: bool) -> Method:
+        """The method that ``call`` may run now. Raises ``TypeError``."""
+        if why := self.why_not_reached(call.method, call.level):
+            raise TypeError(why)
+        method = self._named(call.method)
+        if why := self.why_not_reached(method.name, method.level):
+            raise TypeError(why)
+        if method.is_command != is_command:
+            raise TypeError(f"{method.title} is a {'query' if is_command else 'command'} here")
+        return method
+
+    def _answer(self, query: bytes) -> CallResult:
+        match decode_request(query):
+            case ServiceCall() as call:
+                method = self._method(call, is_command=False)
+                return self._run(0, method, *method.decode_call(call))
+            case ServiceDescribe():
+                summaries = [method.summary for method in self.service.methods.values()]
+                return Returned(encode_unsorted(summaries))
+            case ServiceParse(name, texts, named):
+                return Returned(self._named(name).parse_call(texts, named))
+            case ServiceRaise():  # pragma: no branch - there is no other request
+                return Declined("this is no query")
+
+    def _run(
+        self, slot: int, method: Method, args: list[Any], kwargs: dict[str, Any]
+    ) -> CallResult:
+        try:
+            try:
+                value = method.function(self.instance, *args, **kwargs)
+            finally:
+                if self._databases and method.is_command:
+                    self._commit()
+        except BaseException as error:
+            if _is_of_this_host(error, method):
+                raise
+            if isinstance(error, Exception) and type(error) not in self.service.raises.values():
+                self.on_error(method.name, slot, error)
+            return raised_of(error, self.service)
+        try:
+            data = method.result.encode(value)
+        except Exception as error:
+            if _is_of_this_host(error, method):
+                raise
+            return Lost(f"its result cannot be encoded: {error}"[:1000])
+        if len(data) > VALUE_BYTES_MAX:
+            return Lost(f"its result has {len(data)} bytes, and the limit is {VALUE_BYTES_MAX}")
+        return Returned(data)
+
+    def _commit(self) -> None:
+        """End the transactions of a command. A failed commit is the command's error."""
+        databases = [getattr(self.instance, name) for name in self._databases]
+        try:
+            for database in databases:
+                database.commit()
+        finally:
+            for database in databases:
+                database.rollback()
+
+
+def _is_of_this_host(error: BaseException, method: Method) -> bool:
+    """Whether other replicas do not get ``error``, so that it must not become a result."""
+    if isinstance(error, KeyboardInterrupt):
+        is_main = threading.current_thread() is threading.main_thread()
+        return is_main and signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    return isinstance(error, MemoryError) and method.is_command

@@ -1,0 +1,79 @@
+"""The decorators that mark the methods of a service. A marked method is a plain function.
+
+To a type checker, a marked method is a plain method of an instance, and an async function of the
+class. So the blocking proxy has the type of an instance, and the async proxy that of the class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from types import FunctionType
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+
+MARK: Final = "__trex_method__"
+"""The attribute of a function that holds its :class:`MethodMark`."""
+LEVEL_MAX: Final = 1_000_000
+
+_P = ParamSpec("_P")
+_R_co = TypeVar("_R_co", covariant=True)
+
+
+class ServiceError(TypeError):
+    """A class cannot be replicated. The message names the attribute or method, and the remedy."""
+
+
+class MethodMark(NamedTuple):
+    """What a decorator says about a method."""
+
+    is_command: bool
+    level: int
+
+
+class Marked(Protocol[_P, _R_co]):
+    """The type of a marked method."""
+
+    @overload
+    def __get__(
+        self, instance: None, owner: object, /
+    ) -> Callable[_P, Coroutine[Any, Any, _R_co]]: ...
+    @overload
+    def __get__(self, instance: object, owner: object = None, /) -> Callable[_P, _R_co]: ...
+
+
+class Marker:
+    """The decorator :data:`command` or :data:`query`, with or without ``(level=N)``."""
+
+    def __init__(self, mark: MethodMark) -> None:
+        self._mark = mark
+
+    @overload
+    def __call__(self, method: Callable[Concatenate[Any, _P], _R_co], /) -> Marked[_P, _R_co]: ...
+    @overload
+    def __call__(self, /, *, level: int) -> Marker: ...
+    def __call__(self, method: object = None, /, *, level: int | None = None) -> object:
+        """Mark ``method``, or return the decorator for a method that needs ``level``."""
+        if level is not None and (type(level) is not int or not 1 <= level <= LEVEL_MAX):
+            raise ServiceError(f"a level is a whole number from 1 to {LEVEL_MAX}, not {level!r}")
+        mark = self._mark if level is None else self._mark._replace(level=level)
+        if method is None:
+            return Marker(mark)
+        if not isinstance(method, FunctionType):
+            raise ServiceError(
+                f"@command and @query mark plain methods, and {method!r} is not one. Write a "
+                "method that calls it"
+            )
+        # A copy, because `push = command(Stack.push)` must leave the class Stack as it is.
+        marked = FunctionType(
+            method.__code__, method.__globals__, None, method.__defaults__, method.__closure__
+        )
+        for name in ("module", "name", "qualname", "doc", "annotations", "kwdefaults"):
+            setattr(marked, f"__{name}__", getattr(method, f"__{name}__"))
+        vars(marked).update(vars(method), **{MARK: mark})
+        return marked
+
+
+command: Final = Marker(MethodMark(is_command=True, level=1))
+"""Marks a method that changes the state. Every replica runs it, once, in the same order.
+``@command(level=2)`` marks one that is refused until the service's level has been raised to 2."""
+query: Final = Marker(MethodMark(is_command=False, level=1))
+"""Marks a method that only reads the state. One replica runs it. It takes ``level`` too."""

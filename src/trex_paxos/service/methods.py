@@ -1,0 +1,166 @@
+"""One marked method of a service: checking, encoding and decoding its arguments."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, get_type_hints
+
+import msgspec
+
+from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_request
+from trex_paxos.service.codec import Codec, check_depth
+from trex_paxos.service.marks import MethodMark, ServiceError
+
+_Parameter: Final = inspect.Parameter
+
+
+def codec_for(what: str, annotation: object) -> Codec:
+    """The codec of ``what``, an attribute or argument. Raises :class:`ServiceError`."""
+    try:
+        return Codec(annotation)
+    except (TypeError, NameError) as error:
+        raise ServiceError(f"{what} has a type that cannot be replicated: {error}") from error
+
+
+def hints_of(what: str, annotated: object, names: dict[str, Any]) -> dict[str, Any]:
+    """The evaluated annotations of a class or function. ``names`` are known besides those of its
+    module. Raises :class:`ServiceError`."""
+    try:
+        return get_type_hints(annotated, localns=names or None, include_extras=True)
+    except Exception as error:
+        raise ServiceError(
+            f"an annotation of {what} cannot be evaluated: {error}. Define or import its types at "
+            "the top level of the module, and not only for the type checker"
+        ) from error
+
+
+class Method:
+    """The method ``name`` of the class ``owner``. Raises :class:`ServiceError` if it cannot be
+    called through a cluster."""
+
+    def __init__(
+        self, owner: type, name: str, function: Callable[..., Any], mark: MethodMark
+    ) -> None:
+        self.name: Final = name
+        self.function: Final = function
+        self.is_command: Final = mark.is_command
+        self.level: Final = mark.level
+        self.title: Final = f"{owner.__name__}.{name}"
+        for each in (function, inspect.unwrap(function)):
+            if inspect.iscoroutinefunction(each) or inspect.isasyncgenfunction(each):
+                raise ServiceError(f"{self.title} is async. A replica cannot wait: use a plain def")
+        if inspect.isgeneratorfunction(function):
+            raise ServiceError(f"{self.title} is a generator. Return a list instead")
+        parameters = list(inspect.signature(function).parameters.values())[1:]
+        self._signature = inspect.Signature(parameters)
+        inner = {key: each for key, each in vars(owner).items() if isinstance(each, type)}
+        hints = hints_of(self.title, function, inner)
+        self.parameters: Final = {each.name: self._codec(each, hints) for each in parameters}
+        if "return" not in hints:
+            raise ServiceError(
+                f"{self.title} has no annotation for its result. Add one, such as `-> None`"
+            )
+        self.result: Final = codec_for(f"the result of {self.title}", hints["return"])
+        self._required = {each.name for each in parameters if each.default is each.empty}
+        self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
+        self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
+
+    def _codec(self, parameter: inspect.Parameter, hints: dict[str, Any]) -> Codec:
+        what = f"the argument {parameter.name!r} of {self.title}"
+        if parameter.kind in (_Parameter.VAR_POSITIONAL, _Parameter.VAR_KEYWORD):
+            raise ServiceError(f"{what} takes any number of values. Use a list or a dict")
+        if parameter.name not in hints:
+            raise ServiceError(f"{what} has no annotation. Give its type")
+        return codec_for(what, hints[parameter.name])
+
+    @property
+    def summary(self) -> MethodSummary:
+        """This method, for a caller without the class."""
+        shown = ", ".join(
+            f"{name}: {self.parameters[name].name}"
+            + ("" if name in self._required else f" = {each.default!r}")
+            for name, each in self._signature.parameters.items()
+        )
+        return MethodSummary(
+            self.name,
+            self.is_command,
+            self.level,
+            f"({shown}) -> {self.result.name}",
+            (inspect.getdoc(self.function) or "").partition("\n")[0],
+            tuple(self.parameters),
+        )
+
+    def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
+        """The request for a call with these arguments. Raises ``TypeError`` for a bad one."""
+        arguments = {}
+        for name, value in self._bound(args, kwargs).items():
+            codec = self.parameters[name]
+            try:
+                if not codec.is_flat:
+                    check_depth(value)
+                arguments[name] = data = codec.encode(value)
+                codec.decode(data)
+            except Exception as error:
+                raise self._bad(name, error) from error
+        return encode_request(ServiceCall(self.name, self.level, arguments))
+
+    def parse_call(self, texts: Sequence[str], named: Mapping[str, str]) -> bytes:
+        """As :meth:`encode_call`, for the words of a command line."""
+        values = {}
+        for name, text in self._bound(texts, named).items():
+            try:
+                values[name] = _parsed(text, self.parameters[name].annotation)
+            except Exception as error:
+                raise self._bad(name, error) from error
+        return self.encode_call(*self._split(values))
+
+    def decode_call(self, call: ServiceCall) -> tuple[list[Any], dict[str, Any]]:
+        """The arguments of ``call``, by position and by name. Raises ``TypeError``."""
+        values = {}
+        for name, data in call.arguments.items():
+            if (codec := self.parameters.get(name)) is None:
+                raise TypeError(f"{self.title} has no argument {name[:100]!r}")
+            try:
+                values[name] = value = codec.decode(data)
+                if not codec.is_flat:
+                    check_depth(value)
+            except MemoryError:
+                raise
+            except Exception as error:
+                raise self._bad(name, error) from error
+        if not self._required <= values.keys():
+            raise TypeError(f"{self.title} needs the argument {min(self._required - {*values})!r}")
+        return self._split(values)
+
+    def _split(self, values: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """Take out of ``values`` those that cannot be passed by name."""
+        return [values.pop(name) for name in self._unnamed if name in values], values
+
+    def _bound(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        if not kwargs and len(args) == len(self._positional) == len(self.parameters):
+            return dict(zip(self._positional, args, strict=True))  # ten times as fast as bind
+        try:
+            return self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self.title}{self.summary.signature}: {error}") from None
+
+    def _bad(self, name: str, error: Exception) -> TypeError:
+        expected = self.parameters[name].name
+        return TypeError(f"the argument {name!r} of {self.title} must be {expected}: {error}")
+
+
+def _parsed(text: str, annotation: Any) -> object:  # noqa: ANN401 - any annotation
+    """The value that a word of a command line stands for. It is the text itself where the type is
+    written as text (also a date, UUID, decimal or enum), and else JSON."""
+    if annotation in (bytes, bytes | None):
+        return text.encode()
+    with suppress(msgspec.ValidationError):
+        return msgspec.convert(text, annotation)
+    try:
+        return msgspec.json.decode(text, type=annotation)
+    except msgspec.ValidationError:
+        raise
+    except msgspec.DecodeError:  # such as True or nan
+        return msgspec.convert(text, annotation, strict=False)

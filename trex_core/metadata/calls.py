@@ -1,0 +1,200 @@
+"""The encoding of a service's calls, results and snapshots, beside those of the metadata.
+
+A service is a user's class that runs in the same log as the metadata (``trex_paxos.service``). This
+module needs no class, so any node can tell the two apart. To an older program, a service's commands
+and snapshots are metadata of feature level 255, and it stops with ``TooOld``::
+
+    request    0xC1 0xFF, then a MessagePack array (tag, fields in order)
+    snapshot   pieces, each a 4-byte big-endian length and its data: [255, 0]; the ServiceHead; the
+               pieces of the metadata; an empty piece. The rest is the service's own state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, TypeAlias, TypeVar
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import CommandError
+from trex_paxos.core.metadata.encoding import piece_of, pieces_in
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.wire.messages import Number
+
+_T = TypeVar("_T")
+
+
+class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """A call of a command or a query that needs the service level ``level``. ``arguments`` are
+    those that the caller gave, by name, each encoded by its annotation."""
+
+    method: str
+    level: Number
+    arguments: dict[str, bytes]
+
+
+class ServiceRaise(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """The leader's command that raises the service's level."""
+
+    level: Number
+
+
+class ServiceDescribe(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """A query for the service's methods. It returns an array of :class:`MethodSummary`."""
+
+
+class ServiceParse(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """A query that turns the arguments of a command line into a call, and does not run it. It
+    returns the encoded :class:`ServiceCall`, or is declined."""
+
+    method: str
+    texts: tuple[str, ...]
+    named: dict[str, str]
+
+
+class MethodSummary(msgspec.Struct, frozen=True, array_like=True):
+    """A method, for a caller without the class. ``summary`` is the first line of its docstring."""
+
+    name: str
+    is_command: bool
+    level: Number
+    signature: str
+    summary: str
+    parameters: tuple[str, ...]
+
+
+class Returned(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
+    """The method returned ``value``, encoded by its annotation."""
+
+    value: bytes
+
+
+class Raised(msgspec.Struct, frozen=True, array_like=True, tag=71, gc=False):
+    """The method raised an exception of the class ``name``. ``arguments`` are empty unless that
+    class is built in or listed by the service."""
+
+    name: str
+    message: str = ""
+    arguments: bytes = b""
+
+
+class Lost(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=False):
+    """The method returned, but its result is too large or cannot be encoded."""
+
+    why: str = ""
+
+
+class Declined(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
+    """The method was not run."""
+
+    why: str = ""
+
+
+class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
+    """What a snapshot says about its service: its name and level, the highest level of the class
+    that wrote it, and the time of its newest command in milliseconds since 1970."""
+
+    name: str
+    level: Number
+    level_known: Number
+    time_ms: int
+
+
+ServiceRequest: TypeAlias = ServiceCall | ServiceRaise | ServiceDescribe | ServiceParse
+CallResult: TypeAlias = Returned | Raised | Lost | Declined
+
+_MARK: Final = b"\xc1\xff"
+_encoder: Final = msgspec.msgpack.Encoder()
+_request: Final = msgspec.msgpack.Decoder(ServiceRequest)
+_result: Final = msgspec.msgpack.Decoder(CallResult)
+_head: Final = msgspec.msgpack.Decoder(ServiceHead)
+_STATE_MARK: Final = piece_of(_encoder.encode((_MARK[1], 0)))
+_WITH_TEXTS: Final = frozenset(
+    _encoder.encode(each)[:2] for each in (Raised(""), Lost(), Declined())
+)
+
+
+def is_service(data: bytes) -> bool:
+    """Whether a command or query is for the service, and not for the metadata."""
+    return data[:2] == _MARK
+
+
+def encode_request(request: ServiceRequest) -> bytes:
+    """Encode a command or query of a service."""
+    return _MARK + _encoder.encode(request)
+
+
+def decode_request(data: bytes) -> ServiceRequest:
+    """Decode what :func:`is_service` accepts. Raises ``CommandError``."""
+    request: ServiceRequest = _decoded(_request, memoryview(data)[2:])
+    return request
+
+
+def encode_call_result(result: CallResult) -> bytes:
+    """Encode the result of a request."""
+    return _encoder.encode(result)
+
+
+def decode_call_result(data: bytes) -> CallResult:
+    """Decode the result of a request. Raises ``CommandError``."""
+    result: CallResult = _decoded(_result, data)
+    return result
+
+
+def without_texts(result: bytes) -> bytes:
+    """A result of the service or the metadata, without the texts that may differ between versions
+    of Python. Equal replicas have equal results in this form."""
+    if result[:2] not in _WITH_TEXTS:
+        return result
+    decoded = decode_call_result(result)
+    return _encoder.encode(Raised(decoded.name)) if isinstance(decoded, Raised) else result[:2]
+
+
+def describe_request(data: bytes) -> tuple[str, str | None]:
+    """As ``describe_command``, for a command of a service."""
+    try:
+        request = decode_request(data)
+    except CommandError:
+        return "malformed", None
+    if isinstance(request, ServiceCall):
+        return "call", request.method
+    if isinstance(request, ServiceRaise):
+        return "service_level_raise", str(request.level)
+    return "malformed", None
+
+
+def joined_state(
+    head: ServiceHead, metadata: Iterable[bytes], service: Iterable[bytes]
+) -> Iterator[bytes]:
+    """The chunks of a snapshot, from the chunks of its two parts."""
+    yield _STATE_MARK + piece_of(_encoder.encode(head))
+    yield from metadata
+    yield piece_of()
+    yield from service
+
+
+def split_state(data: bytes) -> tuple[ServiceHead | None, bytes, bytes]:
+    """The inverse of :func:`joined_state`. A state without a service gives (None, ``data``, b"").
+    Raises ``StateError``."""
+    if not data.startswith(_STATE_MARK):
+        return None, data, b""
+    pieces = pieces_in(memoryview(data)[len(_STATE_MARK) :])
+    first = next(pieces, memoryview(b""))
+    try:
+        head = _decoded(_head, first)
+    except CommandError as error:
+        raise StateError(f"no state of a service: {error}") from error
+    length = len(piece_of())
+    start = end = len(_STATE_MARK) + length + len(first)
+    for piece in pieces:
+        if not piece:
+            return head, data[start:end], data[end + length :]
+        end += length + len(piece)
+    raise StateError(f"cut off at byte {end}")
+
+
+def _decoded(decoder: msgspec.msgpack.Decoder[_T], data: bytes | memoryview) -> _T:
+    try:
+        return decoder.decode(data)
+    except (ValueError, RecursionError, OverflowError) as error:
+        raise CommandError(str(error)) from error
