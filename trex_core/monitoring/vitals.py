@@ -131,6 +131,10 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     counters: dict[str, int]
     trouble: str | None = None
     """Why it can follow no voter, and what to do."""
+    machine: str = ""
+    """The name of the cluster's state machine; "" if it is not known."""
+    differs_since: int = 0
+    """The slot at which it was first seen to differ from the voters; 0: it does not differ."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals
