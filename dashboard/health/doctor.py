@@ -591,6 +591,13 @@ def _lag(evidence: Evidence) -> Iterator[Finding]:
     )  # fmt: skip
 
 
+def _replicas(evidence: Evidence) -> Iterator[Finding]:
+    known = [each.digest.agreed for each in evidence.view.voters if each.digest is not None]
+    slots = [slot for each in known if each for slot, _ in (*each.results, *each.states)]
+    words = f"; a majority was last equal at slot {count(max(slots))}" if slots else ""
+    yield Finding("replicas", "ok", "cluster", f"no voter reports a difference{words}")
+
+
 def _disk_space(evidence: Evidence) -> Iterator[Finding]:
     facts = evidence.facts
     reported = {
@@ -762,6 +769,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _leader,
     _elections,
     _lag,
+    _replicas,
     _disk_space,
     _disk_speed,
     _journal,

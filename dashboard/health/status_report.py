@@ -10,10 +10,11 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
-from trex_paxos.dashboard.health import feature_levels, rules
-from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.dashboard.health import divergence, feature_levels, rules
+from trex_paxos.dashboard.health.rules import Cause, Health
 from trex_paxos.voters.driver.errors import Unavailable
 
 
@@ -40,18 +41,27 @@ def why_silent(voter: int, error: Exception) -> str:
     return reason.partition("\n")[0].partition(". ")[0]
 
 
+def _problems(found: Mapping[int, Status | Unavailable], judged: Health) -> dict[int, list[Cause]]:
+    """For each voter: why it does not count towards a majority, and the alarms about its state."""
+    problems = {each.voter: list(each.causes) for each in judged.voters}
+    statuses = {voter: each for voter, each in found.items() if isinstance(each, Status)}
+    for voter, cause in divergence.alarms_of(statuses):
+        problems[voter].append(cause)
+    return problems
+
+
 def status_rows(
     config: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
 ) -> list[dict[str, object]]:
     """One table row for each voter, with its problems in the first column after its id."""
-    heard = _heard(found, judged.leader)
+    heard, problems = _heard(found, judged.leader), _problems(found, judged)
     rows: list[dict[str, object]] = []
     for each in judged.voters:
         voter, status = each.voter, found[each.voter]
         entry = config.voter(voter)
         row: dict[str, object] = {
             "voter": voter,
-            "problem": ", ".join(cause.short for cause in each.causes) or None,
+            "problem": ", ".join(cause.short for cause in problems[voter]) or None,
             "address": with_port(entry.host, entry.client_port),
         }
         learns = any(cause.code == "voter_learns" for cause in each.causes)
@@ -72,7 +82,7 @@ def status_rows(
         heard_now = "now" if voter == judged.leader else heard.get(voter)
         row |= {"last heard": heard_now, "may stop": "yes" if each.may_stop else "no"}
         rows.append(row)
-    if all(each.counts for each in judged.voters):
+    if not any(problems.values()):
         for row in rows:
             del row["problem"]
     return rows
@@ -93,8 +103,9 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     else:
         writes = f"Writes fail: {judged.why}. Nothing that was committed is lost."
     lines = [leads + writes]
-    for each in judged.voters:
-        lines += [f"Voter {each.voter} {cause.words}. {cause.advice}" for cause in each.causes]
+    for voter, causes in _problems(found, judged).items():
+        lines += [f"Voter {voter} {cause.words}. {cause.advice}" for cause in causes]
+    lines += _differing_listeners(found)
     lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
     lines += coming(eras_of(found))
     lines += _expiring(found)
@@ -116,6 +127,14 @@ def coming(eras: Eras | None) -> Iterator[str]:
         yield f"The voters are being changed: from slot {eras.coming.first:,} on {voters} vote."
 
 
+def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    """A sentence for each listener that has told a voter that it differs."""
+    statuses = [each for each in found.values() if isinstance(each, Status)]
+    differing = dict(pair for each in statuses for pair in each.differing_listeners)
+    for name, since in sorted(differing.items()):
+        yield f"Listener {name} {alarms.listener_words(since)}. {alarms.LISTENER_ADVICE}"
+
+
 def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
     """A sentence for each certificate that expires soon, by the clock of its own voter."""
     for voter, each in found.items():
@@ -127,15 +146,17 @@ def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 
 def status_json(found: Mapping[int, Status | Unavailable], judged: Health) -> list[object]:
     """One object for each voter, with all that it reports, or with ``error`` if it does not answer.
-    ``problems`` are the codes of the causes that keep it from counting towards a majority."""
+    ``problems`` are the codes of the causes that keep it from counting towards a majority, and of
+    the alarms about its state."""
     objects: list[object] = []
+    problems = _problems(found, judged)
     for voter, each in found.items():
         seen = judged.voter(voter)
         common: dict[str, object] = {
             "leads": voter == judged.leader,
             "may_stop": seen.may_stop,
             "writes": judged.writes,
-            "problems": [cause.code for cause in seen.causes],
+            "problems": [cause.code for cause in problems[voter]],
         }
         if isinstance(each, Status):
             fields = msgspec.structs.asdict(each)
@@ -148,6 +169,8 @@ def status_json(found: Mapping[int, Status | Unavailable], judged: Health) -> li
                 "peers": [msgspec.structs.asdict(peer) for peer in each.peers],
                 "eras": plain(each.eras),
                 "seat": plain(each.seat),
+                "divergence": plain(each.divergence),
+                "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)
         else:

@@ -18,7 +18,7 @@ import msgspec
 from trex_paxos.core.metadata.quotas import QUOTAS
 from trex_paxos.core.wire.messages import Status, VoterDigest
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health import rules
+from trex_paxos.dashboard.health import divergence, rules
 
 Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
 LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
@@ -98,6 +98,7 @@ def findings(facts: Facts) -> Iterator[Finding]:
             # The certificate must be valid by both clocks, so the later one decides.
             now_s = max(facts.now_ms, report.time_ms) // 1_000
             yield from certificate(subject, report.certificate_until_s - now_s)
+    yield from states(facts.reports)
     yield from disk_speed(facts.reports)
     yield from quotas(facts.reports)
     yield from clocks(facts.offsets_ms)
@@ -120,6 +121,14 @@ def elections(facts: Facts) -> Iterator[Finding]:
             "their pauses.",
             "elections",
         )  # fmt: skip
+
+
+def states(reports: Mapping[int, Report]) -> Iterator[Finding]:
+    """Report each voter whose state differs from the others', or gives no snapshot."""
+    for voter, each in divergence.alarms_of(reports):
+        level: Level = "warn" if each.code in ("snapshots_differ", "snapshot_failed") else "bad"
+        check, subject = divergence.CHECKS[each.code], f"voter {voter}"
+        yield Finding(check, level, subject, each.words, each.advice, each.code, each.short)
 
 
 def disk_space(

@@ -54,8 +54,6 @@ class OwnHashes:
         self.results: Final[Hashes] = {}
         """For each span that this replica has applied from start to end, by its last slot."""
         self.states: Final[Hashes] = {}
-        self.count = 0
-        """The number of hashes added so far."""
         self.span_slots = CHAIN_CHECK_SLOTS
         self._comparable = comparable
         self._first = self._next = self._hash = 0
@@ -77,12 +75,10 @@ class OwnHashes:
             self._next = 0
             if slot - self._first + 1 == self.span_slots:
                 keep(self.results, slot, self._hash)
-                self.count += 1
 
     def add_state(self, slot: int, value: int) -> None:
         """Add the :class:`StateHash` of the state after ``slot``."""
         keep(self.states, slot, value)
-        self.count += 1
 
     def fingerprints(self) -> Fingerprints:
         """The newest hashes, for a message."""

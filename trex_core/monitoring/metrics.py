@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from trex_paxos.core.monitoring.vitals import Durations, is_ready
+from trex_paxos.core.wire.messages import Divergence
 
 Value: TypeAlias = float | Mapping[str, float] | Durations | None
 """A number, one number per label value, or a histogram. None if there is no value now."""
@@ -33,6 +34,10 @@ def _beginning(counters: Mapping[str, int], *prefixes: str) -> dict[str, float]:
             if name.startswith(prefix):
                 found[name.removeprefix(prefix)] = value
     return found
+
+
+def _differs_since(found: Divergence | None, *, only_bytes: bool) -> int:
+    return found.since if found is not None and found.only_bytes == only_bytes else 0
 
 
 _FIRST: Final = (
@@ -123,6 +128,38 @@ VOTER: Final = (
         "gauge",
         "Age of the newest snapshot; missing if there is none",
         lambda v, _: max(0.0, (v.status.time_ms - v.snapshot_ms) / 1000) if v.snapshot_ms else None,
+    ),
+    Metric(
+        "trex_snapshot_failed",
+        "gauge",
+        "1 if it cannot write a snapshot, so that its journal grows",
+        lambda v, _: bool(v.status.snapshot_error),
+    ),
+    Metric(
+        "trex_diverged_slot",
+        "gauge",
+        "Slot since which its results or state [differ](troubleshooting.md#replicas-differ) from "
+        "another voter's; 0: they do not",
+        lambda v, _: _differs_since(v.status.divergence, only_bytes=False),
+    ),
+    Metric(
+        "trex_outvoted",
+        "gauge",
+        "1 if it differs from a majority that agrees",
+        lambda v, _: v.status.divergence is not None and v.status.divergence.outvoted,
+    ),
+    Metric(
+        "trex_snapshots_differ_slot",
+        "gauge",
+        "Slot since which only the snapshots of your own `Machine` differ; 0: they do not",
+        lambda v, _: _differs_since(v.status.divergence, only_bytes=True),
+    ),
+    Metric(
+        "trex_listener_diverged_slot",
+        "gauge",
+        "Slot since which a listener differs from the voters, for up to 16 that do",
+        lambda v, _: dict(v.status.differing_listeners),
+        "listener",
     ),
     Metric(
         "trex_disk_free_bytes",

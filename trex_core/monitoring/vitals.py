@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.monitoring.alarms import divergence_words
 from trex_paxos.core.wire.messages import Status
 
 VITALS: Final = b"="
@@ -190,6 +191,8 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     why = "its certificate was revoked. Renew it" if vitals.revoked else ""
     ended = status.certificate_until_s <= status.time_ms // 1000
     yield Check("certificate", "its certificate has ended. Renew it" if ended else why)
+    found = status.divergence
+    yield Check("state", f"it {divergence_words(found)}" if found and found.outvoted else "")
 
 
 def _listener(vitals: ListenerVitals) -> Iterator[Check]:

@@ -70,6 +70,8 @@ REPORTS_PER_TURN: Final = 4
 """Maximum number of reports among them. Repair requests have priority."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
 """Maximum number of listeners' reports processed in one second. Further ones are dropped."""
+DIFFERING_MAX: Final = 16
+"""Maximum number of listeners that a status names as differing from the voters."""
 LEADER_TIP_MS: Final = 80
 """Interval between the leader's tips, in milliseconds (guaranteed: 100)."""
 VOTER_TIP_MS: Final = 900
@@ -336,6 +338,8 @@ class StreamScheduler:
         self._next_tip_s = 0.0
         self._last_tip_s = 0.0
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
+        self._may_differ = False
+        """Whether a listener in the roster may differ from the voters."""
 
     def publish(self, state: State, leadership: Leadership | None, now_s: float) -> None:
         """Do the stream's part of one turn: read from listeners, send slots and repairs, and send
@@ -360,6 +364,21 @@ class StreamScheduler:
                 lambda bytes_max: self._roster.digest(now_ms, bytes_max),
             )
 
+    def note_differing(self, now_s: float) -> None:
+        """Name the running listeners that differ from the voters in the status."""
+        if not self._may_differ:
+            return
+        now_ms = int(now_s * 1000)
+        silent_ms = self._roster.heard_all_ms(now_ms)
+        since = {
+            each.report.name: each.report.differs_since
+            for each in self._roster.entries(now_ms)
+            if each.age_ms <= silent_ms
+        }
+        differing = sorted((name, slot) for name, slot in since.items() if slot > 0)
+        self._report.differing_listeners = tuple(differing[:DIFFERING_MAX])
+        self._may_differ = bool(differing)
+
     def role_changed(self) -> None:
         """Send the next tip early, so that listeners learn of the change soon."""
         self._next_tip_s = min(self._next_tip_s, self._last_tip_s + CHANGE_TIP_MS / 1000)
@@ -383,6 +402,7 @@ class StreamScheduler:
         self._reports.spend(len(reports))
         for report in reports:
             self._listener_waits.heard(report)
+            self._may_differ |= report.differs_since > 0
             if not self._roster.heard(report, int(now_s * 1000)):
                 self._report.count("report.listeners_max")
 

@@ -8,8 +8,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
+from traceback import format_exception_only
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from msgspec.structs import replace
+
+from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE
+from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
 
@@ -37,11 +43,22 @@ SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
 STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
+WHY_BYTES_MAX: Final = 1000
+"""Maximum length of the reason why a snapshot failed, in bytes."""
 _GOLDEN: Final = 0x9E3779B97F4A7C15
 """The fractional part of the golden ratio, times 2 ** 64."""
 
 Waiting: TypeAlias = list[Callable[[bool, str], None]]
 """Callbacks of snapshot requests. Each gets True and the slot, or False and the reason."""
+
+
+def why_unwritable(error: BaseException) -> str:
+    """The reason for a failed snapshot, as text that any message can carry."""
+    if isinstance(error, OSError | StateUnwritable) and str(error):
+        why = str(error)
+    else:
+        why = f"`snapshot` raised {format_exception_only(error)[-1].strip()}"
+    return why.encode(errors="replace")[:WHY_BYTES_MAX].decode(errors="ignore")
 
 
 class Due(Enum):
@@ -83,7 +100,9 @@ class SnapshotSchedule:
 class SnapshotWriter:
     """Writes a running voter's captured states as snapshots, one at a time, in a thread. After each
     it deletes all but the newest ``kept`` snapshots and the journal segments that are no longer
-    needed, and calls ``on_done``. Call all methods from the event loop."""
+    needed. It passes the slot and the hash of each state to ``on_hashed``, and calls ``on_done``
+    after each attempt. A failed snapshot leaves no file, and the journal stays whole. Call all
+    methods from the event loop."""
 
     def __init__(
         self,
@@ -93,6 +112,7 @@ class SnapshotWriter:
         report: StatusReporter,
         voter: int,
         on_done: Callable[[], None],
+        on_hashed: Callable[[int, int], None],
     ) -> None:
         self._snapshots = snapshots
         self._kept = kept
@@ -100,15 +120,18 @@ class SnapshotWriter:
         self._report = report
         self._voter = voter
         self._on_done = on_done
+        self._on_hashed = on_hashed
         self._captures: deque[tuple[Capture, Waiting]] = deque()
         self._writing = False
         self._may_pause = False
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
 
-    def add(self, capture: Capture, due: Due) -> None:
-        """Queue a state that the schedule asks for. During a rest a newer state may replace it,
-        unless it is FIRM. So all voters have the firm snapshots."""
+    def add(self, replica: Replica, due: Due) -> None:
+        """Queue the current state, because the schedule asks for it. During a rest a newer state
+        may replace it, unless it is FIRM. So all voters have the firm snapshots."""
+        if (capture := self._capture(replica, [])) is None:
+            return
         if self._deferred is not None:
             self._deferred = None
             self._report.count("snapshot.skipped")
@@ -127,9 +150,24 @@ class SnapshotWriter:
                 reply(True, str(replica.applied))
         elif self._captures and self._captures[-1][0].slot == replica.applied:
             self._captures[-1][1].extend(waiting)
-        else:
+        elif (capture := self._capture(replica, waiting)) is not None:
             self._deferred = None
-            self._captures.append((replica.capture(), waiting))
+            self._captures.append((capture, waiting))
+
+    def _capture(self, replica: Replica, waiting: Waiting) -> Capture | None:
+        try:
+            return replica.capture()
+        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
+            self._failed(replica.applied, why_unwritable(error), waiting)
+            return None
+
+    def _failed(self, slot: int, why: str, waiting: Waiting) -> None:
+        self._report.count("snapshot.failed")
+        self._report.snapshot_ended(why)
+        voter, advice = self._voter, SNAPSHOT_ADVICE.format(self._voter)
+        log(logging.ERROR, "voter.snapshot.failed", voter=voter, slot=slot, why=why, advice=advice)
+        for reply in waiting:
+            reply(False, f"the snapshot could not be written: {why}")
 
     def start(self) -> asyncio.Task[None] | None:
         """Start writing if a state is queued and no write is running. Returns the new task or
@@ -151,21 +189,15 @@ class SnapshotWriter:
             while self._captures:
                 capture, waiting = self._captures.popleft()
                 started_s, self._may_pause = time.monotonic(), not waiting
-                try:
-                    oldest = await asyncio.to_thread(self._save, capture)
-                except OSError as error:  # no file is left; the log grows until the next one
-                    self._report.count("snapshot.failed")
-                    log(
-                        logging.ERROR,
-                        "voter.snapshot.failed",
-                        voter=self._voter,
-                        slot=capture.slot,
-                        why=str(error),
-                    )
-                    for reply in waiting:
-                        reply(False, f"the snapshot could not be written: {error}")
+                hashed = StateHash(capture.sessions, capture.machine)
+                capture = replace(capture, machine=hashed.chunks())
+                oldest, why = await asyncio.to_thread(self._save, capture)
+                if why:
+                    self._failed(capture.slot, why, waiting)
                     self._on_done()
                     continue
+                self._report.snapshot_ended("")
+                self._on_hashed(capture.slot, hashed.value)
                 self._report.snapshot_slot = max(self._report.snapshot_slot, capture.slot)
                 if oldest:
                     self._journal.delete_below(oldest)
@@ -182,10 +214,14 @@ class SnapshotWriter:
         finally:
             self._writing = self._may_pause = False  # a voter that stops waits for the thread
 
-    def _save(self, capture: Capture) -> int:
-        """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept."""
-        self._snapshots.save(capture.slot, self._paced(capture.encode()))
-        return self._snapshots.keep(self._kept)
+    def _save(self, capture: Capture) -> tuple[int, str]:
+        """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept, and why
+        it failed."""
+        try:
+            self._snapshots.save(capture.slot, self._paced(capture.encode()))
+            return self._snapshots.keep(self._kept), ""
+        except BaseException as error:  # noqa: BLE001 - the disk, or whatever a user's code raises
+            return 0, why_unwritable(error)
 
     def _paced(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield ``pieces``, with pauses that leave the GIL to the voter's loop."""

@@ -6,6 +6,7 @@ for role changes.
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections import deque
@@ -16,12 +17,15 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.quotas import QUOTAS
+from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
+    Divergence,
+    Fingerprints,
     PeerView,
     Status,
     Transition,
@@ -29,6 +33,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.process import product_version
+from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import Journal
@@ -37,6 +42,8 @@ TRANSITIONS_PER_TIP: Final = 8
 """Number of recent role changes in each tip."""
 WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each, in ASCII characters."""
+ERROR_BYTES_MAX: Final = 160
+"""Maximum length in a tip of the reason why a snapshot failed, in bytes."""
 
 
 def wall_ms() -> int:
@@ -128,6 +135,11 @@ class StatusReporter:
         self.free_bytes = 0
         self.snapshot_slot = snapshot_slot
         """The slot of the newest durable snapshot; 0: none."""
+        self.divergence: Divergence | None = None
+        self.agreed: Fingerprints | None = None
+        self.differing_listeners: tuple[tuple[str, int], ...] = ()
+        self._write_error = self._read_error = ""
+        """Why the last snapshot failed, and why the last hash of the state did."""
         self._tick_ms = cluster.timing.tick_ms
         self._config = config
         self._journal = journal
@@ -165,6 +177,24 @@ class StatusReporter:
         ):
             self._leaders += self._leader != NO_BALLOT  # the first leader found is not a change
             self._leader = change.ballot
+
+    def snapshot_ended(self, why: str) -> None:
+        """Record why a snapshot failed, or with "" that it was written."""
+        self._write_error, self._read_error = why, ""
+
+    def state_read(self, why: str) -> None:
+        """Record why the state could not be hashed, or with "" that it was. A snapshot would fail
+        for the same reason."""
+        if why and not self.snapshot_error:
+            voter = self._config.voter
+            advice = SNAPSHOT_ADVICE.format(voter)
+            log(logging.ERROR, "voter.state.unwritable", voter=voter, why=why, advice=advice)
+        self._read_error = why
+
+    @property
+    def snapshot_error(self) -> str:
+        """Why this voter cannot write a snapshot; "" if it can, as far as it knows."""
+        return self._read_error or self._write_error
 
     def measure(self) -> None:
         """Refresh the journal's figures that are too expensive to compute for each tip."""
@@ -245,6 +275,9 @@ class StatusReporter:
             level=self._replica.level,
             level_known=self._replica.level_known,
             others=self._seats.others,
+            divergence=self.divergence,
+            snapshot_error=self.snapshot_error,
+            differing_listeners=self.differing_listeners,
             used=self._replica.used,
             machine=name_of(self._replica.machine),
         )
@@ -326,5 +359,8 @@ class StatusReporter:
             machine=name_of(self._replica.machine),
             greets=True,
             voters=voters,
+            agreed=self.agreed,
+            divergence=self.divergence,
+            snapshot_error=self.snapshot_error.encode()[:ERROR_BYTES_MAX].decode(errors="ignore"),
             used=self._replica.used,
         )

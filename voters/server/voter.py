@@ -63,6 +63,7 @@ from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.messages import (
+    CHAIN_CHECK_SLOTS,
     NO_BALLOT,
     REFUSALS,
     VOTES,
@@ -87,6 +88,7 @@ from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
+from trex_paxos.voters.server.admin.divergence import DivergenceWatch
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
@@ -99,6 +101,7 @@ from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
 from trex_paxos.voters.server.sliced.applier import Applier
+from trex_paxos.voters.server.sliced.state_hasher import StateHasher
 from trex_paxos.voters.server.snapshot_writer import SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
@@ -222,7 +225,10 @@ class Voter:
             self._report,
             self._me,
             self._schedule,
+            self._hashed,
         )
+        self._divergence = DivergenceWatch(config, replica, self._report, self._send_to_all)
+        self._hasher = StateHasher(replica, self._report, self._hashed)
         self._tick_timer: asyncio.TimerHandle | None = None
         self._now_s = 0.0
         """When this turn began."""
@@ -329,6 +335,7 @@ class Voter:
         if hasattr(self, "_stream"):
             self._stream.close()
         self._applier.close()
+        self._hasher.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -461,6 +468,8 @@ class Voter:
             if is_full and type(event.message) is Accept:
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends it
                 continue
+            if type(event.message) is ChainReport:
+                self._divergence.hear(event, event.message)
             self._events.append(event)
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if self._tick_due:
@@ -703,8 +712,13 @@ class Voter:
             if traced:
                 self._trace(slot, value)
             may_be_due = slot % every == 0 or len(value) > small_bytes
-            if may_be_due and (due := schedule.due(slot, len(value))):
-                self._writer.add(self.replica.capture(), due)
+            due = may_be_due and schedule.due(slot, len(value))
+            if due:
+                self._writer.add(self.replica, due)
+            if not slot % CHAIN_CHECK_SLOTS:
+                self._divergence.tell(self.state)
+                if not due:
+                    self._hasher.start()
         if had_backlog and not applier.runs:
             self._schedule()  # for the commands that have waited
         if answer:
@@ -901,18 +915,23 @@ class Voter:
             )
             self._archive.report(encode_vitals(vitals))
 
-    def _greet(self) -> None:
-        """Send every other voter a message, so that each knows which peers are reachable. Between
-        elections, followers exchange no other messages. The message repeats the latest chain
-        report, which may have been lost."""
-        marks = self.state.chain_marks
-        slot, chain = marks[-1] if marks else (0, b"")
-        report = ChainReport(slot, chain)
+    def _send_to_all(self, message: PeerMessage) -> None:
         for voter in self._seats.peers:
-            self._transport.send(voter, report)
+            self._transport.send(voter, message)
+
+    def _hashed(self, slot: int, value: int) -> None:
+        """Take the hash of the state after ``slot``, and tell the other voters."""
+        self.replica.hashes.add_state(slot, value)
+        self._guarded(lambda: self._divergence.tell(self.state))
 
     def _each_second(self) -> None:
-        self._greet()
+        self._divergence.tell(self.state)
+        self._hasher.each_second()
+        self._stream.note_differing(self._now_s)
+        if yielding := self._handovers.yield_to(
+            self.state, self._now_s, self._divergence.outvoted_by()
+        ):
+            self._fold_now(yielding)
         self._seat_check.run(self.state)
         self._credential_check.reload()
         why = self._credential_check.why_unreachable()

@@ -260,9 +260,9 @@ async def test_large_values_are_cut_alike_after_a_restart_and_an_installed_snaps
                 cuts = {voter: [] for voter in voters.running}
                 for voter, each in voters.running.items():
 
-                    def add(capture, due, cut=cuts[voter], real=each._writer.add):
-                        cut.append((capture.slot, due))
-                        real(capture, due)
+                    def add(replica, due, cut=cuts[voter], real=each._writer.add):
+                        cut.append((replica.applied, due))
+                        real(replica, due)
 
                     each._writer.add = add
                 for _ in range(200):

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import itertools
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from trex_paxos.core.cluster import JournalConfig
+from trex_paxos.core.replica import Capture
+from trex_paxos.core.sessions import NO_SESSIONS
+from trex_paxos.core.snapshot import BLOCK_BYTES_MAX, NOT_FORMED
 from trex_paxos.voters.server import snapshot_writer
 from trex_paxos.voters.server.snapshot_writer import Due, SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -25,15 +27,16 @@ def clock(monkeypatch):
 
 
 def capture(slot, pieces):
-    return SimpleNamespace(slot=slot, encode=lambda: [b"x"] * pieces)
+    chunks = [bytes(BLOCK_BYTES_MAX)] * (pieces - 2)
+    return Capture(slot, bytes(32), NOT_FORMED, NO_SESSIONS, chunks, None)
 
 
 async def written(folder, pieces, last):
     files = Snapshots(folder)
-    writer = SnapshotWriter(files, 99, Mock(), Mock(snapshot_slot=0), 1, Mock())
+    writer = SnapshotWriter(files, 99, Mock(), Mock(snapshot_slot=0), 1, Mock(), Mock())
     for slot in range(EVERY, last + 1, EVERY):
         writer.add(
-            capture(slot, pieces),
+            Mock(capture=Mock(return_value=capture(slot, pieces))),
             SnapshotSchedule(JournalConfig(snapshot_slots=EVERY)).due(slot, 100),
         )
         if task := writer.start():

@@ -1,7 +1,8 @@
 """Leadership hand-over: on request, when a voter stops, or when a leader resigns.
 
-A leader resigns when new clients cannot connect to it. This module does not run the algorithm: it
-returns the event that starts a hand-over, and the voter's loop applies it.
+A leader resigns when new clients cannot connect to it, or when it differs from a majority. This
+module does not run the algorithm: it returns the event that starts a hand-over, and the voter's
+loop applies it.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ from trex_paxos.voters.server.leadership import Reply
 RESIGN_ROUND_S: Final = 3600.0
 """A resigning leader offers leadership to each other voter at most once in this many seconds,
 because the others may have the same problem."""
+OUTVOTED_AGAIN_S: Final = 10.0
+"""An outvoted leader whose hand-over failed tries again after this many seconds. It proposes
+nothing during an attempt, so it must not try all the time."""
 
 
 class HandOvers:
@@ -47,6 +51,8 @@ class HandOvers:
         self._untried: list[int] = []
         """The voters that have not been offered leadership in this round of resigning."""
         self._next_round_s = 0.0
+        self._outvoted = (NO_BALLOT, 0.0, 0)
+        """The last attempt of an outvoted leader: its ballot, when, and the successor."""
 
     def why_invalid(self, state: State, to: int) -> str:
         """Why ``to`` cannot be the target of a hand-over; "" if it can. 0 means any voter."""
@@ -83,6 +89,32 @@ class HandOvers:
         self._untried.remove(successor)  # unreachable voters stay in the list for later
         log(logging.WARNING, "voter.leader.resigns", voter=me, to=successor, why=why)
         return self.start(state, successor, self._resigned)
+
+    def yield_to(
+        self, state: State, now_s: float, majority: tuple[int, ...]
+    ) -> StartHandOver | None:
+        """Offer leadership to the next reachable voter of a ``majority`` that agrees against this
+        one. Those voters agree, so none of them hands it on for the same reason."""
+        role = state.role
+        ballot, tried_s, tried = self._outvoted
+        if not isinstance(role, Leader) or self.waiting:
+            return None
+        if role.ballot == ballot and now_s < tried_s + OUTVOTED_AGAIN_S:
+            return None
+        able = [
+            ack.voter
+            for ack in role.acks
+            if ack.voter in majority and ack.has_room and self._is_heard(ack.voter)
+        ]
+        if not able:
+            return None
+        successor = min(able, key=lambda voter: (voter <= tried, voter))
+        self._outvoted = role.ballot, now_s, successor
+        why = "its results or state differ from those of a majority"
+        log(
+            logging.WARNING, "voter.leader.resigns", voter=self._config.voter, to=successor, why=why
+        )
+        return self.start(state, successor, lambda _done, _detail: None)
 
     def _resigned(self, done: bool, _detail: str) -> None:
         if done:

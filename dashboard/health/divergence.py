@@ -1,0 +1,42 @@
+"""The alarms about replicas' states: one differs from the others, or gives no snapshot.
+
+The voters compare themselves (``core.monitoring.comparison``). This module only words what they
+report, for ``trex status``, the doctor and the dashboard alike.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.wire.messages import Status, VoterDigest
+from trex_paxos.dashboard.health.rules import Cause
+
+CHECKS: Final = {
+    "voter_diverged": "replicas",
+    "voters_differ": "replicas",
+    "snapshots_differ": "replicas",
+    "snapshot_failed": "snapshots",
+}
+"""The doctor's heading for each code."""
+
+
+def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int, Cause]]:
+    """The alarms of all voters. Unlike other causes, they do not keep a voter from voting. A voter
+    that differs only from outvoted ones has none: the fault is theirs."""
+    outvoted = {v for v, each in reports.items() if each.divergence and each.divergence.outvoted}
+    for voter, report in reports.items():
+        found = report.divergence
+        if found and (found.outvoted or not outvoted.issuperset(found.voters)):
+            code, short = "voters_differ", "state differs"
+            if found.only_bytes:
+                code, short = "snapshots_differ", "snapshots differ"
+            elif found.outvoted:
+                code, short = "voter_diverged", "diverged"
+            advice = alarms.divergence_advice(found, voter, report.machine)
+            yield voter, Cause(code, short, alarms.divergence_words(found), advice)
+        if report.snapshot_error:
+            words = f"cannot write a snapshot: {report.snapshot_error.rstrip('.')}"
+            advice = alarms.SNAPSHOT_ADVICE.format(voter)
+            yield voter, Cause("snapshot_failed", "no snapshot", words, advice)

@@ -1,0 +1,88 @@
+"""Noticing that this voter's results or state differ from those of the others.
+
+``core.monitoring.comparison`` decides. This module sends and receives its messages, logs the alarm,
+and gives the findings to the status.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.monitoring.alarms import divergence_advice, divergence_words
+from trex_paxos.core.monitoring.comparison import VoterComparison
+from trex_paxos.core.paxos.state import Config, Receive, State
+from trex_paxos.core.replica import name_of
+from trex_paxos.core.wire.messages import ChainReport, Divergence
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.status import StatusReporter
+
+
+class DivergenceWatch:
+    """One voter's comparison with the others. ``send_to_all`` sends a message to each of them."""
+
+    def __init__(
+        self,
+        config: Config,
+        replica: Replica,
+        report: StatusReporter,
+        send_to_all: Callable[[ChainReport], None],
+    ) -> None:
+        self._voter = config.voter
+        self._replica = replica
+        self._report = report
+        self._send_to_all = send_to_all
+        self._machine = name_of(replica.machine)
+        self._comparison: Final = VoterComparison(
+            (config.voter, config.incarnation),
+            replica.hashes,
+            states_count=self._machine != OWN_MACHINE,
+        )
+        self.outvoted_by: Final = self._comparison.outvoted_by
+
+    def tell(self, state: State) -> None:
+        """Send the other voters the newest chain mark, hashes and findings. Call this whenever
+        there is a new hash, and once a second: messages may be lost, and between elections it is
+        the only one by which followers know that they reach each other."""
+        self._update()
+        marks = state.chain_marks
+        slot, chain = marks[-1] if marks else (0, b"")
+        fingerprints = self._replica.hashes.fingerprints()
+        self._send_to_all(ChainReport(slot, chain, fingerprints, self._comparison.compared()))
+
+    def hear(self, event: Receive, report: ChainReport) -> None:
+        """Take another voter's report. Those of older versions have no hashes."""
+        if report.fingerprints is not None:
+            self._use_voters()
+            sender = event.sender, event.incarnation
+            self._comparison.hear(sender, event.boot, report.fingerprints, report.compared)
+            self._update()
+
+    def _use_voters(self) -> None:
+        eras = self._replica.eras
+        self._comparison.use_voters(eras.now.disks if eras is not None else ())
+
+    def _update(self) -> None:
+        self._use_voters()
+        self._comparison.compare()
+        found, before = self._comparison.divergence(), self._report.divergence
+        self._report.divergence = found
+        self._report.agreed = self._comparison.agreed()
+        if found != before:
+            self._log(found)
+
+    def _log(self, found: Divergence | None) -> None:
+        if found is None:
+            log(logging.INFO, "voter.divergence.ended", voter=self._voter)
+            return
+        log(
+            logging.WARNING if found.only_bytes else logging.ERROR,
+            "voter.snapshot.differs" if found.only_bytes else "voter.divergence.found",
+            voter=self._voter,
+            slot=found.since,
+            why=f"Voter {self._voter} {divergence_words(found)}",
+            advice=divergence_advice(found, self._voter, self._machine),
+        )

@@ -1,0 +1,98 @@
+"""Hashing the state between snapshots, so that a difference is seen long before the next one.
+
+Hashes are comparable only at equal slots. So a voter takes them where the others are likely to: at
+the end of a span of results, and while the cluster is quiet. It writes no file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.monitoring.fingerprints import StateHash
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.snapshot_writer import PAUSE_RATIO, SLICE_S, why_unwritable
+from trex_paxos.voters.server.status import StatusReporter
+
+QUIET_S: Final = 2.0
+"""A voter that has applied nothing for this many seconds hashes its state."""
+AGAIN_S: Final = 60.0
+"""It does so again after this many seconds, because a query or damage can change the state."""
+HASH_REST_RATIO: Final = 1000.0
+"""After a hash, the voter takes none for this multiple of the processor time that it needed."""
+REST_S_MIN: Final = 1.0
+
+
+class StateHasher:
+    """Hashes the state of ``replica``, and passes each slot and hash to ``on_hashed``."""
+
+    def __init__(
+        self, replica: Replica, report: StatusReporter, on_hashed: Callable[[int, int], None]
+    ) -> None:
+        self._replica = replica
+        self._report = report
+        self._on_hashed = on_hashed
+        self._task: asyncio.Task[None] | None = None
+        self._is_closed = False
+        self._rest_until_s = 0.0
+        self._seen = -1
+        """The applied slot at the last call of :meth:`each_second`."""
+        self._due_s = 0.0
+
+    def close(self) -> None:
+        """Abandon the hash that is being computed."""
+        self._is_closed = True
+        if self._task is not None:
+            self._task.cancel()
+
+    def each_second(self) -> None:
+        """Hash the state if the cluster is quiet."""
+        now_s = time.monotonic()
+        if self._seen != self._replica.applied:
+            self._seen, self._due_s = self._replica.applied, now_s + QUIET_S
+        elif now_s >= self._due_s and self._replica.genesis is not None and self.start():
+            self._due_s = now_s + AGAIN_S
+
+    def start(self) -> bool:
+        """Begin to hash the current state, unless it is too early. Returns whether it began."""
+        if self._task is not None or self._is_closed or time.monotonic() < self._rest_until_s:
+            return False
+        began_s = time.thread_time()
+        try:
+            capture = self._replica.capture()
+        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
+            self._ended(time.thread_time() - began_s, why_unwritable(error))
+            return True
+        hashed = StateHash(capture.sessions, capture.machine)
+        work = self._hash(capture.slot, hashed, time.thread_time() - began_s)
+        self._task = asyncio.get_running_loop().create_task(work)
+        return True
+
+    async def _hash(self, slot: int, hashed: StateHash, captured_s: float) -> None:
+        worked_s, why = await asyncio.to_thread(self._read, hashed)
+        self._task = None
+        self._ended(captured_s + worked_s, why)
+        if not why:
+            self._on_hashed(slot, hashed.value)
+
+    def _read(self, hashed: StateHash) -> tuple[float, str]:
+        """Read the chunks in a thread, with pauses that leave the GIL to the voter's loop. Returns
+        the processor time, and why they could not be read."""
+        began_s = paused_s = time.thread_time()
+        why = ""
+        try:
+            for _ in hashed.chunks():
+                if self._is_closed:
+                    break
+                if time.thread_time() > paused_s + SLICE_S:
+                    time.sleep(PAUSE_RATIO * SLICE_S)
+                    paused_s = time.thread_time()
+        except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
+            why = why_unwritable(error)
+        return time.thread_time() - began_s, why
+
+    def _ended(self, worked_s: float, why: str) -> None:
+        self._rest_until_s = time.monotonic() + max(REST_S_MIN, HASH_REST_RATIO * worked_s)
+        self._report.state_read(why)
