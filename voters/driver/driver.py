@@ -351,8 +351,8 @@ class Driver:
             case Refusal() as refusal:
                 raise _refused(refusal)
             case Outcome(status=OutcomeStatus.FAILED) as outcome:
-                name = outcome.body.decode(errors="replace")
-                raise Failed("failed", name, outcome.slot)
+                name, is_kept, message = outcome.body.decode(errors="replace").partition("\n")
+                raise Failed("failed", name, outcome.slot, message, undone=not is_kept)
             case Outcome(status=OutcomeStatus.FORGOTTEN) as outcome:
                 raise Compacted(
                     f"command {call.sequence} of session {call.session} was applied and "

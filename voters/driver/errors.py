@@ -79,6 +79,11 @@ class Failed(Rejected):
         return f"{raised}. Its state is as before. The traceback is in the log of each voter"
 
 
+class ResultLost(TrexError):
+    """A method of a service ran, but its result is too large, cannot be encoded, or is not of the
+    annotated type. A command was applied, so it is not safe to repeat."""
+
+
 class TooLarge(TrexError):
     """The command has more than COMMAND_BYTES_MAX bytes, or the query more than QUERY_BYTES_MAX.
     Split it. Nothing was proposed."""

@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import next_sequence
 from trex_paxos.core.snapshot import Snapshot
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.logs import LOG
 
 LOG_EVERY_S: Final = 10.0
@@ -68,6 +69,16 @@ class Replica(MachineReplica[Machine]):
     def level_known(self) -> int:
         """The highest feature level that this program knows."""
         return self._leveled.level_known if self._leveled is not None else 1
+
+    @property
+    def service_level(self) -> int:
+        """The level that the service has reached; 0 without a service."""
+        return self.machine.service_level if isinstance(self.machine, ServiceMachine) else 0
+
+    @property
+    def service_level_known(self) -> int:
+        """The highest level that the service's class knows; 0 without a service."""
+        return self.machine.service.level_known if isinstance(self.machine, ServiceMachine) else 0
 
     def level_command(self, level: int) -> bytes:
         """The command that raises the state to ``level``. Requires a machine with levels."""

@@ -274,6 +274,8 @@ class StatusReporter:
             seat=self._seats.me,
             level=self._replica.level,
             level_known=self._replica.level_known,
+            service_level=self._replica.service_level,
+            service_level_known=self._replica.service_level_known,
             others=self._seats.others,
             divergence=self.divergence,
             snapshot_error=self.snapshot_error,
