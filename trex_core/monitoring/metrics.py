@@ -285,6 +285,12 @@ LISTENER: Final = (
         lambda v, _: v.store_error is not None,
     ),
     Metric(
+        "trex_diverged_slot",
+        "gauge",
+        "Slot since which its results differ from the voters'; 0: they do not",
+        lambda v, _: v.differs_since,
+    ),
+    Metric(
         "trex_nack_sent_total",
         "counter",
         "Requests for missing slots that it sent",

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.monitoring.alarms import divergence_words
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
 from trex_paxos.core.wire.messages import Status
 
 VITALS: Final = b"="
@@ -33,6 +34,10 @@ BEHIND_MS: Final = 5_000
 """A listener that has been behind for longer than this is not ready."""
 HEARD_MS: Final = 10_000
 """A listener that has heard from no voter for longer than this may have stale data."""
+NO_METADATA: Final = (
+    "the cluster runs a Machine of its user's, which has no keys, members or locks, so a listener "
+    "can follow only its log. To read a state in other processes, write it as a service"
+)
 DURATIONS_US: Final = (
     250,
     500,
@@ -208,6 +213,9 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
         behind = f"it has lacked slots for {vitals.behind_ms / 1000:.0f} s, now {lacks}"
     yield Check("applied", "" if vitals.ready and vitals.behind_ms <= BEHIND_MS else behind)
     yield Check("store", vitals.store_error or "")
+    why = NO_METADATA if vitals.machine == OWN_MACHINE else ""
+    since = vitals.differs_since
+    yield Check("state", f"it {listener_words(since)}" if since else why)
 
 
 def encode_vitals(vitals: Vitals) -> bytes:

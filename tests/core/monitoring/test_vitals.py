@@ -134,6 +134,15 @@ def test_a_listener_that_is_not_ready_says_what_it_lacks():
     assert not dict(checks(replace(lost, heard_ms=HEARD_MS), lost.at_s))["stream"]
 
 
+def test_a_listener_that_differs_or_has_no_metadata_is_not_ready():
+    assert failed(replace(LISTENER_A, machine="service:Accounts")) == []
+    assert failed(replace(LISTENER_A, machine="machine")) == ["state"]
+    differing = replace(LISTENER_A, differs_since=2048)
+    assert failed(differing) == ["state"]
+    assert "since slot 2,048" in dict(checks(differing, NOW_S))["state"]
+    assert values(LISTENER, differing)["trex_diverged_slot"] == 2048
+
+
 def test_the_metrics_of_a_listener():
     found = values(LISTENER, LISTENER_A)
     assert (found["trex_listener_lag_slots"], found["trex_listener_lag_seconds"]) == (2, 1.5)
