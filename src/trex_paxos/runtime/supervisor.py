@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
 from trex_paxos.runtime.logs import LEVELS, log_event, log_line, logs_to_stderr
 
 RESTART_S_MIN: Final = 0.5
@@ -73,6 +74,7 @@ class Supervisor:
         """Run the child until cancelled, and restart it whenever it exits."""
         restart_s = RESTART_S_MIN
         loop = asyncio.get_running_loop()
+        pass_to_children(self._fds)
         while True:
             started_s = loop.time()
             embedded = not logs_to_stderr()
@@ -87,6 +89,7 @@ class Supervisor:
                 pass_fds=self._fds,
             )
             self._process = child
+            _keep_input(child)
             relay = asyncio.create_task(self._relay(child.stderr))
             self._write_line()
             try:
@@ -120,6 +123,14 @@ class Supervisor:
 
     def _log(self, level: int, event: str, **fields: object) -> None:
         log_event(self._logger, level, f"{self._name}.{event}", {**self._fields, **fields})
+
+
+def _keep_input(child: asyncio.subprocess.Process) -> None:
+    """Keep the child's standard input from the owner's forks: it must close when the owner ends."""
+    assert child.stdin is not None
+    if not child.stdin.is_closing():
+        end = child.stdin.get_extra_info("pipe") or child.stdin.get_extra_info("socket")  # uvloop
+        keep_from_children(end.fileno())
 
 
 async def _end(child: asyncio.subprocess.Process, relay: asyncio.Task[None]) -> None:

@@ -1,14 +1,17 @@
 """Fork safety: keeping a child process away from its parent's connections.
 
 A forked child shares its parent's sockets, and the event loop's list of watched sockets. If the
-child reads, writes or closes one of them, the parent loses messages or the whole connection.
+child reads, writes or closes one of them, the parent loses messages or the whole connection. If it
+merely outlives the parent, ports stay bound, locks stay held, and peers do not see the parent end.
 """
 
 from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Collection
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Final
 
 _here = os.getpid()
@@ -16,6 +19,7 @@ _here = os.getpid()
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 """The descriptors passed to :func:`keep_from_children`, each with the identity of its file at that
 time, because descriptor numbers are reused."""
+_passed: Final[ContextVar[Collection[int]]] = ContextVar("passed", default=())
 
 
 def why_not_here(what: str, process: int) -> str:
@@ -29,9 +33,16 @@ def why_not_here(what: str, process: int) -> str:
 
 
 def keep_from_children(descriptor: int) -> None:
-    """In every process forked from now on, replace the socket ``descriptor`` with a closed
-    connection. This process keeps using the socket."""
-    _sockets[descriptor] = _file(descriptor)
+    """In every process forked from now on, replace ``descriptor``, a socket, pipe or locked file,
+    with a closed connection. This process keeps using it."""
+    with suppress(OSError):  # it was closed a moment ago
+        _sockets[descriptor] = _file(descriptor)
+
+
+def pass_to_children(descriptors: Collection[int]) -> None:
+    """Exempt ``descriptors`` from :func:`keep_from_children` in the processes that the current task
+    starts. uvloop starts a program with an ordinary fork."""
+    _passed.set(descriptors)
 
 
 def _file(descriptor: int) -> tuple[int, int]:
@@ -49,7 +60,7 @@ def _begin_child() -> None:
     with closed:
         for descriptor, file in _sockets.items():
             with suppress(OSError):  # it was closed
-                if _file(descriptor) == file:
+                if _file(descriptor) == file and descriptor not in _passed.get():
                     os.dup2(closed.fileno(), descriptor, inheritable=False)
     _sockets.clear()
 

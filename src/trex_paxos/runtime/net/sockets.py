@@ -20,6 +20,7 @@ from typing import Final
 from trex_paxos.core.addresses import is_address, is_ipv6, is_loopback, is_network
 from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
 from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.forks import keep_from_children
 
 ANY_INTERFACE: Final = "0.0.0.0"
 """As ``stream.interface``: let the kernel choose."""
@@ -150,12 +151,12 @@ class _Datagrams(socket.socket):
 
 def socket_for(address: str, kind: socket.SocketKind = socket.SOCK_DGRAM) -> socket.socket:
     """A socket that can be bound to ``address``. A datagram socket can send to either address
-    family."""
+    family. A forked child does not get it."""
     made = _Datagrams if kind == socket.SOCK_DGRAM else socket.socket
-    if not is_ipv6(address):
-        return made(socket.AF_INET, kind)
-    sock = made(socket.AF_INET6, kind)
-    sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # whatever the machine's default is
+    sock = made(socket.AF_INET6 if is_ipv6(address) else socket.AF_INET, kind)
+    keep_from_children(sock.fileno())
+    if is_ipv6(address):  # whatever the machine's default is
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     return sock
 
 
