@@ -1,7 +1,7 @@
 """Log lines of voters and listeners.
 
 An event has a name, ``part.noun.verb``, and fields. Standard error gets JSON lines, or text for
-people when it is a terminal.
+people when it is a terminal. The handlers of another program get a voter's events as such text.
 """
 
 from __future__ import annotations
@@ -40,6 +40,26 @@ def fields_of(record: logging.LogRecord) -> dict[str, object]:
     return fields if isinstance(fields, dict) else {}
 
 
+def event_of(record: logging.LogRecord) -> str:
+    """The name of the event, without its fields."""
+    return getattr(record, "trex_event", "") or record.getMessage()
+
+
+def spell_out(record: logging.LogRecord) -> bool:
+    """A filter for a logger: it appends the fields of an event to the message, as ``key=value``,
+    because the handlers of another program show nothing else. It lets every record pass."""
+    event, fields = event_of(record), fields_of(record)
+    record.trex_event = event
+    if fields:
+        record.msg = " ".join((event, *(f"{key}=%s" for key in fields)))
+        record.args = tuple(_one_line(str(value)) for value in fields.values())
+    return True
+
+
+def _one_line(text: str) -> str:
+    return text if text.isprintable() else repr(text)[1:-1]
+
+
 class JsonLines(logging.Formatter):
     """Formats each record as one JSON object: time (UTC), level, event, the fields ``who`` that
     identify the process, then the fields of the event."""
@@ -54,7 +74,7 @@ class JsonLines(logging.Formatter):
         entry = {
             "time": f"{moment}.{int(record.msecs):03d}Z",
             "level": record.levelname,
-            "event": record.getMessage(),
+            "event": event_of(record),
             **self._who,
             **fields_of(record),
         }
@@ -68,9 +88,9 @@ class TextLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Format one record."""
-        words = [record.getMessage()]
+        words = [event_of(record)]
         words += [f"{key}={value}" for key, value in fields_of(record).items()]
-        text = " ".join(each if each.isprintable() else repr(each)[1:-1] for each in words)
+        text = " ".join(map(_one_line, words))
         if record.exc_info:
             text += "\n" + self.formatException(record.exc_info)
         return text
