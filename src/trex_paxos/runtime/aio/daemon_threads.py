@@ -1,7 +1,8 @@
 """Blocking calls in daemon threads, which do not delay the program's exit.
 
 An event loop and the interpreter both wait for the loop's executor threads when they end. A DNS
-lookup can keep those threads busy for minutes.
+lookup can keep those threads busy for minutes. And once the main thread has ended, the executors of
+the standard library refuse all work, although an embedded voter still runs.
 """
 
 from __future__ import annotations
@@ -9,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import TypeVar
+from typing import ParamSpec, TypeVar
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -41,3 +44,34 @@ async def call_aside(call: Callable[[], T]) -> T:
 
     threading.Thread(target=work, name="trex-aside", daemon=True).start()
     return await answered
+
+
+class DaemonExecutor(ThreadPoolExecutor):
+    """An executor that runs each call in a new daemon thread, also while the program exits. It is a
+    ``ThreadPoolExecutor`` because an event loop accepts no other as its default."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        self._name = name
+        self._busy: set[threading.Thread] = set()
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Start the call at once."""
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def work() -> None:
+            try:
+                future.set_result(fn(*args, **kwargs))
+            except BaseException as error:  # noqa: BLE001 - raised by the task that waits
+                future.set_exception(error)
+
+        thread = threading.Thread(target=work, name=self._name, daemon=True)
+        thread.start()
+        self._busy = {thread, *filter(threading.Thread.is_alive, self._busy)}
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002
+        """With ``wait``, wait for the calls in progress. No call is ever queued."""
+        for thread in self._busy if wait else ():
+            thread.join()

@@ -10,8 +10,10 @@ from __future__ import annotations
 import asyncio
 import atexit
 import importlib.util
+import math
 import os
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
@@ -45,20 +47,26 @@ class LoopThread(Generic[T]):
     """A background event loop that holds the context manager ``opener()`` open.
 
     ``value`` is the result of entering it; the constructor raises if that fails. Any thread may use
-    this object. ``what`` names the resource in messages.
+    this object. ``what`` names the resource in messages. ``loop`` is a new event loop to use.
     """
 
-    def __init__(self, what: str, opener: Callable[[], AbstractAsyncContextManager[T]]) -> None:
+    def __init__(
+        self,
+        what: str,
+        opener: Callable[[], AbstractAsyncContextManager[T]],
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
         self._what = what
         self._process = os.getpid()
         self._stop = asyncio.Event()
         self._ended = self._closed = False
+        self._over = threading.Event()
         self._failure: BaseException | None = None
         self._calls: set[Future[Any]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._entered: list[AbstractAsyncContextManager[Any]] = []
         """The context managers that :meth:`within` has entered and not yet exited."""
-        self._loop = _new_loop()
+        self._loop = loop or _new_loop()
         opened: Future[T] = Future()
         self._calls.add(opened)
         # The thread's frames keep `self` and all open resources alive. In a forked child they do so
@@ -156,6 +164,18 @@ class LoopThread(Generic[T]):
             kind, traceback = (type(error), error.__traceback__) if error else (None, None)
             await manager.__aexit__(kind, error, traceback)
 
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait until the loop has ended, and return whether it did within ``timeout_s`` seconds.
+        Raises the exception that ended it, and :class:`LoopEndedError` in a forked child."""
+        self.check()
+        until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        while not self._over.wait(min(SIGNAL_S, until_s - time.monotonic())):
+            if time.monotonic() >= until_s:
+                return False
+        if self._failure is not None:
+            raise self._failure
+        return True
+
     def stop(self) -> None:
         """Begin to close, without waiting for it."""
         if not self.inherited:
@@ -189,6 +209,7 @@ class LoopThread(Generic[T]):
             if not call.done():
                 call.set_exception(self._failure or self._broken_off())
         atexit.unregister(self.close)
+        self._over.set()
 
     def _broken_off(self) -> LoopEndedError:
         return LoopEndedError(

@@ -1,0 +1,77 @@
+"""The driver for threaded programs: the client of a state machine of your own."""
+
+from __future__ import annotations
+
+import os
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.voters.client.blocking import Threaded, blocking
+from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, open_driver
+from trex_paxos.voters.driver.errors import Unavailable
+
+
+class BlockingDriver(Threaded[Driver]):
+    """The methods of :class:`Driver` for threaded programs. Created by
+    :func:`open_driver_blocking`."""
+
+    @property
+    def slot(self) -> int:
+        """As :attr:`Driver.slot`."""
+        return self.client.slot
+
+    @property
+    def leader(self) -> int:
+        """As :attr:`Driver.leader`."""
+        return self.client.leader
+
+    submit = blocking(Driver.submit)
+    begin = blocking(Driver.begin)
+    finish = blocking(Driver.finish)
+    resolve = blocking(Driver.resolve)
+    query = blocking(Driver.query)
+    settled_slot = blocking(Driver.settled_slot)
+    open_session = blocking(Driver.open_session)
+    next_sequence = blocking(Driver.next_sequence)
+    close_session = blocking(Driver.close_session)
+    status = blocking(Driver.status)
+    statuses = blocking(Driver.statuses)
+    find_leader = blocking(Driver.find_leader)
+    hand_over = blocking(Driver.hand_over)
+    snapshot_now = blocking(Driver.snapshot_now)
+    raise_level = blocking(Driver.raise_level)
+
+
+def open_driver_blocking(
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    *,
+    deadline_s: float = DEADLINE_S,
+    in_flight_max: int = IN_FLIGHT_MAX,
+    session: int = 0,
+    next_sequence: int = 1,
+) -> BlockingDriver:
+    """As :func:`open_driver`, for programs with threads: its event loop runs in its own thread.
+
+    Use it in a ``with`` statement, or call ``close()``. A forked child gets a session of its own.
+    A driver that is pinned to ``session`` raises ``Unavailable`` there instead: both processes
+    would use the same sequence numbers, and one would get the results of the other's commands.
+    """
+    cluster, folder = find_cluster(cluster, credentials, ADMIN)
+    folder, process = folder.absolute(), os.getpid()
+
+    def opener() -> AbstractAsyncContextManager[Driver]:
+        if session and (why := why_not_here("pinned driver", process)):
+            raise Unavailable(why)
+        return open_driver(
+            cluster,
+            folder,
+            deadline_s=deadline_s,
+            in_flight_max=in_flight_max,
+            session=session,
+            next_sequence=next_sequence,
+        )
+
+    return BlockingDriver(opener)
