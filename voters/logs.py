@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.logs import log_event, spell_out
 
 LOG: Final = logging.getLogger("trex.voter")
+LOG.addFilter(spell_out)
 
 
 def log(level: int, event: str, **fields: object) -> None:

@@ -87,6 +87,7 @@ from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer
 from trex_paxos.voters.net.peers import Transport
+from trex_paxos.voters.own_clients import OwnClients
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.divergence import DivergenceWatch
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
@@ -131,7 +132,7 @@ class HaltedError(Exception):
     """The algorithm requires this voter to stop permanently (``State.halted``)."""
 
 
-class Voter:
+class Voter(OwnClients):
     """A running voter, created by :func:`open_voter`. All its work runs on one event loop."""
 
     def __init__(
@@ -145,6 +146,7 @@ class Voter:
         snapshot_slot: int,
         credentials: Credentials,
     ) -> None:
+        super().__init__(cluster, credentials.folder)
         self._credentials = credentials
         self.cluster: Final = cluster
         self.config = config

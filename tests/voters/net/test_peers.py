@@ -48,6 +48,7 @@ from trex_paxos.core.wire.messages import (
     Tip,
     VoterDigest,
 )
+from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import keepalive
 from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters import StartError
@@ -681,7 +682,7 @@ async def test_a_name_that_others_cannot_use_or_nobody_knows_is_logged(peers, ca
     peer = await peers(1, cluster=cluster)
     await peer.until(lambda: peer.counted["peer_udp.host_unknown"])
     await asyncio.sleep(0)  # it is logged after it was counted
-    events = {record.getMessage(): record.trex_fields for record in caplog.records}
+    events = {event_of(record): record.trex_fields for record in caplog.records}
     assert "listen_host" in events["voter.host.loopback"]["why"]
     assert "nobody.invalid has no" in events["voter.peer.unknown"]["why"]
     assert events["voter.peer.unknown"]["peer"] == 2
@@ -743,7 +744,7 @@ async def test_a_machine_without_multicast_begins_without_and_joins_later(
                 await asyncio.sleep(0.02)
         two.transport.publish(b"to all")
         assert not {name for name in two.counted if name.startswith("stream")}
-    events = Counter(record.message for record in caplog.records)
+    events = Counter(event_of(record) for record in caplog.records)
     assert events == {"voter.stream.unavailable": 1, "voter.stream.joined": 1}
 
 

@@ -12,7 +12,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, DiskRoom, first_state
 from trex_paxos.core.wire.messages import Genesis
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import fields_of
+from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 
 STATE = first_state(bytes(16))
@@ -32,7 +32,7 @@ def test_unusable_credential_files_are_logged_and_raise_nothing(caplog):
     credentials.refresh = refresh
     CredentialCheck(1, credentials, None).reload()
     (record,) = caplog.records
-    assert record.message == "voter.credentials.refused"
+    assert event_of(record) == "voter.credentials.refused"
     assert fields_of(record)["why"] == "half written"
 
 
@@ -47,7 +47,7 @@ def test_a_revocation_is_passed_on_once_and_outlasts_an_unreadable_list(caplog):
         check.run(machine)
         check.run(machine)
         assert passed == [{serial}] and check.is_revoked
-    errors = [record.message for record in caplog.records if record.levelname == "ERROR"]
+    errors = [event_of(record) for record in caplog.records if record.levelname == "ERROR"]
     assert errors == ["voter.certificate.revoked", "voter.revocation.unreadable"]
 
 

@@ -27,7 +27,7 @@ from trex_paxos.core.wire.messages import (
     VoterRequest,
     decode_value,
 )
-from trex_paxos.runtime.logs import fields_of
+from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.admin import reconfiguration
@@ -61,7 +61,7 @@ async def three(tmp_path):
 
 def said(caplog, event, **about):
     """The fields of what was logged under that name first"""
-    logged = (fields_of(r) for r in caplog.records if r.getMessage() == event)
+    logged = (fields_of(r) for r in caplog.records if event_of(r) == event)
     return next((each for each in logged if about.items() <= each.items()), None)
 
 
@@ -197,7 +197,7 @@ async def test_a_wiped_voter_copies_the_log_and_votes_once_it_is_replaced(three,
         await three.stop(follower)
         await writer.more(10)
         await three.until(lambda: writer.kept_by(new))
-    assert len([r for r in caplog.records if r.getMessage() == "voter.seat.none"]) == 1
+    assert len([r for r in caplog.records if event_of(r) == "voter.seat.none"]) == 1
     # The old disk must not be told to take its place back.
     await three.start(follower)
     await three.stop(3)

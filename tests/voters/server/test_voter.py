@@ -83,7 +83,7 @@ from trex_paxos.core.wire.messages import (
     encode_value,
     value_kind,
 )
-from trex_paxos.runtime.logs import fields_of
+from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters import JournalError, StartError, VoterFailedError
 from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, connect
 from trex_paxos.voters.net.clients import CONNECTIONS_MAX, ClientConnection
@@ -878,7 +878,7 @@ async def test_a_leader_whose_certificate_ended_says_so_and_hands_over(here, cap
     await here.until(lambda: (led := here.leading()) is not None and led is not leader)
     mine = {"voter": leader.config.voter}
     said = {
-        record.message: (record.levelno, record.trex_fields["why"])
+        event_of(record): (record.levelno, record.trex_fields["why"])
         for record in caplog.records
         if mine.items() <= fields_of(record).items() and "why" in fields_of(record)
     }
@@ -1438,7 +1438,7 @@ async def test_a_voter_that_comes_to_lead_tells_how(tmp_path, caplog):
     logged = [
         (fields_of(record)["role"], fields_of(record)["why"])
         for record in caplog.records
-        if record.getMessage() == "voter.role.changed"
+        if event_of(record) == "voter.role.changed"
     ]
     assert logged == [(t.role, t.why) for t in told[1:]], "the log says the same"
 

@@ -11,13 +11,13 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, WINDOW_SLOTS_MAX, decode_values
+from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
 from trex_paxos.voters.server.replica import Replica
 
 SLICE_S: Final = 0.015
@@ -42,7 +42,7 @@ class Applier:
         self._replica = replica
         self._wake = wake
         self._loop = asyncio.get_running_loop()
-        self._thread = ThreadPoolExecutor(1, "applier")
+        self._thread = DaemonExecutor("applier")
         """Not the loop's own pool, which a program that embeds the voter may keep busy."""
         self._steps: Iterator[_Applied | Callable[[], None]] | None = None
 
