@@ -1,0 +1,134 @@
+"""An embedded voter for threaded programs: it runs on an event loop in its own thread.
+
+The voter runs until it is closed, whether or not the program keeps a reference to it. It does not
+keep the program alive, and is closed when the program exits. It belongs to the process that opened
+it: a forked child can only get clients from it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, ExitStack
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar, Unpack
+
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.wire.messages import Status
+from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
+from trex_paxos.runtime.aio.green_threads import check_threads
+from trex_paxos.runtime.aio.loop_thread import LoopThread
+from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.runtime.http.binding import HttpOptions
+from trex_paxos.voters.client.blocking import BlockingClient, Threaded, connect_blocking
+from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
+from trex_paxos.voters.config import VoterFailedError
+from trex_paxos.voters.own_clients import ClientOptions, DriverOptions
+from trex_paxos.voters.server.startup import open_voter
+from trex_paxos.voters.server.voter import Voter
+
+_Client = TypeVar("_Client", bound=Threaded[Any])
+
+
+class BlockingVoter:
+    """A running voter. Created by :func:`open_voter_blocking`. Any thread may use it."""
+
+    def __init__(self, opener: Callable[[], AbstractAsyncContextManager[Voter]]) -> None:
+        check_threads()
+        # Not uvloop: to start the archive, it would replace the program's handler of SIGCHLD,
+        # which servers such as gunicorn depend on.
+        loop = asyncio.SelectorEventLoop()
+        loop.set_default_executor(DaemonExecutor("trex-voter-work"))
+        self._thread: Final = LoopThread("voter", opener, loop)
+        self._voter: Final = self._thread.value
+        self._clients: Final[weakref.WeakKeyDictionary[Threaded[Any], None]] = (
+            weakref.WeakKeyDictionary()
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the clients that this voter gave out, hand leadership over, and stop. Raises
+        ``VoterFailedError``, once, if the voter has stopped itself. In a forked child it closes
+        only that child's connections."""
+        with ExitStack() as stack:
+            stack.callback(self._thread.close)
+            for reference in self._clients.keyrefs():
+                if (client := reference()) is not None:
+                    stack.callback(client.close)
+
+    @property
+    def failure(self) -> VoterFailedError | None:
+        """Why the voter has stopped itself, for example a failed disk; None if it has not. Raises
+        ``RuntimeError`` in a forked child, which cannot know."""
+        self._thread.check()
+        return self._voter.failure
+
+    def wait(self, deadline_s: float | None = None) -> bool:
+        """Wait until the voter is closed, and return True; False after ``deadline_s`` seconds.
+        Raises ``VoterFailedError`` if it has stopped itself, ``RuntimeError`` in a forked child."""
+        return self._thread.wait(deadline_s)
+
+    def status(self) -> Status:
+        """What this voter reports of itself. Raises ``VoterFailedError`` if it has stopped itself,
+        and ``RuntimeError`` if it is closed, or in a forked child."""
+
+        async def ask() -> Status:
+            return self._voter.status()
+
+        if (failure := self.failure) is not None:
+            raise failure
+        return self._thread.run(ask)
+
+    def connect(self, **options: Unpack[ClientOptions]) -> BlockingClient:
+        """As :func:`trex_paxos.connect_blocking`, with the credentials of this voter."""
+        return self._own(connect_blocking(*self._voter.access, **options))
+
+    def open_driver(self, **options: Unpack[DriverOptions]) -> BlockingDriver:
+        """As :func:`trex_paxos.open_driver_blocking`, with the credentials of this voter."""
+        return self._own(open_driver_blocking(*self._voter.access, **options))
+
+    def _own(self, client: _Client) -> _Client:
+        self._clients[client] = None
+        return client
+
+
+def open_voter_blocking(
+    cluster: ClusterSource = None,
+    voter_id: int = 0,
+    directory: Path | str | None = None,
+    machine: Machine | None = None,
+    *,
+    credentials: Path | str | None = None,
+    journal_directory: Path | str | None = None,
+    web: HttpOptions | None = None,
+) -> BlockingVoter:
+    """As :func:`open_voter`, for programs with threads. It returns once the voter takes part in
+    the cluster, without waiting for a leader. The voter's thread calls ``machine``.
+
+    Use it in a ``with`` statement, call ``close()``, or let it run until the program exits.
+    """
+    return BlockingVoter(
+        partial(
+            open_voter,
+            cluster,
+            voter_id,
+            directory,
+            machine,
+            credentials=credentials,
+            journal_directory=journal_directory,
+            web=web,
+        )
+    )
