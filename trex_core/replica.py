@@ -22,6 +22,7 @@ from trex_paxos.core.machine import (
     OnError,
     TooOld,
 )
+from trex_paxos.core.metadata.calls import is_service, without_texts
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.fingerprints import OwnHashes
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
@@ -55,9 +56,13 @@ def name_of(machine: Machine) -> str:
     return machine.name if isinstance(machine, MetadataMachine) else OWN_MACHINE
 
 
+def _comparable(command: bytes, result: bytes) -> bytes:
+    return without_texts(result) if is_service(command) else result
+
+
 def _hashes_of(machine: Machine) -> OwnHashes:
     if name_of(machine).startswith(SERVICE_PREFIX):
-        return OwnHashes(name_of(machine), getattr(machine, "shape", ""))
+        return OwnHashes(name_of(machine), getattr(machine, "shape", ""), _comparable)
     return OwnHashes(name_of(machine))
 
 
