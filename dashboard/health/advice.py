@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import rules, topics
@@ -553,6 +554,13 @@ def _about_listeners(view: View) -> Iterator[Finding]:
         for each in view.listeners.values()
         if each.lags and not each.silent and not _is_lost(view, each)
     ]
+    yield from _listeners(
+        [each for each in view.listeners.values() if each.report.differs_since and not each.silent],
+        "listener_diverged",
+        "diverged",
+        lambda each: alarms.listener_words(each.report.differs_since),
+        alarms.LISTENER_ADVICE,
+    )
     yield from _listeners(
         [each for each in lost if each.report.lacks_keys],
         "listener_lacks_keys",
