@@ -18,7 +18,14 @@ from tests.fuzz.decoders import DECODERS, BrokenWordError, Decoder, outcomes
 pytestmark = pytest.mark.computes
 
 CASES = 1500
-PACKAGES = ("trex_core", "voters", "listeners", "dashboard", "src/trex_paxos/runtime")
+PACKAGES = (
+    "trex_core",
+    "voters",
+    "listeners",
+    "dashboard",
+    "src/trex_paxos/runtime",
+    "src/trex_paxos/service",
+)
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
     "sql.request": "whatever comes is answered, or closes the connection",
@@ -67,7 +74,6 @@ KNOWN = {
     "trex_core/metadata/calls.py": "calls.",
     "src/trex_paxos/service/codec.py": "service.",
     "src/trex_paxos/service/methods.py": "service.",
-    "src/trex_paxos/service/outcomes.py": "service.",
     "src/trex_paxos/service/state.py": "service.",
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",

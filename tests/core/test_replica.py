@@ -176,3 +176,46 @@ def test_too_old_stops_the_replica_before_that_slot(machine, value):
     with pytest.raises(TooOld):
         list(replica.apply(run))
     assert (replica.applied, replica.chain, replica.machine.total) == (3, run.chains[2], 7)
+
+
+@pytest.mark.parametrize(("undo", "total"), [(False, 1), (True, 0), (None, 0), ([], 0)])
+def test_only_a_machine_that_says_so_keeps_what_a_failed_command_changed(undo, total):
+    replica = MachineReplica(type("Own", (Adder,), {"undo": undo})(), START)
+    *_, failed = outcomes(replica, FIRST, OPEN, command(1, b"no number"))
+    assert (failed.status, replica.machine.total) == (OutcomeStatus.FAILED, total)
+
+
+def _yielded(self):
+    yield b"%d" % self.total
+
+
+class _Captured:
+    def __init__(self, machine):
+        self.total, self.reads = machine.total, machine.reads
+
+    def __iter__(self):
+        self.reads.append(self.total)
+        return _yielded(self)
+
+
+@pytest.mark.parametrize("snapshot", [_yielded, lambda self: map(bytes, _yielded(self))])
+def test_a_snapshot_that_is_an_iterator_does_not_see_later_commands(snapshot):
+    replica = MachineReplica(type("Own", (Adder,), {"snapshot": snapshot})(), START)
+    outcomes(replica, FIRST, OPEN, command(1, b"1000"))
+    capture = replica.capture()
+    outcomes(replica, command(2, b"34"))
+    assert decode_snapshot(b"".join(capture.encode())).machine == b"1000"
+
+
+def test_any_other_snapshot_is_read_later():
+    own = {"snapshot": lambda self: _Captured(self), "reads": [], "undo": False}  # noqa: PLW0108
+    replica = MachineReplica(type("Own", (Adder,), own)(), START)
+    capture = replica.capture()
+    assert own["reads"] == []
+    assert decode_snapshot(b"".join(capture.encode())).machine == b"0"
+
+
+def test_a_service_gets_the_time_of_its_slot():
+    replica = MachineReplica(MetadataMachine(), START)
+    outcomes(replica, Value(Kind.NOOP, BALLOT, 77))
+    assert replica.machine.slot_time_ms() == 77

@@ -95,6 +95,7 @@ def decoded(service: Service, data: bytes, *, is_newer: bool) -> Loaded:
                 parts.setdefault(name, []).append(_decode(codec, part) if codec else part)
             elif not is_newer:
                 raise LookupError("the class has no such attribute")
+        return {name: _joined(values) for name, values in parts.items()}
     except MemoryError:
         raise
     except Exception as error:
@@ -102,7 +103,6 @@ def decoded(service: Service, data: bytes, *, is_newer: bool) -> Loaded:
             f"{service.cls.__name__}.{name} cannot be loaded from the snapshot: {error}. A new "
             "version of the class must keep its attributes and their types"
         ) from error
-    return {name: _joined(values) for name, values in parts.items()}
 
 
 def restored(service: Service, loaded: Loaded) -> Any:  # noqa: ANN401 - of the user's class

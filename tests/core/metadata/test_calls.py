@@ -1,0 +1,68 @@
+"""The encoding of a service's calls, results and snapshots."""
+
+import pytest
+
+from trex_paxos.core.machine import TooOld
+from trex_paxos.core.metadata import calls
+from trex_paxos.core.metadata.calls import Declined, Lost, Raised, Returned
+from trex_paxos.core.metadata.commands import CommandError, ConfigPut, encode_command
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import StateError
+
+CALL = calls.ServiceCall("push", 2, {"item": b"\x01"})
+HEAD = calls.ServiceHead("Stack", 1, 2, 3)
+PUT = encode_command(ConfigPut("k", "v"))
+
+
+def test_the_bytes_of_a_call_never_change():
+    assert calls.encode_request(CALL) == b"\xc1\xff\x94\x01\xa4push\x02\x81\xa4item\xc4\x01\x01"
+
+
+@pytest.mark.parametrize(
+    ("asked", "described"),
+    [
+        (CALL, ("call", "push")),
+        (calls.ServiceRaise(2), ("service_level_raise", "2")),
+        (calls.ServiceDescribe(), ("malformed", None)),
+    ],
+)
+def test_a_request_is_told_from_the_metadata_and_stops_a_machine_without_a_service(
+    asked, described
+):
+    data = calls.encode_request(asked)
+    assert calls.is_service(data) and not calls.is_service(PUT)
+    assert (calls.decode_request(data), calls.describe_request(data)) == (asked, described)
+    assert calls.describe_request(data[:-1]) == ("malformed", None)
+    with pytest.raises(CommandError):
+        calls.decode_request(data + b"\0")
+    assert "no service" in MetadataMachine().why_no_call(data)
+    with pytest.raises(TooOld):
+        MetadataMachine().apply(1, data)
+
+
+def test_results_are_compared_without_texts_and_with_all_else():
+    def compared(result):
+        data = calls.encode_call_result(result)
+        assert calls.decode_call_result(data) == result
+        return calls.without_texts(data)
+
+    different = [Returned(b"1"), Returned(b"2"), Raised("A"), Raised("B"), Lost(), Declined()]
+    assert len(set(map(compared, different))) == len(different)
+    worded = [Raised("B", "text", b"\x01"), Lost("text"), Declined("text")]
+    assert list(map(compared, worded)) == list(map(compared, different[3:]))
+    done = MetadataMachine().apply(1, PUT)
+    assert calls.without_texts(done) == done
+
+
+def test_a_snapshot_splits_into_its_parts_and_every_cut_is_noticed():
+    machine = MetadataMachine()
+    machine.apply(1, PUT)
+    metadata = b"".join(machine.snapshot())
+    data = b"".join(calls.joined_state(HEAD, machine.snapshot(), [b"\0\0\0\0", b"own"]))
+    assert calls.split_state(data) == (HEAD, metadata, b"\0\0\0\0own")
+    assert calls.split_state(metadata) == (None, metadata, b"")
+    for end in range(8, len(data) - 7):
+        with pytest.raises(StateError):
+            calls.split_state(data[:end])
+    with pytest.raises(TooOld):
+        machine.restore(data)
