@@ -7,14 +7,12 @@ import errno
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trex_paxos.dashboard.cli.common import end
 from trex_paxos.dashboard.cli.wrapper.processes import STOPS, end_with_parent
 from trex_paxos.dashboard.fmt import visible
 
@@ -63,35 +61,50 @@ class CallerSignals(NamedTuple):
     def restore(self) -> None:
         """Give them to this process, which is about to become the command."""
         end_with_parent()
+        signal.set_wakeup_fd(-1)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them for itself
+            signal.signal(number, signal.SIG_DFL)
         for number in _CHANGED | {signal.SIGINT}:
             signal.signal(number, signal.SIG_IGN if number in self.ignored else signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, self.blocked)
 
 
-def start(
-    command: list[str], variables: dict[str, str], signals: CallerSignals
-) -> subprocess.Popen[bytes]:
-    """Start the command as ``env`` would, or exit with the code of ``env``."""
+def start(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
+    """Start the command in this process group, leave that group, and return the command's id. The
+    command runs only after that. Otherwise a SIGKILL to the group could end this process too, and
+    leave behind what the command has started elsewhere."""
     environment = {**_caller_environment(), **variables}
-
-    def run(arguments: list[str]) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(
-            arguments,
-            env=environment,
-            close_fds=False,
-            preexec_fn=signals.restore,  # noqa: PLW1509 - it takes no lock
-        )
-
+    gate, opener = os.pipe()
+    if pid := os.fork():
+        os.setsid()
+        os.write(opener, b"\0")
+        os.close(opener)
+        os.close(gate)
+        return pid
+    code = NOT_EXECUTABLE
     try:
-        try:
-            return run(command)
-        except OSError as error:
-            if error.errno != errno.ENOEXEC:
-                raise
-            return run(["/bin/sh", shutil.which(command[0]) or command[0], *command[1:]])  # no #!
+        os.close(opener)
+        if os.read(gate, 1):
+            signals.restore()
+            _become(command, environment)
     except OSError as error:
         code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        end(code, f"{command[0]} cannot be started: {error.strerror}")
+        say(f"{command[0]} cannot be started: {error.strerror}")
+    finally:
+        os._exit(code)
+
+
+def _become(command: list[str], environment: dict[str, str]) -> None:
+    """Replace this process by the command, as ``env`` would."""
+    if not command[0]:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+    try:
+        os.execvpe(command[0], command, environment)  # noqa: S606 - the user's own command
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+    script = shutil.which(command[0]) or command[0]  # it has no #!
+    os.execve("/bin/sh", ["/bin/sh", script, *command[1:]], environment)  # noqa: S606
 
 
 def say(text: str) -> None:

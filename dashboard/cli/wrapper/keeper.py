@@ -6,7 +6,6 @@ import asyncio
 import os
 import signal
 import socket
-import subprocess
 import traceback
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
@@ -54,7 +53,8 @@ class JobKeeper:
         self._signals = signals
         self._channel = channel
         self._front = front
-        self._process: subprocess.Popen[bytes] | None = None
+        self._command: int | None = None
+        """The id of the command's process, once it is started."""
         self._code: int | None = None
         """The result for the front, as soon as there is one."""
         self._must_end = False
@@ -74,9 +74,9 @@ class JobKeeper:
         except Exception:  # noqa: BLE001 - the front ends the command, because no result comes
             traceback.print_exc()
             return
-        if self._process is None or self._childless or self._job.leave_background:
+        if self._command is None or self._childless or self._job.leave_background:
             self._report(JobEvent.ENDED, self._code)
-        if self._abandoned and self._process is not None:
+        if self._abandoned and self._command is not None:
             say(f"trex was killed while it held {self._job.name!r}. The command was ended")
 
     def _run(self, call: Call, hold: Hold) -> None:
@@ -85,7 +85,7 @@ class JobKeeper:
         except NotGranted as error:
             end(NO_QUORUM, f"{error}. The command was not started")
         except Fenced:
-            if self._process is None:
+            if self._command is None:
                 name = self._job.name
                 end(NO_QUORUM, f"{name!r} was lost at once. The command was not started")
             self._code = LOST
@@ -105,7 +105,7 @@ class JobKeeper:
                     self._end_wait(number, waiting)
                 if not waiting.cancel_called:
                     await self._supervise(held, variables)
-        if self._process is None:
+        if self._command is None:
             self._report(JobEvent.NOTICE, "stopped while it waited. The command was not started")
 
     async def _supervise(self, held: HeldClaim, variables: dict[str, str]) -> None:
@@ -126,10 +126,9 @@ class JobKeeper:
         """Start the command in the caller's process group, then leave that group."""
         for number in processes.STOPS:
             signal.signal(number, signal.SIG_IGN)
-        self._process = start(self._job.command, variables, self._signals)
-        os.setsid()
+        self._command = start(self._job.command, variables, self._signals)
         processes.drop_files(set(processes.inherited_files()) - {2})
-        self._report(JobEvent.STARTED, self._process.pid)
+        self._report(JobEvent.STARTED, self._command)
 
     async def _stay_for_background(self, held: HeldClaim) -> None:
         """Wait for what the command has left running. Its caller need not, as with ``flock``."""
@@ -172,11 +171,11 @@ class JobKeeper:
             self._abandoned = True
             self._changed.set()
         number = message[0] if message else signal.SIGKILL
-        if self._process is None:
+        if self._command is None:
             self._end_wait(number % TO_GROUP, waiting)
         elif message and number < TO_GROUP and self._code is None:
             self._must_end |= number in (signal.SIGINT, signal.SIGTERM)
-            processes.send(self._process.pid, number)
+            processes.send(self._command, number)
 
     def _end_wait(self, number: int, waiting: anyio.CancelScope) -> None:
         """Give up waiting, if the signal would have ended the command."""
@@ -186,14 +185,14 @@ class JobKeeper:
 
     def _reap(self) -> None:
         """Collect the children that have ended, and report what the command does."""
-        if self._process is None:
+        if self._command is None:
             return
         try:
             while True:
                 pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
                 if not pid:
                     break
-                if pid != self._process.pid or self._code is not None:
+                if pid != self._command or self._code is not None:
                     continue
                 if not os.WIFSTOPPED(status):
                     self._signal_front(signal.SIGCONT)  # it may have stopped with the command
@@ -202,7 +201,7 @@ class JobKeeper:
                 else:
                     self._report(JobEvent.STOPPED, os.WSTOPSIG(status))
                 if os.WIFEXITED(status) or os.WIFSIGNALED(status):
-                    self._code = self._process.returncode = os.waitstatus_to_exitcode(status)
+                    self._code = os.waitstatus_to_exitcode(status)
                     self._must_end |= self._code < 0
         except ChildProcessError:
             self._childless = True

@@ -221,6 +221,19 @@ def test_the_lock_is_held_until_the_last_process_has_ended(client, start, send, 
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("client")
+def test_the_command_runs_only_after_a_slow_keeper_has_left_the_group():
+    stalled = (
+        "import os, time; leave = os.setsid; os.setsid = lambda: time.sleep(0.3) or leave(); "
+        "from trex_paxos.commands import trex; trex()"
+    )
+    script = "echo $PPID; cut -d' ' -f6 /proc/$PPID/stat"
+    ran = run(sys.executable, "-c", stalled, "lock", "l", "--", "sh", "-c", script)
+    keeper, its_session = ran.stdout.split()
+    assert keeper == its_session
+
+
+@pytest.mark.slow
 def test_a_lost_lock_ends_every_process_of_the_command(client, start):
     trex = start(*LOCK, "--kill-after", "0.5", "--", "sh", "-c", f"{STUBBORN}; true")
     grandchild = int(trex.out.line())

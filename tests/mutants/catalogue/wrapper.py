@@ -3,6 +3,7 @@
 from tests.mutants.tree import one
 
 FRONT = "dashboard/cli/wrapper/front.py"
+JOB = "dashboard/cli/wrapper/job.py"
 KEEPER = "dashboard/cli/wrapper/keeper.py"
 TESTS = "dashboard/cli/test_locks.py"
 
@@ -18,10 +19,18 @@ MUTANTS = (
     one(
         "wrapper-dies-with-its-job",
         "a signal to the job does not reach the process that holds the lock",
-        KEEPER,
+        JOB,
         "        os.setsid()\n",
         "",
         f"{TESTS}::test_the_lock_is_held_until_the_last_process_has_ended",
+    ),
+    one(
+        "wrapper-starts-before-it-leaves",
+        "the command runs only when no signal to the job can reach the keeper",
+        JOB,
+        "if os.read(gate, 1):",
+        "if True:",
+        f"{TESTS}::test_the_command_runs_only_after_a_slow_keeper_has_left_the_group",
     ),
     one(
         "wrapper-signals-twice",
