@@ -103,8 +103,8 @@ class GuardedMachine:
     left it, and a line break and the exception's message follow the class name.
 
     ``MemoryError`` is not caught. It depends on the host, not on the command, so a replica that
-    turned it into a result would diverge. Exceptions from ``snapshot`` and ``restore`` are not
-    caught either.
+    turned it into a result would diverge. Exceptions from ``restore`` are not caught either. If
+    ``snapshot`` raises when a new base is due, the old one stays.
     """
 
     def __init__(self, machine: Machine, *, total: bool = False, undo: bool = True) -> None:
@@ -114,6 +114,8 @@ class GuardedMachine:
         self._base = b""
         self._since: list[tuple[int, bytes]] = []
         self._since_bytes = 0
+        self._tried = 0
+        """The length of ``_since`` when a new base last failed."""
         if self._undoes:
             self._renew(b"".join(machine.snapshot()))
 
@@ -139,10 +141,10 @@ class GuardedMachine:
             return OutcomeStatus.FAILED, failure.encode("utf-8", "replace")
         self._since.append((slot, command))
         self._since_bytes += len(command)
-        if len(self._since) >= UNDO_COMMANDS_MAX or self._since_bytes >= max(
+        if len(self._since) - self._tried >= UNDO_COMMANDS_MAX or self._since_bytes >= max(
             UNDO_BYTES_MIN, 2 * len(self._base)
         ):
-            self._renew(b"".join(self.machine.snapshot()))
+            self._rebase()
         return OutcomeStatus.APPLIED, result
 
     def query(self, query: bytes) -> bytes:
@@ -167,12 +169,18 @@ class GuardedMachine:
         for slot, command in self._since:
             self.machine.apply(slot, command)
         if self._since:
+            self._rebase()
+
+    def _rebase(self) -> None:
+        try:
             self._renew(b"".join(self.machine.snapshot()))
+        except Exception:  # noqa: BLE001 - the writer of snapshots reports it
+            self._tried, self._since_bytes = len(self._since), 0
 
     def _renew(self, base: bytes) -> None:
         self._base = base
         self._since = []
-        self._since_bytes = 0
+        self._since_bytes = self._tried = 0
 
 
 def message_of(error: BaseException) -> str:
