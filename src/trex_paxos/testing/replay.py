@@ -1,0 +1,252 @@
+"""A child process of ``check_deterministic``: it runs the calls, and writes a line about each.
+
+Its arguments are the file with the :class:`ReplayJob`, the file for the lines, and its variant of
+the surroundings. Variant 0 is a replica that never stops. Each other one is restored from a
+snapshot after every call. The process ends when its standard input is closed, or at the deadline.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+import os
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.metadata.calls import Raised, Returned, decode_call_result
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service import ServiceError
+from trex_paxos.service.codec import decode_untyped
+from trex_paxos.service.definition import service_of
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.testing.class_source import ClassSource, load_class
+from trex_paxos.testing.outline import (
+    Leaf,
+    attributes_of,
+    contrast,
+    differing,
+    misfit,
+    outline_of,
+    remedy,
+)
+from trex_paxos.testing.surroundings import Surroundings
+
+IN_CHILD: Final = "TREX_DETERMINISM_CHILD"
+"""The variable that is set in these processes."""
+FAULTS_MAX: Final = 10
+"""Maximum number of paths that one finding names."""
+_ABSENT: Final = Leaf("", "not set")
+
+
+class ReplayJob(NamedTuple):
+    """``calls`` are encoded and in hex, each with whether it is a command. ``time_ms`` is the time
+    of the first."""
+
+    source: ClassSource
+    calls: list[tuple[str, bool]]
+    time_ms: int
+    deadline_s: float
+
+
+class ReplayStep(NamedTuple):
+    """What ``__init__`` or one call did. ``changes`` are the new texts in the state's outline,
+    ``used`` the causes of ``surroundings``. ``fault`` is a finding that needs no second process,
+    and ``error`` says why the class cannot be checked."""
+
+    result: str = ""
+    snapshot: str = ""
+    changes: dict[str, str] = {}  # noqa: RUF012 - never changed
+    used: dict[str, str] = {}  # noqa: RUF012 - as above
+    fault: str = ""
+    error: str = ""
+
+
+class _Finding(Exception):  # noqa: N818 - not an error of this program
+    """The service breaks a rule."""
+
+
+class _Replayer:
+    """A replica of ``cls``, and what it looked like after the last step."""
+
+    def __init__(
+        self, cls: type, surroundings: Surroundings, time_ms: int, *, restores: bool
+    ) -> None:
+        self._service = service_of(cls)
+        self._surroundings = surroundings
+        self._restores = restores
+        self._slot, self._time_ms = 1, time_ms
+        self._outline: dict[str, Leaf] = {}
+        self._snapshot = b""
+        self._spare: ServiceMachine | None = None
+
+    def start(self) -> ReplayStep:
+        """Run ``__init__``, and raise the service to the highest level that it knows."""
+        with self._surroundings.watching() as used:
+            self._machine = self._new_machine()
+        self._machine.apply(1, self._machine.service_level_command(self._service.level_known))
+        return self._step("", used, is_command=True)
+
+    def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
+        """Run one call."""
+        self._slot, self._time_ms = self._slot + 1, self._time_ms + 1001
+        with self._surroundings.watching() as used:
+            # A restart resets global variables, and a restore does not. To run the call on the
+            # spare too moves them on, so that a service that depends on one differs.
+            for machine in filter(None, (self._spare, self._machine)):
+                data = machine.apply(self._slot, request) if is_command else machine.query(request)
+        result = decode_call_result(data)
+        if isinstance(result, Raised) and result.name == "NameError":
+            raise ServiceError(
+                f"it raised NameError: {result.message}. Define that name at the top level of the "
+                "module, outside of `if __name__ == '__main__'`"
+            )
+        return self._step(_text_of_result(data), used, is_command=is_command)
+
+    def _new_machine(self) -> ServiceMachine:
+        try:
+            machine = ServiceMachine(self._service.cls)
+        except ServiceError as error:
+            if isinstance(error.__cause__, StateUnwritable):
+                raise self._unwritable(self._service.cls(), error.__cause__) from error
+            raise
+        machine.slot_time_ms = lambda: self._time_ms
+        return machine
+
+    def _step(self, result: str, used: dict[str, str], *, is_command: bool) -> ReplayStep:
+        before, old = self._outline, self._snapshot
+        self._outline = after = outline_of(self._attributes(self._machine))
+        paths = [] if is_command else differing(before, after)
+        if sure := self._without_caches(paths):
+            raise self._query_writes(sure, before)
+        self._snapshot = self._take_snapshot(used)
+        if not is_command and self._snapshot != old:
+            raise self._query_writes(paths, before)
+        if self._restores:
+            self._restore()
+        changes = {path: leaf.text for path, leaf in after.items() if before.get(path) != leaf}
+        return ReplayStep(result, hashlib.blake2b(self._snapshot).hexdigest(), changes, used)
+
+    def _attributes(self, machine: ServiceMachine) -> dict[str, object]:
+        found = {name: getattr(machine.instance, name, None) for name in self._service.attributes}
+        return found | attributes_of(machine.instance)
+
+    def _without_caches(self, paths: list[str]) -> list[str]:
+        """A class with its own snapshot may keep caches under private names."""
+        own = self._service.has_own_snapshot
+        return [path for path in paths if not (own and "._" in f".{path}")]
+
+    def _take_snapshot(self, used: dict[str, str]) -> bytes:
+        try:
+            if not self._service.has_own_snapshot:
+                return b"".join(self._machine.snapshot())
+            with self._surroundings.watching() as more:
+                chunks = self._machine.snapshot()
+            used.update(more | used)
+            return b"".join(chunks)
+        except StateUnwritable as error:
+            raise self._unwritable(self._machine.instance, error) from error
+
+    def _restore(self) -> None:
+        self._spare, self._machine = self._machine, self._new_machine()
+        try:
+            self._machine.restore(self._snapshot)
+        except StateError as error:
+            raise _Finding(f"its snapshot cannot be restored: {error}") from error
+        old, new = self._attributes(self._spare), self._attributes(self._machine)
+        own = self._service.has_own_snapshot
+        live, self._outline = self._outline, outline_of(new)
+        if own:  # it may choose its own types and order
+            live = outline_of({k: v for k, v in old.items() if not _equal(v, new.get(k))})
+        faults = []
+        paths = [path for path in differing(live, self._outline) if path in live or not own]
+        for path in self._without_caches(paths):
+            was, now = live.get(path, _ABSENT), self._outline.get(path, _ABSENT)
+            shown = contrast(was.text, now.text)
+            advice = "Keep it in snapshot() and restore()" if own else remedy(was, now)
+            faults.append(f"{self._title(path)} is {shown[0]}, and restored {shown[1]}. {advice}")
+        if faults:
+            raise _Finding("\n  ".join(["a restored replica differs:", *faults[:FAULTS_MAX]]))
+        self._snapshot = self._take_snapshot({})
+
+    def _query_writes(self, paths: list[str], before: dict[str, Leaf]) -> _Finding:
+        what = "the bytes of the snapshot"
+        if paths:
+            old, new = contrast(*(o.get(paths[0], _ABSENT).text for o in (before, self._outline)))
+            what = f"{self._title(paths[0])} from {old} to {new}"
+        return _Finding(
+            f"the query has changed {what}. Only one replica runs a query, so it must not change "
+            "the state. Mark the method with @command, or leave the state as it is"
+        )
+
+    def _unwritable(self, instance: object, error: StateUnwritable) -> _Finding:
+        faults = [
+            misfit(self._title(name), getattr(instance, name), codec.annotation)
+            for name, codec in self._service.attributes.items()
+            if codec and hasattr(instance, name)
+        ]
+        found = list(filter(None, faults)) or [str(error)]
+        return _Finding("\n  ".join(["no snapshot can be made:", *found[:FAULTS_MAX]]))
+
+    def _title(self, path: str) -> str:
+        return f"{self._service.cls.__name__}.{path}"
+
+
+def _equal(one: object, other: object) -> bool:
+    with suppress(Exception):  # such as arrays, which compare by element
+        return bool(one == other)
+    return False
+
+
+def _text_of_result(data: bytes) -> str:
+    """A result as voters compare it: without the text of an exception."""
+    result = decode_call_result(data)
+    if isinstance(result, Returned):
+        with suppress(TypeError, ValueError):  # an object as a key, or a very long integer
+            return repr(decode_untyped(result.value))
+        return repr(result.value)
+    return f"the exception {result.name}" if isinstance(result, Raised) else "lost"
+
+
+def _steps(job: ReplayJob, variant: int) -> Iterator[ReplayStep]:
+    surroundings = Surroundings(variant)
+    try:
+        cls = load_class(job.source)
+        surroundings.enclose(cls)
+        replayer = _Replayer(cls, surroundings, job.time_ms, restores=bool(variant))
+        yield replayer.start()
+        for request, is_command in job.calls:
+            yield replayer.call(bytes.fromhex(request), is_command=is_command)
+    except _Finding as finding:
+        yield ReplayStep(fault=str(finding))
+    except ServiceError as error:
+        yield ReplayStep(error=str(error))
+
+
+def _end_with_parent(lifeline: int) -> None:
+    os.read(lifeline, 1)
+    os.killpg(os.getpid(), signal.SIGKILL)
+
+
+def main() -> None:
+    """Run the job."""
+    job_file, out_file, variant = sys.argv[1:]
+    fields: list[Any] = json.loads(Path(job_file).read_text())
+    job = ReplayJob(ClassSource(*fields[0]), *fields[1:])
+    signal.alarm(math.ceil(job.deadline_s) + 5)  # for a loop in C, which no thread can interrupt
+    threading.Thread(target=_end_with_parent, args=(os.dup(0),), daemon=True).start()
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    with Path(out_file).open("w") as out:
+        for step in _steps(job, int(variant)):
+            print(json.dumps(step), file=out, flush=True)
+    os._exit(0)  # without waiting for threads that the service's module has started
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,251 @@
+"""What differs between hosts, made to differ for certain: clocks, chance, addresses, order of sets.
+
+This changes the interpreter for good, so only the child processes of ``check_deterministic`` use
+it. Each use of one of these by the service is noted, as the likely cause of a difference.
+"""
+
+from __future__ import annotations
+
+import ast
+import ctypes
+import gc
+import os
+import random
+import sqlite3
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, date, datetime
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+CLOCK: Final = "reads the clock{}. Use current.time"
+CHANCE: Final = "draws random numbers{}. Use current.random"
+ADDRESS: Final = "uses id(){}, an address in memory. Use a counter in the state, or current.slot"
+HASH: Final = "uses hash(){}, which varies between processes. Use hashlib"
+SET_ORDER: Final = "iterates over a set{}. Use sorted(), or a dict"
+CAUSES: Final = (CLOCK, CHANCE, ADDRESS, HASH, SET_ORDER)
+UNSEEN_SET: Final = "unseen set"
+"""Noted for every call of a class whose use of a set may go unseen."""
+CERTAIN: Final = {SET_ORDER}
+"""The causes whose effect two processes show for certain."""
+
+SHIFT_S: Final = ((401 * 24 + 7) * 60 + 37) * 60 + 31.5
+"""A step of the clock that changes each field of a date and a time, and the weekday."""
+_CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "clock_gettime")
+_SQL_CLOCKS: Final = ("date", "time", "datetime", "julianday", "unixepoch", "strftime")
+_TP_ITER: Final = 62
+"""The number of the slot ``tp_iter`` in Python's stable ABI."""
+
+
+def environment(variant: int) -> dict[str, str]:
+    """The variables with which the process of ``variant`` must start."""
+    return {
+        "PYTHONHASHSEED": str(variant + 1),
+        "PYTHONMALLOC": "malloc"
+        if variant % 2
+        else "default",  # other addresses, even without ASLR
+        "TZ": "FAR-5:45" if variant % 2 else "UTC0",
+    }
+
+
+class Surroundings:
+    """The surroundings of one process. Those of ``variant`` 0 have the true time. Create them
+    before the service is imported, so that ``from time import time`` gets the false clock."""
+
+    def __init__(self, variant: int) -> None:
+        self._variant = variant
+        self._odd = bool(variant % 2)
+        self._shift_s = SHIFT_S * variant * (1 if self._odd else -1)
+        self._used: dict[str, str] | None = None
+        self._addresses: dict[int, tuple[int, object]] = {}
+        self._has_unseen_sets = False
+        random.seed(variant)
+        self._shift_clocks()
+        self._shift_sql_clocks()
+        self._watch_chance()
+
+    def enclose(self, cls: type) -> None:
+        """Change what is left, after the service ``cls`` has been imported."""
+        for name in {base.__module__ for base in cls.__mro__} - sys.stdlib_module_names:
+            inside = getattr(sys.modules.get(name), "__dict__", {})
+            inside.setdefault("id", self._id)
+            inside.setdefault("hash", self._hash)
+            self._has_unseen_sets |= _has_unseen_sets(inside.get("__file__"))
+        self._order_sets()
+
+    @contextmanager
+    def watching(self) -> Iterator[dict[str, str]]:
+        """Run code of the service. Yields the CAUSES that it uses, each with its place."""
+        before = random.getstate()
+        used = self._used = {UNSEEN_SET: ""} if self._has_unseen_sets else {}
+        try:
+            yield used
+        finally:
+            self._used = None
+            if random.getstate() != before:
+                used.setdefault(CHANCE, "")
+
+    def _note(self, cause: str) -> None:
+        if self._used is None or cause in self._used:
+            return
+        frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - documented
+        while frame is not None:
+            module = str(frame.f_globals.get("__name__"))
+            package = module.partition(".")[0]
+            if package == "logging" or frame.f_code.co_name == "__hash__":
+                return
+            if module != __name__ and package == "trex_paxos":
+                return
+            if module != __name__ and package not in sys.stdlib_module_names:
+                self._used[cause] = f" ({Path(frame.f_code.co_filename).name}:{frame.f_lineno})"
+                return
+            frame = frame.f_back
+
+    # --- clocks ---------------------------------------------------------------------------------
+
+    def _shift(self) -> float:
+        self._note(CLOCK)
+        if self._used is not None and self._variant:
+            self._shift_s += 1.25  # so that durations differ too, even in whole seconds
+        return self._shift_s
+
+    def _shift_clocks(self) -> None:
+        def shifted(real: Callable[..., float], unit: int) -> Callable[..., float]:
+            def read(*arguments: int) -> float:
+                now = real(*arguments)
+                return now + type(now)(self._shift() * unit)
+
+            return partial(read)  # unlike a function, this is not bound as a class's attribute
+
+        def of_now(real: Callable[[float], object], seconds: float | None = None) -> object:
+            return real(time.time() if seconds is None else seconds)
+
+        def of_today(real: Callable[..., str], count: int, *arguments: object) -> str:
+            return real(*arguments, *([time.localtime()] if len(arguments) < count else []))
+
+        for name in _CLOCKS:
+            setattr(time, name, shifted(getattr(time, name), 1))
+            setattr(time, f"{name}_ns", shifted(getattr(time, f"{name}_ns"), 10**9))
+        for name in ("gmtime", "localtime", "ctime"):
+            setattr(time, name, partial(of_now, getattr(time, name)))
+        for name, count in (("asctime", 1), ("strftime", 2)):
+            setattr(time, name, partial(of_today, getattr(time, name), count))
+
+        def now(cls: type[datetime], /, tz: Any = None) -> datetime:  # noqa: ANN401
+            return cls.fromtimestamp(time.time(), tz)
+
+        _replace(datetime, "now", classmethod(now))
+        _replace(datetime, "utcnow", classmethod(lambda cls: now(cls, UTC).replace(tzinfo=None)))
+        _replace(date, "today", classmethod(lambda cls: cls.fromtimestamp(time.time())))
+
+    def _shift_sql_clocks(self) -> None:
+        """SQLite asks the kernel itself. So its functions are given the time in place of 'now'."""
+        real = sqlite3.connect
+        plain = real(":memory:", check_same_thread=False)
+
+        def function(name: str, *arguments: object) -> Any:  # noqa: ANN401 - as SQLite gives it
+            given, at = list(arguments), int(name == "strftime")
+            if len(given) == at:
+                given.append("now")
+            if len(given) > at and str(given[at]).lower() == "now":
+                given[at] = f"{datetime.now(UTC):%Y-%m-%d %H:%M:%S.%f}"
+            sql = f"SELECT {name}({', '.join('?' * len(given))})"
+            return plain.execute(sql, given).fetchone()[0]
+
+        def connect(*arguments: Any, **named: Any) -> sqlite3.Connection:  # noqa: ANN401
+            made: sqlite3.Connection = real(*arguments, **named)
+            for name in _SQL_CLOCKS:
+                made.create_function(name, -1, partial(function, name), deterministic=True)
+            for name, same in (("date", "date"), ("time", "time"), ("timestamp", "datetime")):
+                made.create_function(f"current_{name}", 0, partial(function, same))
+            return made
+
+        vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = connect
+
+    # --- chance, addresses and hashes -----------------------------------------------------------
+
+    def _watch_chance(self) -> None:
+        urandom, seed = os.urandom, random.Random.seed
+
+        def drawn(size: int) -> bytes:
+            self._note(CHANCE)
+            return urandom(size)
+
+        def seeded(generator: random.Random, a: Any = None, version: int = 2) -> None:  # noqa: ANN401
+            if a is None:
+                self._note(CHANCE)
+            seed(generator, a, version)
+
+        vars(os)["urandom"] = vars(random)["_urandom"] = partial(drawn)
+        _replace(random.Random, "seed", seeded)
+
+    def _id(self, value: object, /) -> int:
+        """An address that ascends in one process and descends in the next."""
+        self._note(ADDRESS)
+        step = 16 * (len(self._addresses) + 1)
+        address = (1 << 46) + 104_729 * 16 * self._variant + (-step if self._odd else step)
+        return self._addresses.setdefault(id(value), (address, value))[0]
+
+    def _hash(self, value: object, /) -> int:
+        self._note(HASH)
+        return hash(value)
+
+    # --- sets -----------------------------------------------------------------------------------
+
+    def _order_sets(self) -> None:
+        """Two hash seeds give a set of two strings the same order half of the time. So sets ascend
+        in one process and descend in the next."""
+
+        def ordered(real: Callable[[Any], Iterator[object]], members: object) -> Iterator[object]:
+            if self._used is None:
+                return real(members)
+            found = list(real(members))
+            if len(found) > 1:
+                self._note(SET_ORDER)
+            return iter(sorted(found, key=repr, reverse=self._odd))
+
+        def pop(members: set[object]) -> object:
+            if not members:
+                return real_pop(members)
+            first = next(iter(members))
+            members.remove(first)
+            return first
+
+        real_pop = set.pop
+        _replace(set, "pop", pop)
+        for kind in (set, frozenset):
+            _replace(kind, "__iter__", lambda members, real=kind.__iter__: ordered(real, members))
+            _use_own_iter(kind)
+
+
+def _has_unseen_sets(file: str | None) -> bool:
+    """Whether a module may read a set without ``iter``: ``dict.fromkeys`` does, and from Python
+    3.13 on ``list`` too. Only more hash seeds show the order there."""
+    try:
+        nodes = list(ast.walk(ast.parse(Path(file or "").read_bytes())))
+    except (OSError, SyntaxError, ValueError):
+        return False
+    names = {getattr(node, "id", getattr(node, "attr", type(node).__name__)) for node in nodes}
+    has_sets = not names.isdisjoint({"set", "frozenset", "Set", "SetComp", "FrozenSet"})
+    return has_sets and ("fromkeys" in names or sys.version_info >= (3, 13))
+
+
+def _replace(kind: type, name: str, value: object) -> None:
+    """``setattr``, also for a built-in type. A subclass would not do: types must stay exact."""
+    gc.get_referents(vars(kind))[0][name] = value
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
+
+
+def _use_own_iter(kind: type) -> None:
+    """Make ``iter`` call the ``__iter__`` in the dictionary of a built-in type, as for a class."""
+    slot_of = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_int)(
+        ("PyType_GetSlot", ctypes.pythonapi)
+    )
+    old, new = slot_of(kind, _TP_ITER), slot_of(type("", (), {"__iter__": lambda _: _}), _TP_ITER)
+    count = type.__sizeof__(kind) // ctypes.sizeof(ctypes.c_void_p)
+    fields = (ctypes.c_void_p * count).from_address(id(kind))
+    fields[list(fields).index(old)] = new
