@@ -11,13 +11,18 @@ from trex_paxos.lazy import lazily
 if TYPE_CHECKING:
     from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
     from trex_paxos.testing.cluster import InProcessCluster, open_cluster
+    from trex_paxos.testing.determinism import NotDeterministic, check_deterministic
 
 __all__ = [
     "BlockingCluster",
     "InProcessCluster",
+    "NotDeterministic",
+    "check_deterministic",
     "open_cluster",
     "open_cluster_blocking",
 ]
 
 if not TYPE_CHECKING:  # else a type checker would take any name for one of this package
-    __getattr__ = lazily(__name__, __all__, ("testing.cluster", "testing.blocking"))
+    __getattr__ = lazily(
+        __name__, __all__, ("testing.determinism", "testing.cluster", "testing.blocking")
+    )
