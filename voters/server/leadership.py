@@ -23,14 +23,17 @@ from typing import Final, Protocol, TypeAlias
 import msgspec
 
 from trex_paxos.core.access import Holder
-from trex_paxos.core.machine import QueryFailed
+from trex_paxos.core.machine import METADATA, QueryFailed, message_of
+from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import LeaseExpire, encode_command
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, State, voters_now
 from trex_paxos.core.quorum import Tally
+from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import LEADER, Delivered
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
+    QUERY_RAISED,
     Answer,
     Await,
     AwaitEnd,
@@ -102,10 +105,14 @@ def answer_query(
     """Answer a read from the local replica, or leave it to ``ring_reads``."""
     if ring_reads is not None and ring_reads.take(caller, request):
         return
+    if is_service(request.query) and name_of(replica.machine) == METADATA:
+        refuse(caller, request.id, RefusalReason.MALFORMED, replica.why_inadmissible(request.query))
+        return
     try:
         body = replica.query(request.query)
     except QueryFailed as error:
-        detail = f"the state machine raised {error}"
+        message = message_of(error.__cause__ or error)
+        detail = f"{QUERY_RAISED}{error}{': ' if message else ''}{message}"
         refuse(caller, request.id, RefusalReason.MALFORMED, detail)
         return
     caller.reply(Answer(request.id, replica.applied, body))

@@ -1,0 +1,213 @@
+"""Proxies: objects with the methods of a service, which run them on the cluster.
+
+A command is applied exactly once, and a query is linearizable. A proxy has no names of its own, so
+none can hide a method of the service.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+
+from trex_paxos.core.metadata.calls import Declined, Lost, Raised, Returned, decode_call_result
+from trex_paxos.core.metadata.commands import CommandError
+from trex_paxos.core.wire.messages import Answer, Outcome
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.service.definition import Service, service_of
+from trex_paxos.service.methods import Method
+from trex_paxos.service.outcomes import error_of
+from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
+from trex_paxos.voters.driver.errors import Failed, OutcomeUnknown, Rejected, ResultLost
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.blocking import BlockingClient
+
+T = TypeVar("T")
+
+
+# --- opening --------------------------------------------------------------------------------
+
+
+@in_own_task
+async def connect_service(
+    service: type[T],
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    *,
+    deadline_s: float = DEADLINE_S,
+    in_flight_max: int = IN_FLIGHT_MAX,
+) -> AsyncIterator[type[T]]:
+    """Open a proxy of the class ``service``, whose commands and queries are awaited. The other
+    arguments are those of :func:`connect`. Raises ServiceError and ConfigError.
+
+    A call raises what the method raised, if that is built in or listed in the class's ``raises``,
+    and else Failed. It raises ``TypeError`` for a bad argument before anything is sent, ResultLost,
+    and the errors of a :class:`Client`.
+    """
+    service_of(service)
+    async with connect(
+        cluster, credentials, deadline_s=deadline_s, in_flight_max=in_flight_max
+    ) as client:
+        yield proxy_of(service, client)
+
+
+def connect_service_blocking(
+    service: type[T],
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    *,
+    deadline_s: float = DEADLINE_S,
+    in_flight_max: int = IN_FLIGHT_MAX,
+) -> AbstractContextManager[T]:
+    """As :func:`connect_service`, for programs with threads. Any thread may call the proxy, also in
+    a forked process. It works without ``with`` too, and is then closed when the program ends."""
+    from trex_paxos.voters.client.blocking import BlockingClient
+
+    service_of(service)
+    cluster, folder = find_cluster(cluster, credentials, ADMIN)
+    opener = functools.partial(connect, cluster, folder.absolute())
+    client = BlockingClient(lambda: opener(deadline_s=deadline_s, in_flight_max=in_flight_max))
+    proxy: Any = blocking_proxy_of(service, client)
+    type(proxy).__enter__ = lambda self: self
+    type(proxy).__exit__ = lambda *_: client.close()
+    return cast("AbstractContextManager[T]", proxy)
+
+
+# --- proxies --------------------------------------------------------------------------------
+
+
+def proxy_of(service: type[T], client: Client) -> type[T]:
+    """A proxy that calls through ``client``. Its type is that of the class, on which a type checker
+    sees the marked methods as async ones."""
+    defined, driver = service_of(service), client.driver
+
+    def remote(method: Method) -> Callable[..., Any]:
+        send = driver.submit if method.is_command else driver.query
+
+        async def call(*args: object, **kwargs: object) -> object:
+            try:
+                reply = await send(method.encode_call(args, kwargs))
+            except OutcomeUnknown as error:
+                _mark(error, method)
+                raise
+            return _value_of(reply, method, defined)
+
+        return call
+
+    async def resolve(error: OutcomeUnknown, method: Method, deadline_s: float | None) -> object:
+        try:
+            return _value_of(await driver.resolve(error, deadline_s), method, defined)
+        except OutcomeUnknown as again:
+            _mark(again, method)
+            raise
+
+    return cast("type[T]", _proxy(defined, remote, resolve))
+
+
+def blocking_proxy_of(service: type[T], client: BlockingClient) -> T:
+    """A proxy that calls through ``client``. The caller's thread encodes and decodes."""
+    defined = service_of(service)
+
+    def run(method: Method, send: Callable[..., Any], *arguments: object) -> object:
+        try:
+            reply = client.run(functools.partial(send, client.client.driver, *arguments))
+        except OutcomeUnknown as error:
+            _mark(error, method)
+            raise
+        return _value_of(reply, method, defined)
+
+    def remote(method: Method) -> Callable[..., Any]:
+        send = Driver.submit if method.is_command else Driver.query
+        return lambda *args, **kwargs: run(method, send, method.encode_call(args, kwargs))
+
+    def resolve(error: OutcomeUnknown, method: Method, deadline_s: float | None) -> object:
+        return run(method, Driver.resolve, error, deadline_s)
+
+    return cast("T", _proxy(defined, remote, resolve))
+
+
+def _proxy(
+    service: Service, remote: Callable[[Method], Callable[..., Any]], resolve: Callable[..., Any]
+) -> object:
+    """The only instance of a new class, which has ``remote(method)`` for each method."""
+
+    def missing(_self: object, name: str) -> NoReturn:
+        raise AttributeError(
+            f"{service.cls.__name__} has no command or query {name!r}. A proxy has only the "
+            "methods that are marked with @command or @query"
+        )
+
+    members: dict[str, object] = {
+        "__slots__": (),
+        "__getattr__": missing,
+        "__trex_proxy__": (service.methods, resolve),
+    }
+    for name, method in service.methods.items():
+        call = remote(method)
+        call.__name__, call.__qualname__, call.__doc__ = name, method.title, method.function.__doc__
+        members[name] = staticmethod(call)
+    return object.__new__(type(f"{service.cls.__name__}Proxy", (), members))
+
+
+def resolve_call(proxy: object, error: OutcomeUnknown, *, deadline_s: float | None = None) -> Any:  # noqa: ANN401
+    """Wait for the result of the call through ``proxy`` that raised ``error``, and return or raise
+    as that call would have. Await this for an async proxy. Raises OutcomeUnknown again if the
+    outcome is still unknown."""
+    found = getattr(proxy, "__trex_proxy__", None)
+    if found is None or vars(error).get("method") not in found[0]:
+        raise TypeError("resolve_call takes a proxy, and the OutcomeUnknown of a call through it")
+    methods, resolve = found
+    return resolve(error, methods[vars(error)["method"]], deadline_s)
+
+
+def _mark(error: OutcomeUnknown, method: Method) -> None:
+    """Prepare ``error`` for :func:`resolve_call`."""
+    vars(error)["method"] = method.name
+    error.args = (str(error).replace("; resolve() waits", "; resolve_call(proxy, error) waits"),)
+
+
+# --- results --------------------------------------------------------------------------------
+
+
+def returned(reply: Outcome | Answer, title: str, service: Service | None = None) -> bytes:
+    """The encoded value that the method ``title`` has returned. Raises its exception (without
+    ``service``, always as Failed), ResultLost, or Rejected if it was not run."""
+    try:
+        result = decode_call_result(reply.body)
+    except CommandError as error:
+        raise _lost(reply, title, "only a newer version of TRex can read its result") from error
+    match result:
+        case Returned():
+            return result.value
+        case Raised(name, message):
+            raised = None if service is None else error_of(result, service)
+            if raised is not None:
+                raise raised
+            slot = reply.slot if isinstance(reply, Outcome) else 0
+            raise Failed("failed", name, slot, message, undone=False)
+        case Lost(why):
+            raise _lost(reply, title, why)
+        case Declined(why):
+            raise Rejected("refused", why)
+
+
+def _value_of(reply: Outcome | Answer, method: Method, service: Service) -> object:
+    data = returned(reply, method.title, service)
+    try:
+        return method.result.decode(data)
+    except Exception as error:  # also whatever a __post_init__ raises
+        why = f"its result is not {method.result.name}, as it is annotated here: {error}"
+        raise _lost(reply, method.title, why) from error
+
+
+def _lost(reply: Outcome | Answer, title: str, why: str) -> ResultLost:
+    if isinstance(reply, Answer):
+        return ResultLost(f"the query {title} ran, but {why}")
+    return ResultLost(
+        f"{title} was applied in slot {reply.slot}, but {why}. Do not repeat the call"
+    )
