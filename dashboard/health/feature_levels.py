@@ -1,5 +1,7 @@
 """Feature levels: which level each node supports, and whether the cluster's can be raised.
 
+A service has a level of its own, which is judged in the same way.
+
 ``trex upgrade`` shows all of this. ``trex status`` and ``trex doctor`` show one line if there is
 something to do.
 """
@@ -27,6 +29,8 @@ class Node(msgspec.Struct, frozen=True):
     name: str
     level_known: int | None
     version: str | None
+    service_level_known: int | None = None
+    """The same for the class of the service; 0 if the node has none."""
 
 
 class Upgrade(msgspec.Struct, frozen=True):
@@ -56,6 +60,23 @@ class Upgrade(msgspec.Struct, frozen=True):
                 f"{at}all its voters and listeners know level {self.newest}. To use it: {RAISE}. "
                 "After that there is no way back to an older version."
             )
+        return f"{at}its newest voters know level {self.newest}. {self._steps}"
+
+    @property
+    def service_words(self) -> str:
+        """The same for the level of a service."""
+        at = f"The service is at level {self.level}"
+        if self.newest <= self.level:
+            return f"{at}, the highest that its voters report."
+        if not self.missing:
+            return (
+                f"{at}, and all its voters and read replicas know level {self.newest}. To use it: "
+                f"{RAISE}. After that there is no way back to an older version of its class."
+            )
+        return f"{at}, and the class of its newest voters knows level {self.newest}. {self._steps}"
+
+    @property
+    def _steps(self) -> str:
         steps = [
             f"{'start' if each.level_known is None else 'upgrade'} {each.kind} {each.name}"
             for each in self.missing
@@ -63,20 +84,23 @@ class Upgrade(msgspec.Struct, frozen=True):
         shown = ", ".join(steps[:SHOWN_MAX])
         if len(steps) > SHOWN_MAX:
             shown += f" and {len(steps) - SHOWN_MAX} more"
-        return f"{at}its newest voters know level {self.newest}. First {shown}. Then: {RAISE}."
+        return f"First {shown}. Then: {RAISE}."
 
 
 def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) -> list[Node]:
     """List the voters and ``listeners``. ``found`` has the ``Status`` of each voter that
     answered."""
     nodes = [
-        Node("voter", str(voter), each.level_known or OLDEST, each.version)
+        Node(
+            "voter", str(voter), each.level_known or OLDEST, each.version, each.service_level_known
+        )
         if isinstance(each, Status)
         else Node("voter", str(voter), None, None)
         for voter, each in found.items()
     ]
     return nodes + [
-        Node("listener", each.name, each.level_known, each.version) for each in listeners
+        Node("listener", each.name, each.level_known, each.version, each.service_level_known)
+        for each in listeners
     ]
 
 
@@ -89,9 +113,25 @@ def judge(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade:
     return Upgrade(level, newest, missing)
 
 
+def judge_service(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade | None:
+    """As :func:`judge`, for the level of the service; None if the cluster has no service. A
+    listener without the class is never missing."""
+    levels = [each.service_level for each in found.values() if isinstance(each, Status)]
+    if not any(levels):
+        return None
+    nodes = [each for each in nodes if each.kind == "voter" or each.service_level_known]
+    newest = max(each.service_level_known or 0 for each in nodes if each.kind == "voter")
+    missing = tuple(each for each in nodes if (each.service_level_known or 0) < newest)
+    return Upgrade(max(levels), newest, missing)
+
+
 def ready(found: Mapping[int, object]) -> str:
     """One line of advice if all voters support a higher level than the cluster has; else ""."""
-    upgrade = judge(found, nodes_of(found, ()))
-    if upgrade.newest <= upgrade.level or upgrade.missing:
-        return ""
-    return f"All voters know feature level {upgrade.newest}. To use it, see `trex upgrade`."
+    nodes = nodes_of(found, ())
+    for upgrade, what in (
+        (judge(found, nodes), "feature level {}"),
+        (judge_service(found, nodes), "level {} of the service"),
+    ):
+        if upgrade is not None and upgrade.newest > upgrade.level and not upgrade.missing:
+            return f"All voters know {what.format(upgrade.newest)}. To use it, see `trex upgrade`."
+    return ""

@@ -17,6 +17,7 @@ from trex_paxos.dashboard.cli.common import (
 
 if TYPE_CHECKING:
     from trex_paxos.core.wire.messages import Levels, Status
+    from trex_paxos.dashboard.health.feature_levels import Upgrade
     from trex_paxos.voters.client import Client
 
 upgrade_app = typer.Typer(help="Show the feature level of the cluster, or raise it.")
@@ -32,7 +33,8 @@ async def upgrade(client: Client, call: Call) -> None:
     """Show the feature level of the cluster, the highest level that each voter and listener
     supports, and what to do next.
 
-    New commands need a new level. Raise it once all nodes support it.
+    New commands need a new level. Raise it once all nodes support it. A service has a level of its
+    own, which is shown too.
     """
     await _show(client, call)
 
@@ -48,6 +50,7 @@ async def _show(client: Client, call: Call) -> None:
     import msgspec
 
     from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.fmt import visible
     from trex_paxos.dashboard.health import feature_levels
 
     found = await client.driver.statuses(call.deadline_s)
@@ -57,17 +60,32 @@ async def _show(client: Client, call: Call) -> None:
     seen = await _listeners(client, known, call.deadline_s)
     nodes = feature_levels.nodes_of(found, seen.listeners)
     judged = feature_levels.judge(found, nodes)
-    rows = [msgspec.structs.asdict(each) for each in nodes]
+    service = feature_levels.judge_service(found, nodes)
     if call.as_json:
-        whole = feature_levels.Node("cluster", client.driver.cluster.name, judged.newest, None)
-        rows = [msgspec.structs.asdict(whole), *rows]
-        call.show([row | {"level": judged.level} for row in rows])
+        name, newest = client.driver.cluster.name, service.newest if service else None
+        nodes.insert(0, feature_levels.Node("cluster", name, judged.newest, None, newest))
+    rows = [msgspec.structs.asdict(each) for each in nodes]
+    for row in rows:
+        of_class = row.pop("service_level_known")
+        if service:
+            row["service_level_known"] = of_class or None
+    if call.as_json:
+        levels = {"level": judged.level} | ({"service_level": service.level} if service else {})
+        call.show([row | levels for row in rows])
         return
     call.show(rows)
     with output():
         if more := seen.listeners_known - len(seen.listeners):
             print(f"and {more:,} more listeners")
-        print(f"\n{judged.words}")
+        print(visible(f"\n{_words(judged, service)}"))
+
+
+def _words(judged: Upgrade, service: Upgrade | None) -> str:
+    if service is None:
+        return judged.words
+    if judged.newest <= judged.level and service.newest > service.level:  # there is something to do
+        return f"The cluster is at feature level {judged.level}.\n{service.service_words}"
+    return f"{judged.words}\n{service.service_words}"
 
 
 async def _listeners(client: Client, known: list[Status], deadline_s: float) -> Levels:
@@ -91,14 +109,18 @@ async def raise_(
     level: Annotated[
         int | None,
         typer.Argument(
-            metavar="[LEVEL]", min=1, help="Default: the highest that the leader supports."
+            metavar="[LEVEL]",
+            min=1,
+            help="Raise only the feature level, to this one. Default: the highest that the leader "
+            "supports.",
         ),
     ] = None,
 ) -> None:
-    """Raise the feature level, so that new commands can be used. This cannot be undone: versions
-    that lack the level can no longer be used.
+    """Raise the feature level, and the level of the service if there is one, so that new commands
+    can be used. This cannot be undone: versions that lack a level can no longer be used.
 
-    It is refused while a voter or listener does not support the level. The error names those nodes.
+    It is refused while a voter, listener or read replica does not support a level. The error names
+    those nodes.
     """
     from trex_paxos.voters.client import Rejected
 
@@ -106,8 +128,21 @@ async def raise_(
         reached = await client.raise_level(level or 0, deadline_s=call.deadline_s)
     except Rejected as error:
         end(REFUSED, error.detail or str(error))
+    service = await _service_level(client, call.deadline_s)
     if call.as_json:
-        call.show([{"level": reached}])
+        call.show([{"level": reached} | ({"service_level": service} if service else {})])
         return
+    also = f", and its service at level {service}" if service else ""
     with output():
-        print(f"The cluster is at feature level {reached}")
+        print(f"The cluster is at feature level {reached}{also}")
+
+
+async def _service_level(client: Client, deadline_s: float) -> int:
+    """The level of the service at the voter that has just answered. It is 0 if there is no service,
+    or if that voter has failed since: the levels were raised all the same."""
+    from trex_paxos.voters.client import TrexError
+
+    try:
+        return (await client.driver.status(client.driver.leader, deadline_s)).service_level
+    except TrexError:
+        return 0

@@ -31,10 +31,15 @@ class Upgraded(FakeCluster):
         super().__init__(3)
         self.known = {1: 2, 2: 2, 3: 2}
         self.listeners = (ListenerLevel("here", 2, "0.2", 5),)
+        self.service_level, self.service_known = 0, dict.fromkeys(self.known, 0)
 
     def status(self, voter, number):
         return replace(
-            super().status(voter, number), level=self.level, level_known=self.known[voter]
+            super().status(voter, number),
+            level=self.level,
+            level_known=self.known[voter],
+            service_level=self.service_level,
+            service_level_known=self.service_known[voter],
         )
 
     def _answer(self, voter, request):
@@ -44,8 +49,10 @@ class Upgraded(FakeCluster):
                 return Answer(number, self.slot, encode_body(seen))
             case LevelRequest(id=number) if self.why:
                 return Refusal(number, RefusalReason.MALFORMED, self.leader, self.why)
-            case LevelRequest(id=number, level=level):
+            case LevelRequest(id=number, level=level, service=service):
                 self.level = level
+                if service:
+                    self.service_level = max(self.service_known.values())
                 return Answer(number, self.slot, encode_body(level))
         return super()._answer(voter, request)
 
@@ -99,3 +106,22 @@ def test_an_older_leader_is_to_be_upgraded(fake):
     assert "There is nothing to do." in Ran("upgrade").out
     ran = Ran("upgrade", "raise")
     assert (ran.code, "Voter 1, which leads, runs an older version" in ran.err) == (1, True)
+
+
+@pytest.mark.slow
+def test_the_level_of_a_service_is_shown_and_raised_beside_it(fake):
+    fake.level, fake.service_level, fake.service_known = 2, 1, {1: 1, 2: 3, 3: 3}
+    fake.listeners += (ListenerLevel("web-7", 2, "0.2", 5, 2), ListenerLevel("b", 2, "0.2", 5, 3))
+    out = Ran("upgrade", "status").out
+    assert "knows level 3. First upgrade voter 1, upgrade listener web-7. Then" in out
+    assert "nothing to do" not in out and "of the service" not in Ran("status").out
+    rows = Ran("upgrade", "--json").rows
+    assert [row["service_level_known"] for row in rows] == [3, 1, 3, 3, None, 2, 3]
+    assert {(row["level"], row["service_level"]) for row in rows} == {(2, 1)}
+    fake.service_known[1], fake.listeners = 3, fake.listeners[:1]
+    assert "read replicas know level 3. To use it: `trex upgrade raise`" in Ran("upgrade").out
+    assert "All voters know level 3 of the service." in Ran("status").out
+    assert Ran("upgrade", "raise", "2", "--json").rows == [{"level": 2, "service_level": 1}]
+    ran = Ran("upgrade", "raise")
+    assert ran.out == "The cluster is at feature level 2, and its service at level 3\n"
+    assert "nothing to do.\nThe service is at level 3, the highest" in Ran("upgrade").out

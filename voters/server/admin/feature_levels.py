@@ -10,14 +10,19 @@ raises the level with a command of its own, and only in two cases:
   that level before doing anything else, so a crash in between does no harm. The first slot of an
   older cluster has no level, so an admin has to raise that cluster.
 
+The level of a service is raised only on request, when all voters and read replicas know it. If a
+request names both levels and one of them is refused, neither is raised.
+
 Proposals are returned as events, and the voter's loop applies them.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
+from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Propose, State
@@ -44,6 +49,8 @@ NAMES_MAX: Final = 5
 """A refusal lists this many listeners by name, and counts the rest."""
 SILENT_MS: Final = 2000
 """How long a request waits for an unreachable voter. In an upgrade it has just been restarted."""
+UPGRADE: Final = "Upgrade {} first"
+UPGRADE_OR_STOP: Final = "Upgrade {} first, or stop {} and wait a minute"
 
 
 class LevelRaiser:
@@ -72,7 +79,10 @@ class LevelRaiser:
         """Pending requests, each with the time until which it waits for an unreachable voter."""
         self._proposed = (NO_BALLOT, 0, 0)
         """The ballot, level and slot of the newest proposal."""
+        self._proposed_service = (NO_BALLOT, 0)
+        """The ballot and level of the newest proposal for the service."""
         seats.levels[config.voter] = replica.level_known
+        seats.service_levels[config.voter] = replica.service_level_known
 
     # --- known levels -----------------------------------------------------------------------
 
@@ -84,15 +94,31 @@ class LevelRaiser:
 
     def view(self) -> Levels:
         """The levels as this voter sees them."""
-        entries = self._roster.entries(self._now_ms())
-        rows = [
-            ListenerLevel(
-                seen.report.name, seen.report.level_known, seen.report.version, seen.age_ms
-            )
-            for seen in entries
-        ]
-        rows.sort(key=lambda row: (row.level_known, row.name))
+        rows = self._listeners()
+        rows.sort(key=lambda row: (row.level_known, row.service_level_known or math.inf, row.name))
         return Levels(self._replica.level, len(rows), tuple(rows[:LISTENER_LEVELS_MAX]))
+
+    def _listeners(self) -> list[ListenerLevel]:
+        return [
+            ListenerLevel(
+                seen.report.name,
+                seen.report.level_known,
+                seen.report.version,
+                seen.age_ms,
+                seen.report.service_level_known,
+            )
+            for seen in self._roster.entries(self._now_ms())
+        ]
+
+    def _service_known(self) -> dict[int, int]:
+        """The highest level of the service that each voter knows."""
+        known = self._seats.service_levels
+        return {voter: known.get(voter, 0) for voter in (self._config.voter, *self._seats.peers)}
+
+    def _service_wanted(self, request: LevelRequest) -> int:
+        """The level of the service that ``request`` asks for; 0: none."""
+        asks = request.service and self._replica.service_level
+        return max(self._service_known().values()) if asks else 0
 
     # --- requests ---------------------------------------------------------------------------
 
@@ -103,19 +129,27 @@ class LevelRaiser:
     def go_on(self, state: State) -> Propose | None:
         """Answer the requests that can be answered now. Returns the proposal to make, if any."""
         role, replica = state.role, self._replica
-        wanted = replica.level_first
+        wanted, service = replica.level_first, 0
         if self._asked:
             waiting, self._asked = self._asked, []
             for caller, request, until_ms in waiting:
                 if caller.open and self._is_due(state, caller, request, until_ms):
                     wanted = max(wanted, request.level)
-        if wanted <= replica.level or not isinstance(role, Leader) or not window_left(state)[0]:
+                    service = max(service, self._service_wanted(request))
+        is_reached = wanted <= replica.level and service <= replica.service_level
+        if is_reached or not isinstance(role, Leader) or not window_left(state)[0]:
             return None
-        ballot, reached, _ = self._proposed
-        if ballot == role.ballot and wanted <= reached:
+        if wanted > replica.level:
+            ballot, reached, _ = self._proposed
+            if ballot == role.ballot and wanted <= reached:
+                return None
+            self._proposed = (role.ballot, wanted, role.next_slot)
+            command = replica.level_command(wanted)
+        elif self._proposed_service == (role.ballot, service):
             return None
-        self._proposed = (role.ballot, wanted, role.next_slot)
-        command = replica.level_command(wanted)
+        else:
+            self._proposed_service = (role.ballot, service)
+            command = encode_request(ServiceRaise(service))
         return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
 
     def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
@@ -124,15 +158,17 @@ class LevelRaiser:
         if not isinstance(role, Leader | Candidate):
             self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
             return False
-        if request.level <= replica.level:
+        service = self._service_wanted(request)
+        if request.level <= replica.level and service <= replica.service_level:
             caller.reply(Answer(request.id, replica.applied, encode_body(replica.level)))
             return False
         may_wait = request.level <= replica.level_known and self._now_ms() < until_ms
         waits = may_wait and not all(map(self._is_heard, self._seats.peers))
-        why = self._why_not(role, request.level) if isinstance(role, Leader) and not waits else ""
-        if why:
-            self._refuse(caller, request.id, RefusalReason.MALFORMED, why)
-            return False
+        if isinstance(role, Leader) and not waits:
+            why = self._why_not(role, request.level) or self._why_not_service(service)
+            if why:
+                self._refuse(caller, request.id, RefusalReason.MALFORMED, why)
+                return False
         self._asked.append((caller, request, until_ms))
         return isinstance(role, Leader) and not waits and self._knows_listeners()
 
@@ -144,6 +180,8 @@ class LevelRaiser:
     def _why_not(self, role: Leader, level: int) -> str:
         """Why the cluster cannot be raised to ``level``, and what to do; "" if it can."""
         replica, me = self._replica, self._config.voter
+        if level <= replica.level:
+            return ""
         if replica.level_known == 1:
             return "The state machine of this cluster has no feature levels"
         if level > replica.level_known:
@@ -154,34 +192,51 @@ class LevelRaiser:
         proposed, reached, slot = self._proposed
         if proposed == role.ballot and reached >= level and replica.applied >= slot:
             return f"The state machine stayed at level {replica.level}, though it was to be raised"
-        voters = sorted(self._seats.peers)
-        if silent := [str(voter) for voter in voters if not self._is_heard(voter)]:
-            who, them = _named("Voter", silent), "them" if silent[1:] else "it"
-            return (
-                f"{who} {'do' if silent[1:] else 'does'}n't answer. Only who runs can say which "
-                f"version that is. Start {them}, or replace {them} (`trex voters replace`), first"
-            )
+        if why := self._who_is_silent():
+            return why
+        voters, stop = sorted(self._seats.peers), f", which would stop at feature level {level}"
         if old := [str(voter) for voter in voters if self._seats.levels.get(voter, 0) < level]:
-            return _too_old("Voter", old, level, "Upgrade {} first")
+            return _too_old("Voter", old, stop, UPGRADE)
         if isinstance(replica.machine, MetadataMachine):  # only this machine has listeners
             rows = self.view().listeners
             if old := sorted({row.name for row in rows if row.level_known < level}):
-                return _too_old(
-                    "Listener", old, level, "Upgrade {} first, or stop {} and wait a minute"
-                )
+                return _too_old("Listener", old, stop, UPGRADE_OR_STOP)
         return ""
+
+    def _why_not_service(self, level: int) -> str:
+        """The same for the level of the service. A listener without the class does not count."""
+        if level <= self._replica.service_level:
+            return ""
+        if why := self._who_is_silent():
+            return why
+        stop = f" of the service's class, which would stop at level {level}"
+        voters = sorted(self._service_known().items())
+        if old := [str(voter) for voter, known in voters if known < level]:
+            return _too_old("Voter", old, stop, UPGRADE)
+        rows = self._listeners()
+        if old := sorted({row.name for row in rows if 0 < row.service_level_known < level}):
+            return _too_old("Read replica", old, stop, UPGRADE_OR_STOP)
+        return ""
+
+    def _who_is_silent(self) -> str:
+        """The refusal that names the voters that do not answer; "" if all do."""
+        silent = [str(voter) for voter in sorted(self._seats.peers) if not self._is_heard(voter)]
+        if not silent:
+            return ""
+        who, them = _named("Voter", silent), "them" if silent[1:] else "it"
+        return (
+            f"{who} {'do' if silent[1:] else 'does'}n't answer. Only who runs can say which "
+            f"version that is. Start {them}, or replace {them} (`trex voters replace`), first"
+        )
 
 
 # --- messages -------------------------------------------------------------------------------
 
 
-def _too_old(kind: str, names: list[str], level: int, advice: str) -> str:
+def _too_old(kind: str, names: list[str], harm: str, advice: str) -> str:
     """The message about nodes that are too old. Each {} in ``advice`` becomes "it" or "them"."""
     run, them = ("run", "them") if names[1:] else ("runs", "it")
-    return (
-        f"{_named(kind, names)} {run} an older version, which would stop at feature level {level}. "
-        f"{advice.replace('{}', them)}"
-    )
+    return f"{_named(kind, names)} {run} an older version{harm}. {advice.replace('{}', them)}"
 
 
 def _named(kind: str, names: list[str]) -> str:
