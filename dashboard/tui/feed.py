@@ -55,7 +55,7 @@ from trex_paxos.dashboard.tui.recording import (
     TipFrame,
 )
 from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges, Subscription
-from trex_paxos.listeners.listener import Listener, open_listener
+from trex_paxos.listeners.listener import Listener, open_listener, state_to_replay
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.receiver import Keep
 from trex_paxos.listeners.store.schema import describe_value
@@ -391,7 +391,7 @@ class _Tap:
     def _snapshot(self, from_slot: int) -> None:
         if self._recorder is None or self._listener is None:
             return
-        data = self._listener.capture()
+        data = state_to_replay(self._listener)
         if data is not None:
             applied = self._listener.applied
             self._recorder.add(SnapshotFrame(self._clock.passed_ms(), from_slot, applied, data))
