@@ -8,6 +8,8 @@ catches up.
 
 Listeners without a store share one replica (``replica_pool``), so each slot is received, verified
 and applied once for all of them.
+
+Its machine is the metadata alone (``machines``) or, for a read replica, a service's class too.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import os
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -32,13 +34,13 @@ import msgspec
 from trex_paxos.core.access import REVOKED_KEY, revoked_in
 from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
-from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
 from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.core.monitoring.vitals import HEARD_MS
+from trex_paxos.core.monitoring.vitals import HEARD_MS, NO_METADATA
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
@@ -79,6 +81,14 @@ from trex_paxos.listeners.changes import (
     SlotChanges,
     difference,
 )
+from trex_paxos.listeners.differences import Differences
+from trex_paxos.listeners.machines import (
+    MetadataOnly,
+    followed_by,
+    in_words,
+    is_more_than_metadata,
+    metadata_in,
+)
 from trex_paxos.listeners.options import ListenerOptions, Observer, store_limits
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
@@ -91,6 +101,7 @@ from trex_paxos.runtime.logs import command_id
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store
     from trex_paxos.listeners.store.storage import Storage
+    from trex_paxos.service.machine import ServiceMachine
 
 TURN_SLOTS_MAX: Final = 256
 """Number of slots in one turn after which the replica yields to the event loop."""
@@ -125,6 +136,8 @@ class _Jump(msgspec.Struct, frozen=True):
     """The voter or listener that offered the snapshot."""
     skips: bool
     """Whether the snapshot replaces slots that could also have been fetched."""
+    service: str
+    """The name of the snapshot's machine if that is a service; else ""."""
 
 
 class Lateness:
@@ -196,7 +209,8 @@ class ReplicaCallbacks(Protocol):
 
 
 class ListenerReplica:
-    """The replica of ``cluster`` for one or more listeners. ``name`` is the name of the first."""
+    """The replica of ``cluster`` for one or more listeners. ``name`` is the name of the first.
+    With a ``service`` it is a read replica, which has no store."""
 
     def __init__(
         self,
@@ -210,6 +224,7 @@ class ListenerReplica:
         options: ListenerOptions,
         observer: Observer | None,
         workers: Workers,
+        service: ServiceMachine | None = None,
     ) -> None:
         self._name = name
         self._directory = directory
@@ -228,7 +243,14 @@ class ListenerReplica:
         self._learner = msgspec.structs.replace(
             options.learner, name=name, voters=cluster.voter_ids, seed=seed
         )
-        self._replica = MachineReplica(MetadataMachine(), chain_start(cluster.cluster_id_bytes))
+        self.service: Final = service
+        self.may_apply = service is None
+        """False until a voter has confirmed that the cluster runs the service."""
+        self.exclusive: AbstractContextManager[object] = nullcontext()
+        """Held while the state changes. A read replica that other threads query replaces it."""
+        self._replica = MachineReplica[MetadataMachine](
+            service or MetadataOnly(), chain_start(cluster.cluster_id_bytes)
+        )
         self._eras: Eras | None = None
         """The eras that the learner, the network and the read barrier were given last."""
         self.storage: Storage | None = None
@@ -249,6 +271,7 @@ class ListenerReplica:
         self.kept: Final = ChangeLog(
             self._learned.slot, options.changes_kept_max, options.changes_bytes_max
         )
+        self.differences: Final = Differences(name, replica, states=service is not None)
         self._plans = KeptPlans()
         self._plans_changed = False
         self.first_tip: int | None = None
@@ -303,8 +326,19 @@ class ListenerReplica:
         """The changes of the ring that are under way."""
         return self._plans.of(self.state)
 
+    @property
+    def machine(self) -> str:
+        """The name of the cluster's state machine; "" while it is not known."""
+        return followed_by(self._replica.machine) if self.may_apply else ""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the replica holds all of the cluster's state, as far as it knows."""
+        return self.service is not None or not is_more_than_metadata(self.machine)
+
     def capture(self) -> bytes | None:
-        """The applied state as the bytes of a snapshot; None if no slot is applied yet."""
+        """The applied state in the format of a snapshot; None if no slot is applied yet. It is the
+        cluster's snapshot only if :attr:`is_whole`."""
         if not self.kept.applied:
             return None
         return b"".join(self._replica.capture().encode())
@@ -365,7 +399,8 @@ class ListenerReplica:
             # Add half a millisecond, so that the clock has surely reached the requested one.
             until_s = None if self._wake_ms is None else (self._wake_ms + 0.5) / 1000
             await source.wait(until_s)
-            self._turn()
+            with self.exclusive:
+                self._turn()
             if self.storage is not None:
                 await self._wait_for_store(self.storage)
 
@@ -398,15 +433,10 @@ class ListenerReplica:
                         self._learn(RepairHeard(message, self.now_ms()))
                     case ListenerReport():
                         self._on_report(message)
-                    case StreamRun() | StreamTip():
-                        if isinstance(message, StreamTip) and message.leading:
-                            self._listeners_at_leader = message.digest.listeners.known
-                        self._learn(StreamIn(sender, message, self.now_ms()))
-                        self._detours.heard_s = time.monotonic()
-                        if self.first_tip is None:
-                            self.first_tip = message.tip_slot
-                        if self._observer is not None and isinstance(message, StreamTip):
-                            self._observer.heard(sender, message)
+                    case StreamRun():
+                        self._on_stream(sender, message)
+                    case StreamTip():
+                        self._on_heartbeat(sender, message)
             now_ms = self.now_ms()
             if self._wake_ms is not None and now_ms >= self._wake_ms:
                 self._learn(TimeIs(now_ms))
@@ -414,6 +444,42 @@ class ListenerReplica:
                 source.wake()
         finally:
             self._publish()
+
+    def _on_stream(self, sender: int, message: StreamRun | StreamTip) -> None:
+        if self.may_apply:
+            self._learn(StreamIn(sender, message, self.now_ms()))
+            self._detours.heard_s = time.monotonic()
+            if self.first_tip is None:
+                self.first_tip = message.tip_slot
+
+    def _on_heartbeat(self, sender: int, message: StreamTip) -> None:
+        digest = message.digest
+        if message.leading:
+            self._listeners_at_leader = digest.listeners.known
+        if message.leading or (digest.machine and message.tip_slot):  # others may be on a new disk
+            self._on_machine(digest.machine)
+        self._on_stream(sender, message)
+        self.differences.hear(digest.agreed)
+        if self._observer is not None:
+            self._observer.heard(sender, message)
+
+    def _on_machine(self, name: str) -> None:
+        """A voter that holds the cluster's data runs the machine ``name``; "": no service. Raises
+        :class:`ConfigError` if this is a read replica of anything else."""
+        machine = self._replica.machine
+        if isinstance(machine, MetadataOnly):
+            before = machine.followed
+            machine.hear(name)
+            if before != machine.followed == OWN_MACHINE:
+                log(logging.WARNING, "listener.metadata.absent", why=NO_METADATA)
+        elif not self.may_apply:
+            if name != machine.name:
+                raise ConfigError(
+                    f"{self._name} is a read replica of {in_words(machine.name)}, but the cluster "
+                    f"runs {in_words(name)}. Give open_replica the class that the voters run, or "
+                    "the file of another cluster. open_listener needs no class"
+                )
+            self.may_apply = True
 
     def _learn(self, event: LearnerEvent) -> None:
         catching = self._learned.catching is not None
@@ -494,15 +560,20 @@ class ListenerReplica:
         if jump.skips and not self._may_skip:  # this may have changed during the download
             self._learn(HelperFailed(jump.helper, now_ms))
             return
+        self._on_machine(jump.service)
         before, snapshot = self.kept.applied, jump.snapshot
         slot, chain = snapshot.slot, snapshot.chain
         if slot > before:
             changes = jump.changes
             if jump.base is not self.state:
                 changes = difference(self.state, jump.state)
-            self._replica = MachineReplica(MetadataMachine(jump.state), chain)
+            if self.service is not None:
+                self.service.restore(snapshot.machine)
+            machine = self.service or MetadataOnly(jump.state, self.machine)
+            self._replica = MachineReplica[MetadataMachine](machine, chain)
             self._replica.resume(slot, chain, snapshot.genesis, snapshot.sessions, snapshot.eras)
-            self.state = jump.state
+            self.differences.use(self._replica)
+            self.state = machine.state
             self._read_revoked(jump.state)
             self._use_eras()
             self.source.begin(slot, chain)
@@ -593,12 +664,18 @@ class ListenerReplica:
         match answer:
             case CatchupEntries() | AskOther():
                 if isinstance(answer, CatchupEntries):
+                    if answer.machine and answer.tip.slot and sender <= VOTER_ID_MAX:
+                        self._on_machine(answer.machine)
+                    if not self.may_apply:
+                        return HelperFailed(helper, self.now_ms())
                     if sender <= VOTER_ID_MAX or answer.values:  # else both may be lost
                         self._detours.heard_s = time.monotonic()
                     if self.first_tip is None:
                         self.first_tip = answer.tip.slot
                 return CatchupIn(helper, answer, self.now_ms())
             case SnapshotOffer():
+                if answer.machine:
+                    self._on_machine(answer.machine)
                 log(
                     logging.INFO,
                     "listener.snapshot.offered",
@@ -610,8 +687,12 @@ class ListenerReplica:
                 at = ids.index(sender) if sender in ids else 0
                 order = (*ids[at:], *ids[:at]) if archives is self._archives else (sender,)
                 data = await archives.snapshot(answer, order)
-                decode = partial(_decode_jump, helper=helper, skips=skip)
-                return await self._workers.run(decode, answer, data, self.state)
+                decode = partial(_decode_jump, machine=self.machine, helper=helper, skips=skip)
+                jump = await self._workers.run(decode, answer, data, self.state)
+                if self.service is not None:
+                    self._on_machine(jump.service)
+                    await self._workers.run(self.service.prepare_restore, jump.snapshot.machine)
+                return jump
 
     # --- life cycle -------------------------------------------------------------------------
 
@@ -632,7 +713,7 @@ class ListenerReplica:
                 self._end(error)
                 tasks.cancel_scope.cancel()
 
-        storage, scopes = self.storage, tuple(anyio.CancelScope() for _ in range(5))
+        storage, scopes = self.storage, tuple(anyio.CancelScope() for _ in range(6))
         try:
             await self._joined.wait()
             async with anyio.create_task_group() as tasks:
@@ -642,6 +723,7 @@ class ListenerReplica:
                 tasks.start_soon(guarded, self._catch_up, scopes[1])
                 tasks.start_soon(guarded, self._serve_listeners, scopes[2])
                 tasks.start_soon(guarded, self.barrier.run, scopes[3])
+                tasks.start_soon(guarded, self.differences.run, scopes[5])
                 if storage is not None and storage.backfill is not None:
                     tasks.start_soon(guarded, storage.backfill.run, scopes[4])
                 await self._over.wait()
@@ -683,6 +765,7 @@ async def open_listener_replica(
     public: Mapping[int, bytes],
     options: ListenerOptions,
     observer: Observer | None,
+    service: ServiceMachine | None = None,
 ) -> AsyncIterator[ListenerReplica]:
     """Open a replica, with a store if ``directory`` is given. The caller must run it. ``public``
     are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
@@ -726,6 +809,7 @@ async def open_listener_replica(
             options=options,
             observer=observer,
             workers=workers,
+            service=service,
         )
     finally:
         if store is not None:
@@ -767,14 +851,17 @@ def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
 
 
 def _decode_jump(
-    offer: SnapshotOffer, data: bytes, base: MetadataState, *, helper: int, skips: bool
+    offer: SnapshotOffer,
+    data: bytes,
+    base: MetadataState,
+    *,
+    machine: str,
+    helper: int,
+    skips: bool,
 ) -> _Jump:
-    """Decode a snapshot, in a thread. Raises :class:`SnapshotError`."""
+    """Decode a snapshot of ``machine``, in a thread. Raises :class:`SnapshotError`."""
     snapshot = decode_snapshot(data)
     if (snapshot.slot, snapshot.chain) != (offer.slot, offer.chain):
         raise SnapshotError(f"it is at slot {snapshot.slot}, offered was {offer.slot}")
-    try:
-        state = state_from(snapshot.machine)
-    except (ValueError, msgspec.MsgspecError) as error:
-        raise SnapshotError(f"the metadata in it cannot be decoded: {error}") from error
-    return _Jump(snapshot, state, base, difference(base, state), helper, skips)
+    state, service = metadata_in(snapshot.machine, machine)
+    return _Jump(snapshot, state, base, difference(base, state), helper, skips, service)

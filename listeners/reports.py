@@ -87,6 +87,8 @@ class Reports:
                 level_known=LEVEL,
                 lost=bool(replica.trouble),
                 lacks_keys=replica.lacks_keys,
+                differs_since=replica.differences.since,
+                service_level_known=replica.service.service.level_known if replica.service else 0,
             )
         )
         self._reported = True

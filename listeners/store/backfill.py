@@ -23,14 +23,14 @@ from pathlib import Path
 from typing import Final
 
 import anyio
-import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
-from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
+from trex_paxos.listeners.machines import metadata_in
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.network import Archives, Newest
 from trex_paxos.listeners.store.load import Stored
@@ -188,7 +188,7 @@ class Backfill:
 
     async def _downloaded(self, offer: SnapshotOffer) -> Stored:
         data = await self._archives.snapshot(offer, self._voters())
-        return await self._thread.run(_stored_in, data)
+        return await self._thread.run(_stored_in, data, self._writer.machine)
 
     async def _ask(self, first: int) -> CatchupEntries | Stored:
         """Entries from slot ``first`` on; none if all that is stored is older. If no voter's log
@@ -227,7 +227,7 @@ class Backfill:
             self._save(past)
             return past
         try:
-            past = _stored_in(self._file.read_bytes())
+            past = _stored_in(self._file.read_bytes(), self._writer.machine)
         except (OSError, SnapshotError):
             return self._first
         return past if past.slot <= (self._writer.filled or 0) else self._first
@@ -236,7 +236,7 @@ class Backfill:
         self, past: Stored, values: tuple[bytes, ...]
     ) -> tuple[Stored, list[AppliedSlot]]:
         """The state once ``values`` are applied after ``past``, and what each of them changed."""
-        replica = past.replica()
+        replica = past._replace(machine=self._writer.machine).replica()
         machine = replica.machine
         self._pace.begin()
         first = past.slot + 1
@@ -273,13 +273,10 @@ class Backfill:
             self._file.unlink(missing_ok=True)
 
 
-def _stored_in(data: bytes) -> Stored:
-    """The state in a snapshot. Raises :class:`SnapshotError`."""
+def _stored_in(data: bytes, machine: str) -> Stored:
+    """The state in a snapshot of the cluster's ``machine``. Raises :class:`SnapshotError`."""
     snapshot = decode_snapshot(data)
-    try:
-        state = state_from(snapshot.machine)
-    except (ValueError, msgspec.MsgspecError) as error:
-        raise SnapshotError(f"the metadata in it cannot be decoded: {error}") from error
+    state, _ = metadata_in(snapshot.machine, machine)
     return Stored(
         snapshot.slot, snapshot.chain, snapshot.genesis, snapshot.sessions, state, snapshot.eras
     )

@@ -38,6 +38,7 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Kind, Seat, encode_value
+from trex_paxos.listeners.machines import is_more_than_metadata
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
 from trex_paxos.listeners.store.budget import RANGE_BYTES, state_bytes
 from trex_paxos.listeners.store.file import (
@@ -69,6 +70,7 @@ from trex_paxos.listeners.store.schema import (
     MACROS,
     MEMBERS,
     MOVE_CURSOR,
+    NEW_MACHINE,
     OLDEST_THAT_FITS,
     ORDER_VOTERS,
     RING,
@@ -78,6 +80,7 @@ from trex_paxos.listeners.store.schema import (
     SET_FORMAT,
     SET_GENESIS,
     SET_HISTORY,
+    SET_MACHINE,
     STATE_ON_DISK,
     STATE_TABLES,
     VOTERS,
@@ -121,13 +124,15 @@ GARBAGE_BYTES_MIN: Final = 16 << 20
 class StoreBatch(msgspec.Struct, frozen=True):
     """Contiguous ``slots`` to store, with ``sessions`` and ``metadata`` after the last of them.
     ``applied`` is the listener's newest slot in memory, and ``tip`` the newest that it knows to be
-    fixed. A batch without slots only updates these two numbers."""
+    fixed. A batch without slots only updates these two numbers. ``machine`` is as in
+    :class:`Stored`."""
 
     slots: tuple[AppliedSlot, ...]
     sessions: Sessions
     metadata: MetadataState
     applied: int = 0
     tip: int = 0
+    machine: str = ""
 
 
 class Store:
@@ -186,6 +191,8 @@ class Store:
         self._eras: Eras | None = None
         self._voter_ids: frozenset[int] = frozenset()
         self._session_names: frozenset[int] | set[int] = frozenset()
+        self.machine = ""
+        """As :attr:`Stored.machine`, for the stored state."""
         self._loaded: Stored | None = None
 
     @classmethod
@@ -285,6 +292,7 @@ class Store:
             self._read_history()
         last = batch.slots[-1] if batch.slots else None
         statements = Statements(self._raise_level(batch.metadata))
+        statements.extend(self._name_machine(batch.machine))
         size_bytes = self._file.state_bytes = state_bytes(batch.metadata)
         garbage_bytes = self._garbage_bytes
         names = self._session_names
@@ -337,13 +345,16 @@ class Store:
         self._slot, self._chain, self._ring, self._session_names = slot, chain, ring, names
         self._genesis, self._eras, self._garbage_bytes = genesis, eras, garbage_bytes
         self._file.format = format_of(batch.metadata)
+        self.machine = batch.machine
         if forgets:
             self._history_from_slot = oldest
         if self._filled is not None:
             self._remember(batch.slots)
         if self.fills and last is not None:
             held = genesis or NOT_FORMED
-            self._stored = Stored(slot, chain, held, batch.sessions, batch.metadata, eras)
+            self._stored = Stored(
+                slot, chain, held, batch.sessions, batch.metadata, eras, batch.machine
+            )
 
     def reset(
         self,
@@ -353,6 +364,7 @@ class Store:
         sessions: Sessions,
         metadata: MetadataState,
         eras: Eras | None = None,
+        machine: str = "",
         *,
         tip: int = 0,
     ) -> None:
@@ -368,6 +380,7 @@ class Store:
         formed = None if genesis == NOT_FORMED else genesis
         eras = eras_after(eras, formed, slot + 1, ())
         statements = Statements(self._raise_level(metadata))
+        statements.extend(self._name_machine(machine))
         statements.defer(partial(_whole_state, metadata, ring, sessions))
         statements.append(Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)))
         statements.extend(self._skip_history(slot, format_number(format_of(metadata), eras)))
@@ -382,12 +395,13 @@ class Store:
         self._garbage_bytes = 0
         if self.fills:
             self.past = past
-            self._stored = Stored(slot, chain, genesis, sessions, metadata, eras)
+            self._stored = Stored(slot, chain, genesis, sessions, metadata, eras, machine)
         self._read_history()  # before other threads see the new slot
         self._slot, self._chain, self._ring = slot, chain, ring
         self.jumped_to = slot
         self._genesis, self._eras = formed, eras
         self._file.format = format_of(metadata)
+        self.machine = machine
         self._session_names = frozenset(sessions.open)
         self._recent.clear()
         self._recent_bytes = 0
@@ -493,6 +507,7 @@ class Store:
         self._recent_bytes = 0
         self._genesis = self._eras = self._stored = None
         if slot == 0:
+            self.machine = ""
             self._slot, self._chain = 0, b""
             self._ring, self._session_names = EMPTY_RING, frozenset()
             return
@@ -502,7 +517,7 @@ class Store:
         self._garbage_bytes = max(0, on_disk_bytes - self._file.state_bytes)
         self._voter_ids = load_voter_ids(self._file)
         self._genesis = None if stored.genesis == NOT_FORMED else stored.genesis
-        self._eras = stored.eras
+        self._eras, self.machine = stored.eras, stored.machine
         self._slot, self._chain = slot, stored.chain
         self._ring = ring_of(stored.metadata)
         self._session_names = frozenset(stored.sessions.open)
@@ -602,6 +617,12 @@ class Store:
         yield Statement("DELETE FROM main.voters WHERE first_slot = $1", (era.first,))
         held = ((seat, self._in_files.get(seat.id, seat)) for seat in era.seats)
         yield from inserts(VOTERS, (voter_json(era.first, *seats) for seats in held))
+
+    def _name_machine(self, name: str) -> Iterator[Statement]:
+        """Statements that record the name of the cluster's state machine, if that is news."""
+        if name != self.machine and is_more_than_metadata(name):
+            yield Statement(NEW_MACHINE, ())
+            yield Statement(SET_MACHINE, (name,))
 
     def _raise_level(self, metadata: MetadataState) -> Iterator[Statement]:
         """Statements that raise the file to the feature level of ``metadata``, with the tables that

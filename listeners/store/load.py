@@ -17,7 +17,9 @@ from trex_paxos.core.wire.messages import (
     Eras,
     Genesis,
 )
+from trex_paxos.listeners.machines import MetadataOnly, followed_by
 from trex_paxos.listeners.store.file import FORMAT, MOVE_AWAY, StoreError, StoreFile
+from trex_paxos.listeners.store.schema import HAS_MACHINE
 
 _genesis_decoder: Final = msgspec.msgpack.Decoder(Genesis)
 _eras_decoder: Final = msgspec.msgpack.Decoder(Eras)
@@ -25,7 +27,8 @@ _attributes_decoder: Final = msgspec.json.Decoder(dict[str, str])
 
 
 class Stored(NamedTuple):
-    """The whole replicated state at ``slot``, from which a listener can continue."""
+    """The state at ``slot``, from which a listener can continue. ``machine`` is the name of the
+    cluster's state machine, as in :class:`MetadataOnly`."""
 
     slot: int
     chain: bytes
@@ -33,18 +36,27 @@ class Stored(NamedTuple):
     sessions: Sessions
     metadata: MetadataState
     eras: Eras | None = None
+    machine: str = ""
 
     @classmethod
     def of(cls, replica: MachineReplica[MetadataMachine]) -> Stored:
         """The current state of ``replica``."""
-        genesis, metadata = replica.genesis or NOT_FORMED, replica.machine.state
+        machine = replica.machine
         return cls(
-            replica.applied, replica.chain, genesis, replica.sessions, metadata, replica.eras
+            replica.applied,
+            replica.chain,
+            replica.genesis or NOT_FORMED,
+            replica.sessions,
+            machine.state,
+            replica.eras,
+            followed_by(machine),
         )
 
     def replica(self) -> MachineReplica[MetadataMachine]:
         """A new replica that continues from this state."""
-        replica = MachineReplica(MetadataMachine(self.metadata), self.chain)
+        replica = MachineReplica[MetadataMachine](
+            MetadataOnly(self.metadata, self.machine), self.chain
+        )
         replica.resume(self.slot, self.chain, self.genesis, self.sessions, self.eras)
         return replica
 
@@ -116,7 +128,15 @@ def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
         ((encoded,),) = file.rows("SELECT eras FROM internal.cursor")
     eras = None if encoded is None else _eras_decoder.decode(encoded)
     eras = eras_after(eras, None if genesis == NOT_FORMED else genesis, cursor.slot + 1, ())
-    return Stored(cursor.slot, bytes(cursor.chain), genesis, sessions, metadata, eras)
+    chain = bytes(cursor.chain)
+    return Stored(cursor.slot, chain, genesis, sessions, metadata, eras, _load_machine(file))
+
+
+def _load_machine(file: StoreFile) -> str:
+    """The name of the cluster's state machine, if that is more than the metadata; else ""."""
+    if not file.rows(HAS_MACHINE):
+        return ""
+    return max((name for (name,) in file.rows("SELECT name FROM internal.machine")), default="")
 
 
 def load_voter_ids(file: StoreFile) -> frozenset[int]:

@@ -58,6 +58,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from trex_paxos.core.metadata.calls import describe_request, is_service
 from trex_paxos.core.metadata.commands import (
     BytesEntry,
     Change,
@@ -277,6 +278,13 @@ and has the last slot that ``commits`` and ``history`` hold. Until ``begun`` is 
 ``history_from_slot`` may change, because the log may no longer reach back."""
 SET_FILLED: Final = "UPDATE internal.filling SET slot = $1, begun = true"
 END_FILLING: Final = "DROP TABLE IF EXISTS internal.filling"
+NEW_MACHINE: Final = "CREATE OR REPLACE TABLE internal.machine (name VARCHAR NOT NULL)"
+"""``internal.machine`` names the cluster's state machine. It exists only if that holds more than
+the metadata. The results in ``internal.sessions`` are then not those of the voters."""
+SET_MACHINE: Final = "INSERT INTO internal.machine VALUES ($1)"
+HAS_MACHINE: Final = (
+    "SELECT 1 FROM duckdb_tables() WHERE schema_name = 'internal' AND table_name = 'machine'"
+)
 
 
 def _segments(tables: Iterable[_Table]) -> str:
@@ -539,7 +547,8 @@ def describe_value(value: Value) -> tuple[str, str | None]:
     """The columns ``kind`` and ``key`` of ``commits`` for ``value``."""
     kind = _KIND_NAMES.get(value.kind)
     if kind is None:
-        return describe_command(value.command)
+        describe = describe_request if is_service(value.command) else describe_command
+        return describe(value.command)
     return kind, str(value.session) if value.kind in (Kind.CLOSE, Kind.SKIP) else None
 
 

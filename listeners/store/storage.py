@@ -11,6 +11,7 @@ from typing import Final
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
+from trex_paxos.listeners.machines import followed_by
 from trex_paxos.listeners.sql.queries import Queries
 from trex_paxos.listeners.store.backfill import Backfill
 from trex_paxos.listeners.store.database import Store, StoreBatch
@@ -55,8 +56,8 @@ class Storage:
         the listener's."""
         if self._slots or tip > self._tip():
             slots, self._slots = tuple(self._slots), []
-            metadata = replica.machine.state
-            self.writer.add(StoreBatch(slots, replica.sessions, metadata, replica.applied, tip))
+            state, name = replica.machine.state, followed_by(replica.machine)
+            self.writer.add(StoreBatch(slots, replica.sessions, state, replica.applied, tip, name))
 
     def reset(self, replica: MachineReplica[MetadataMachine]) -> None:
         """Have the writer replace the content of the store with the whole state of ``replica``."""

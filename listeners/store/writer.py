@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import anyio
+from msgspec.structs import replace
 
 from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.file import StoreDiskError, StoreError, StoreMovedError
@@ -113,6 +114,11 @@ class StoreWriter:
     def wanted_from(self) -> int:
         """As :attr:`Store.wanted_from`."""
         return self._store.wanted_from
+
+    @property
+    def machine(self) -> str:
+        """As :attr:`Store.machine`."""
+        return self._store.machine
 
     @property
     def jumped_to(self) -> int:
@@ -317,7 +323,7 @@ class StoreWriter:
             if stored < 0:
                 return None
             del slots[:stored]
-        return StoreBatch(tuple(slots), last.sessions, last.metadata, last.applied, self._tip)
+        return replace(last, slots=tuple(slots), tip=self._tip)
 
     def _drop_stored(self) -> None:
         while self._pending and self._pending[0].slots[-1].slot <= self._store.slot:

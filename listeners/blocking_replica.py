@@ -1,0 +1,147 @@
+"""A read replica for programs with threads.
+
+Its event loop runs in its own thread. A query runs in the caller's thread, under a lock that the
+loop holds while it applies. If the service's state may be bound to one thread, as a SQLite
+connection is, queries run on the loop instead.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final, Generic, TypeVar, cast
+
+from trex_paxos.listeners.blocking import BlockingListener
+from trex_paxos.listeners.listener import ListenerStoppedError
+from trex_paxos.listeners.local_queries import LocalQueries, Target
+from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
+from trex_paxos.listeners.read_replica import DEADLINE_S, ReadReplica, open_replica
+from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.service.definition import service_of
+from trex_paxos.service.methods import Method
+
+T = TypeVar("T")
+_WHAT: Final = "read replica"
+
+
+class _Turns:
+    """The lock on a replica's state. Its loop enters it, and other threads use :meth:`guarded`.
+
+    Python's locks are not fair, so a thread that queries in a loop could keep the replica from
+    applying for ever. Therefore new queries wait at a gate while the loop waits for the lock."""
+
+    def __init__(self) -> None:
+        self._lock: Final = threading.RLock()
+        self._gate: Final = threading.Lock()
+        self._failure: BaseException | None = None
+        """What ended a turn, possibly in the middle of a command."""
+
+    def __enter__(self) -> None:
+        with self._gate:
+            self._lock.acquire()
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self._failure = error
+        self._lock.release()
+
+    def guarded(self, query: Target) -> Target:
+        """``query``, run between two turns of the loop."""
+        lock, gate, process = self._lock, self._gate, os.getpid()
+
+        def run(*args: object, **kwargs: object) -> object:
+            if why := why_not_here(_WHAT, process):
+                raise ListenerStoppedError(why)
+            if gate.locked():
+                with gate:
+                    pass
+            with lock:
+                if self._failure is not None:
+                    why = f"this {_WHAT} has stopped: {self._failure}"
+                    raise ListenerStoppedError(why) from self._failure
+                return query(*args, **kwargs)
+
+        return run
+
+
+class BlockingReplica(BlockingListener, Generic[T]):
+    """A read replica with blocking methods. :func:`open_replica_blocking` creates it. Any thread
+    may use it. In a process that was forked after it was opened, it raises
+    :class:`ListenerStoppedError`: open a new one there."""
+
+    def __init__(
+        self, cls: type[T], opener: Callable[[], AbstractAsyncContextManager[ReadReplica[T]]]
+    ) -> None:
+        service, turns = service_of(cls), _Turns()
+
+        @asynccontextmanager
+        async def opened() -> AsyncIterator[ReadReplica[T]]:
+            async with opener() as replica:
+                replica.apply_within(turns)
+                yield replica
+
+        self._start(_WHAT, opened)
+        on_loop = service.has_own_snapshot or None in service.attributes.values()
+        guarded = self._on_loop if on_loop else turns.guarded
+        queries, inner = LocalQueries(service), self._replica.local
+
+        def target_of(query: Method) -> Target:
+            return guarded(getattr(inner, query.name))
+
+        queries.aim(target_of)
+        queries.keep(self)
+        self.local: Final[T] = queries.local
+        """As :attr:`ReadReplica.local`. A query never sees half a command. Two queries may see
+        different slots."""
+
+    @property
+    def _replica(self) -> ReadReplica[T]:
+        return cast("ReadReplica[T]", self._listener)
+
+    def _on_loop(self, query: Target) -> Target:
+        def run(*args: object, **kwargs: object) -> object:
+            async def answer() -> object:
+                return query(*args, **kwargs)
+
+            return self._call(answer)
+
+        return run
+
+    def wait_ready(self, deadline_s: float | None = None) -> None:
+        """As :meth:`ReadReplica.wait_ready`."""
+        self._call(lambda: self._replica.wait_ready(deadline_s))
+
+    def wait_applied(self, slot: int, deadline_s: float | None = None) -> None:
+        """As :meth:`ReadReplica.wait_applied`."""
+        self._call(lambda: self._replica.wait_applied(slot, deadline_s))
+
+    def barrier(self, deadline_s: float | None = None) -> int:
+        """As :meth:`ReadReplica.barrier`."""
+        return self._call(lambda: self._replica.barrier(deadline_s))
+
+
+def open_replica_blocking(
+    service: type[T],
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    *,
+    name: str | None = None,
+    deadline_s: float = DEADLINE_S,
+    options: ListenerOptions = DEFAULT_OPTIONS,
+) -> BlockingReplica[T]:
+    """As :func:`open_replica`, for programs with threads. Use it in a ``with`` statement, or call
+    ``close()``. If the replica has failed, its waits and ``close()`` raise the error."""
+    opener = partial(
+        open_replica,
+        service,
+        cluster,
+        credentials,
+        name=name,
+        deadline_s=deadline_s,
+        options=options,
+    )
+    return BlockingReplica(service, opener)

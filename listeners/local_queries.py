@@ -1,0 +1,111 @@
+"""``replica.local``: an object with the queries of a service's class, and nothing else of it.
+
+Each query is a method with the signature of the user's, which calls its current *target*. A target
+is replaced whenever the answer to "who runs this query?" changes, so a call checks nothing. That
+keeps it near the speed of the plain method, and a method that the user has kept stays right.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from types import MethodType
+from typing import Any, Final, NoReturn, TypeAlias
+
+from trex_paxos.service.definition import Service
+from trex_paxos.service.methods import Method
+
+Target: TypeAlias = Callable[..., Any]
+_TARGET: Final = "_trex_target"
+_PASSED: Final[dict[object, str]] = {
+    inspect.Parameter.KEYWORD_ONLY: "{0}={0}",
+    inspect.Parameter.VAR_POSITIONAL: "*{0}",
+    inspect.Parameter.VAR_KEYWORD: "**{0}",
+}
+
+
+class LocalQueries:
+    """The object ``local`` for ``service``. Call :meth:`aim` before its first use."""
+
+    def __init__(self, service: Service) -> None:
+        queries = [method for method in service.methods.values() if not method.is_command]
+        self._globals: Final[dict[Method, dict[str, Any]]] = {query: {} for query in queries}
+        members: dict[str, object] = {"__slots__": ()}
+        for name in service.attributes:
+            members[name] = _absent(
+                f"{service.cls.__name__}.{name} is state, and a read replica offers only queries. "
+                "Add a @query that returns it"
+            )
+        for name, method in service.methods.items():
+            members[name] = (
+                _absent(
+                    f"{method.title} is a command, and a read replica offers only queries. Call "
+                    "it through connect_service"
+                )
+                if method.is_command
+                else _forwarder(method.function, self._globals[method])
+            )
+        self.local: Final[Any] = type(f"Local{service.cls.__name__}", (), members)()
+
+    def keep(self, owner: object) -> None:
+        """Keep ``owner`` alive as long as :attr:`local` or one of its methods is."""
+        for names in self._globals.values():
+            names["owner"] = owner
+
+    def aim(self, target_of: Callable[[Method], Target]) -> None:
+        """Replace the target of each query."""
+        for query, names in self._globals.items():
+            names[_TARGET] = target_of(query)
+
+
+def answering(query: Method, instance: object) -> Target:
+    """A target that runs ``query`` on ``instance``. A mutable result is copied, by the encoding
+    that takes it to a client."""
+    bound, codec = MethodType(query.function, instance), query.result
+    if codec.is_immutable:
+        return bound
+
+    def copied(*args: object, **kwargs: object) -> object:
+        value = bound(*args, **kwargs)
+        try:
+            return codec.decode(codec.encode(value))
+        except (ValueError, TypeError, OverflowError) as error:
+            raise TypeError(
+                f"the result of {query.title} cannot be copied, because it is not a {codec.name}: "
+                f"{error}"
+            ) from error
+
+    return copied
+
+
+def refusing(error: Callable[[], Exception]) -> Target:
+    """A target that raises ``error()``."""
+
+    def refuse(*_args: object, **_kwargs: object) -> NoReturn:
+        raise error()
+
+    return refuse
+
+
+def _absent(why: str) -> property:
+    def refuse(_: object) -> NoReturn:
+        raise AttributeError(why)
+
+    return property(refuse)
+
+
+def _forwarder(function: Target, names: dict[str, Any]) -> Target:
+    """A method with the parameters of ``function`` that passes them to the target in ``names``. It
+    is compiled, because ``*args`` and ``**kwargs`` would cost more than a simple query does."""
+    parameters = list(inspect.signature(function).parameters.values())
+    bare = [each.replace(default=each.empty, annotation=each.empty) for each in parameters]
+    passed = ", ".join(_PASSED.get(each.kind, "{0}").format(each.name) for each in parameters[1:])
+    source = f"def query{inspect.Signature(bare)}: return {_TARGET}({passed})"
+    exec(compile(source, "<read replica>", "exec"), names)  # noqa: S102 - only names of parameters
+    forwarder: Any = names.pop("query")
+    optional = [each for each in parameters if each.default is not each.empty]
+    forwarder.__defaults__ = tuple(e.default for e in optional if e.kind != e.KEYWORD_ONLY) or None
+    forwarder.__kwdefaults__ = {e.name: e.default for e in optional if e.kind == e.KEYWORD_ONLY}
+    for name in ("__name__", "__qualname__", "__doc__", "__annotations__"):
+        setattr(forwarder, name, getattr(function, name))
+    return forwarder  # type: ignore[no-any-return]

@@ -1,0 +1,85 @@
+"""The state machine of a listener that follows only the metadata, whatever else its cluster runs.
+
+A service's calls never change the metadata, so such a listener passes over them. It then lacks the
+service's state, and the results of calls in its sessions are empty. Neither changes which later
+commands are applied. But no snapshot may be made of such a state.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld, service_machine
+from trex_paxos.core.metadata.calls import is_service, split_state
+from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.core.snapshot import SnapshotError
+
+SOME_SERVICE: Final = SERVICE_PREFIX
+"""The name of a cluster's machine if its log has a call, but no voter has named the service."""
+
+
+class MetadataOnly(MetadataMachine):
+    """The metadata of a cluster whose machine has the name ``followed``; "" if it is not known."""
+
+    def __init__(self, state: MetadataState = EMPTY, followed: str = "") -> None:
+        super().__init__(state)
+        self.followed = followed
+
+    def hear(self, name: str) -> None:
+        """Note that the cluster's machine is ``name``, unless more is known already."""
+        if is_more_than_metadata(name):
+            if self.followed in ("", METADATA, SOME_SERVICE):
+                self.followed = name
+        else:
+            self.followed = self.followed or name
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        """Apply a command of the metadata, and pass over those of the cluster's own machine."""
+        if is_service(command):
+            self.hear(SOME_SERVICE)
+        else:
+            try:
+                return super().apply(slot, command)
+            except TooOld:
+                if self.followed != OWN_MACHINE:
+                    raise
+        self.changes = ()
+        return b""
+
+
+def followed_by(machine: MetadataMachine) -> str:
+    """The name of the machine of the cluster that ``machine`` follows; "" if it is not known."""
+    return machine.followed if isinstance(machine, MetadataOnly) else machine.name
+
+
+def in_words(name: str) -> str:
+    """The machine ``name``, for a message."""
+    if name == OWN_MACHINE:
+        return "a Machine of its user's"
+    if name.startswith(SERVICE_PREFIX):
+        return "a service" if name == SOME_SERVICE else f"the service {name[len(SERVICE_PREFIX) :]}"
+    return "no service"
+
+
+def is_more_than_metadata(name: str) -> bool:
+    """Whether the machine ``name`` is known to hold state that is not metadata."""
+    return name not in ("", METADATA)
+
+
+def metadata_in(data: bytes, name: str = "") -> tuple[MetadataState, str]:
+    """The metadata in a machine's snapshot, and the name of the machine if it is a service.
+    ``name`` is the cluster's machine, if that is known. Raises :class:`SnapshotError`, or
+    ``TooOld``."""
+    try:
+        head, metadata, _ = split_state(data)
+        return state_from(metadata), "" if head is None else service_machine(head.name)
+    except (ValueError, msgspec.MsgspecError, TooOld) as error:
+        if name == OWN_MACHINE:
+            return EMPTY, ""
+        if isinstance(error, TooOld):
+            raise
+        raise SnapshotError(f"the metadata in it cannot be decoded: {error}") from error

@@ -1,0 +1,149 @@
+"""Read replicas: listeners that also run a service's class, and answer its queries from memory."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager
+from functools import partial
+from numbers import Real
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+from trex_paxos.core.replica import LevelNotReached
+from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NotReadyError, replica_for
+from trex_paxos.listeners.local_queries import LocalQueries, Target, answering, refusing
+from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
+from trex_paxos.listeners.replica import ListenerReplica
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.cluster_file import ClusterSource
+from trex_paxos.service.definition import service_of
+from trex_paxos.service.methods import Method
+
+DEADLINE_S: Final = 5.0
+"""The default deadline of a read replica's waits, in seconds."""
+
+T = TypeVar("T")
+
+
+class ReadReplica(Listener, Generic[T]):
+    """A listener with a copy of the service ``T``. :func:`open_replica` creates it. Use it only on
+    the event loop that opened it. Its state does not change between two awaits."""
+
+    def __init__(self, name: str, follower: ListenerReplica, deadline_s: float) -> None:
+        super().__init__(name, None, follower)
+        assert follower.service is not None
+        self.deadline_s = deadline_s
+        """The deadline of a wait that is given none, in seconds."""
+        self._machine: Final = follower.service
+        self._queries: Final = LocalQueries(self._machine.service)
+        self.local: Final[T] = self._queries.local
+        """The queries of the service, as plain methods on the state after slot :attr:`applied`.
+
+        Besides its own exceptions, a query raises :class:`NotReadyError` until the replica has
+        caught up, :class:`ListenerStoppedError` once it is closed or has failed, and
+        ``LevelNotReached`` if the service has not been raised to the query's level."""
+        self._aimed: tuple[object, ...] = ()
+        self._waiting.on_change = self._aim
+        self._aim()
+
+    def apply_within(self, exclusive: AbstractContextManager[object]) -> None:
+        """Hold ``exclusive`` whenever the state or :attr:`local` changes by a turn of the loop."""
+        self._replica.exclusive = exclusive
+
+    def _aim(self) -> None:
+        """Keep :attr:`local` right. This is called after each turn, and at the end."""
+        machine = self._machine
+        closed, ready = self._waiting.window.closed, self._replica.ready.is_set()
+        # The targets keep the instance alive, so no other can get its id while they are in use.
+        aimed = (closed, ready, id(machine.instance), machine.service_level)
+        if aimed != self._aimed:
+            self._aimed = aimed
+            self._queries.aim(partial(self._target, machine.instance))
+
+    def _target(self, instance: object, query: Method) -> Target:
+        if self._waiting.window.closed:
+            return refusing(self._stopped)
+        if not self._replica.ready.is_set():
+            return refusing(self._not_ready)
+        if why := self._machine.why_not_reached(query.name, query.level):
+            return refusing(partial(LevelNotReached, why))
+        return answering(query, instance)
+
+    def _stopped(self) -> ListenerStoppedError:
+        failure = self._waiting.window.failure
+        why = "was closed" if failure is None else f"has stopped: {failure}"
+        error = ListenerStoppedError(f"read replica {self.name} {why}")
+        error.__cause__ = failure
+        return error
+
+    def _not_ready(self) -> NotReadyError:
+        return NotReadyError(
+            f"read replica {self.name} has not caught up since its start, so its answer could be "
+            "far out of date. Call wait_ready() first"
+        )
+
+    async def wait_ready(self, deadline_s: float | None = None) -> None:
+        """Wait until the replica has caught up, so that :attr:`local` answers. Raises
+        :class:`DeadlineError`, or the error that stopped the replica."""
+        await super().wait_ready(self._or_default(deadline_s))
+
+    async def wait_applied(self, slot: int, deadline_s: float | None = None) -> None:
+        """Wait until ``slot`` is applied and :attr:`local` answers. Errors are as for
+        :meth:`wait_ready`."""
+        await super().wait_applied(slot, await self._left_when_ready(deadline_s))
+
+    async def barrier(self, deadline_s: float | None = None) -> int:
+        """As :meth:`Listener.barrier`. What :attr:`local` answers after it is linearizable."""
+        return await super().barrier(await self._left_when_ready(deadline_s))
+
+    def _or_default(self, deadline_s: float | None) -> float:
+        return self.deadline_s if deadline_s is None else deadline_s
+
+    async def _left_when_ready(self, deadline_s: float | None) -> float:
+        """Wait until the replica is ready. Returns the seconds that are left of the deadline."""
+        deadline_s, follower = self._or_default(deadline_s), self._replica
+        if follower.ready.is_set():
+            return deadline_s
+        began_ms = follower.now_ms()
+        await self.wait_ready(deadline_s)
+        return max(0.0, deadline_s - (follower.now_ms() - began_ms) / 1000)
+
+
+def _check_deadline(deadline_s: object) -> None:
+    if not isinstance(deadline_s, Real):
+        raise TypeError(f"deadline_s must be a number of seconds, not {deadline_s!r}")
+    if not float(deadline_s) > 0:
+        raise ValueError(f"deadline_s is {deadline_s}. It must be above 0")
+
+
+@in_own_task
+async def open_replica(
+    service: type[T],
+    cluster: ClusterSource = None,
+    credentials: Path | str | None = None,
+    *,
+    name: str | None = None,
+    deadline_s: float = DEADLINE_S,
+    options: ListenerOptions = DEFAULT_OPTIONS,
+) -> AsyncIterator[ReadReplica[T]]:
+    """Open a read replica of the class ``service``, which follows ``cluster`` until the block ends.
+
+    ``cluster``, ``credentials`` and ``options`` are as for :func:`open_listener`. The tools show
+    the replica as a listener called ``name``; the default is the host's name and the process id.
+    ``deadline_s`` is the default for its waits.
+
+    Opening raises ``ServiceError`` if the class cannot work, and what ``open_listener`` raises. If
+    the replica fails later, the block is cancelled and the error is raised from here:
+    :class:`ConfigError` if the cluster does not run this service, and ``TooOld`` if it runs a
+    version that this class cannot follow.
+    """
+    cls = service_of(service).cls
+    _check_deadline(deadline_s)
+    name = f"{socket.gethostname()}-{os.getpid()}" if name is None else name
+    async with (
+        replica_for(cluster, credentials, name=name, options=options, service=cls) as follower,
+        (replica := ReadReplica[T](name, follower, deadline_s)).running(),
+    ):
+        yield replica
