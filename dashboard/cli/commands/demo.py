@@ -1,4 +1,4 @@
-"""Commands that show TRex at work: ``trex import`` and ``trex demo``."""
+"""Commands that show TRex at work: ``trex import``, ``trex demo`` and ``trex dev``."""
 
 from __future__ import annotations
 
@@ -251,3 +251,44 @@ def demo(
         if dash:
             raise typer.Exit(demo_on_screen(voters, members, import_file, directory))
         raise typer.Exit(run_demo(voters, members, import_file, keep, directory))
+
+
+@app.command()
+@reports_errors
+def dev(
+    directory: Annotated[
+        Path | None,
+        typer.Option(
+            "--dir",
+            envvar="TREX_DEV_DIR",
+            help="Keep the data in this folder, and go on with it next time. A new cluster can be "
+            "used as soon as DIR/cluster.toml exists.",
+        ),
+    ] = None,
+    voters: Annotated[
+        int | None,
+        typer.Option("--voters", envvar="TREX_VOTERS", help="1, 3, 5 or 7 (default: 1)."),
+    ] = None,
+    service: Annotated[
+        str | None,
+        typer.Option(
+            "--service",
+            envvar="TREX_SERVICE",
+            metavar="MODULE:CLASS",
+            help="Replicate this class too, at its highest level.",
+        ),
+    ] = None,
+) -> None:
+    """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL and HTTP.
+
+    All is on loopback, on free ports. Without --dir nothing is left of it afterwards.
+    """
+    from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS
+    from trex_paxos.dashboard.dev.run import DevFailedError, run_dev
+
+    if voters not in (None, *VOTER_COUNTS):
+        end(USAGE, f"--voters must be 1, 3, 5 or 7, not {voters}")
+    try:
+        run_dev(directory, voters, service)
+    except DevFailedError as error:
+        end(REFUSED, str(error))

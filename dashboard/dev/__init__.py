@@ -1,0 +1,1 @@
+"""``trex dev``: a cluster on this machine for development, in one command."""

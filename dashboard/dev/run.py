@@ -1,0 +1,231 @@
+"""Running a development cluster in the foreground: voters and a listener, each in a process.
+
+The file ``cluster.toml`` of a new cluster appears last, when the cluster takes writes and the
+listener answers. So a script only has to wait for that file.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shlex
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Self
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.dev.folder import (
+    CLUSTER_FILE,
+    DRAFT_FILE,
+    LISTENER,
+    kept_folder,
+    temporary_folder,
+)
+from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalCluster
+from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.logs import TextLines, log_line
+
+if TYPE_CHECKING:
+    from trex_paxos.service.definition import Service
+
+START_S: Final = 120.0
+"""Seconds that each step of the start may take on a busy machine."""
+ASK_S: Final = 2.0
+"""Seconds after which a start that waits for a leader checks that its processes still run."""
+AGAIN_S: Final = 0.05
+WATCH_S: Final = 0.25
+"""Seconds between two checks that the processes still run."""
+NODE_SETTINGS: Final = ("TREX_VOTER_", "TREX_LISTENER_", "TREX_CREDENTIALS", "TREX_SERVICE")
+"""How the environment variables begin that configure a voter or a listener."""
+LOG: Final = logging.getLogger("trex.dev")
+
+
+class DevFailedError(Exception):
+    """A process of the cluster did not start, or has ended."""
+
+
+class DevCluster(LocalCluster):
+    """The cluster in ``directory``: that of an earlier run, or else a new one. ``voters`` is None
+    for one voter, or for as many as it has. Raises :class:`ConfigError`."""
+
+    def __init__(self, directory: Path, voters: int | None) -> None:
+        super().__init__(directory, voters or 1, name="dev")
+        self._is_new = not self.config_path.exists()
+        self.on_line = lambda name, line: log_line(LOG, line.rstrip(b"\n"), {"process": name})
+        if self._is_new:
+            self.config_path = directory / DRAFT_FILE
+            return
+        self.voter_ids = read_cluster(self.config_path)[0].voter_ids
+        if voters not in (None, len(self.voter_ids)):
+            raise ConfigError(
+                f"the cluster in {directory} was made with --voters {len(self.voter_ids)}. Leave "
+                "out --voters, or name another folder with --dir"
+            )
+
+    def __enter__(self) -> Self:
+        (self.directory / LOGS_FOLDER).mkdir(exist_ok=True)
+        return super().__enter__() if self._is_new else self
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """As that of a local cluster, without the user's settings for another one."""
+        others = {name: "" for name in os.environ if name.startswith(NODE_SETTINGS)}
+        level = "DEBUG" if os.environ.get("TREX_LOG_LEVEL", "").upper() == "DEBUG" else "INFO"
+        return others | super().environment | {"TREX_LOG_LEVEL": level}
+
+    @property
+    def http(self) -> str:
+        """The listener's HTTP address: the first port after those of the stream."""
+        return f"127.0.0.1:{read_cluster(self.config_path)[0].stream.port + 2}"
+
+    def bring_up(self, service: str | None) -> None:
+        """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
+        options = ("--service", service) if service else ()
+        for voter in self.voter_ids:
+            self.start(f"voter-{voter}", "trex_paxos.voters", "run", "--id", str(voter), *options)
+        place = ("--name", LISTENER, "--dir", self.directory / LISTENER, "--http", self.http)
+        self.start(LISTENER, "trex_paxos.listeners", "run", *place)
+        self._raise_levels()
+        self._wait_for(self.children[LISTENER], "listener.started")
+        self.config_path = self.config_path.rename(self.directory / CLUSTER_FILE)
+
+    def _raise_levels(self) -> None:
+        """Wait until a leader works at the highest levels of TRex and of the service."""
+        from trex_paxos.voters.client.blocking_driver import open_driver_blocking
+        from trex_paxos.voters.driver.errors import TrexError
+
+        for voter in self.voter_ids:
+            self._wait_for(self.voter(voter), "voter.ready")
+        until_s = time.monotonic() + START_S
+        with open_driver_blocking(self.config_path, self.credentials(), deadline_s=ASK_S) as driver:
+            while True:
+                try:
+                    driver.raise_level()
+                    return
+                except TrexError as error:
+                    if ended := next((c for c in self.children.values() if not c.running), None):
+                        raise _ended(ended) from error
+                    if time.monotonic() >= until_s:
+                        raise DevFailedError(f"the voters did not get ready: {error}") from error
+                    time.sleep(AGAIN_S)
+
+    def _wait_for(self, child: Child, event: str) -> None:
+        try:
+            child.wait_for_line(f'"event": "{event}"', START_S)
+        except ChildProcessError:
+            raise _ended(child) from None
+        except TimeoutError:
+            raise DevFailedError(
+                f"{child.name} has not started in {START_S:g} s. Check the load of this machine"
+            ) from None
+
+    def watch(self) -> None:
+        """Wait until the listener or a majority of the voters has ended, and raise
+        :class:`DevFailedError`. Users may kill a minority, to see what their programs do then."""
+        running = list(self.children.values())
+        while True:
+            time.sleep(WATCH_S)
+            for child in [each for each in running if not each.running]:
+                running.remove(child)
+                if child.name == LISTENER or len(running) - 1 <= len(self.voter_ids) // 2:
+                    raise _ended(child)
+                LOG.warning("%s has ended. The other voters go on", child.name)
+
+
+def _ended(child: Child) -> DevFailedError:
+    with suppress(ChildProcessError, TimeoutError):
+        child.wait_for_line("(?!)", TERMINATE_S)  # so that its last lines are shown first
+    code = child.terminate()
+    if code < 0:
+        return DevFailedError(f"{child.name} was ended by signal {-code}, so the cluster stops")
+    return DevFailedError(f"{child.name} has ended with exit code {code}. The reason is above")
+
+
+def run_dev(directory: Path | None, voters: int | None, service: str | None) -> None:
+    """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
+    :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
+    with suppress(KeyboardInterrupt), ExitStack() as stack:
+        _interrupt_on_signals()
+        definition = _load(service) if service else None
+        if directory is None:
+            folder, descriptor = stack.enter_context(temporary_folder())
+        else:
+            folder, descriptor = stack.enter_context(kept_folder(directory)), None
+        cluster = stack.enter_context(DevCluster(folder, voters))
+        cluster.inherited = () if descriptor is None else (descriptor,)
+        stack.callback(cluster.stop)
+        stack.enter_context(_showing_warnings())
+        cluster.bring_up(service)
+        print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
+        cluster.watch()
+
+
+def _interrupt_on_signals() -> None:
+    """Make each signal that asks for a stop raise ``KeyboardInterrupt``."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
+
+
+def _load(service: str) -> Service:
+    from trex_paxos.service import ServiceError
+    from trex_paxos.service.definition import load_service, service_of
+
+    try:
+        return service_of(load_service(service))
+    except ServiceError as error:
+        raise ConfigError(f"--service: {error}") from error
+
+
+@contextmanager
+def _showing_warnings() -> Iterator[None]:
+    """Show the warnings and errors of all processes, and what a service prints."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(TextLines())
+    LOG.propagate = False
+    LOG.setLevel(logging.WARNING)
+    LOG.addHandler(handler)
+    try:
+        yield
+    finally:
+        LOG.disabled = True  # processes that stop complain of each other
+
+
+def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) -> str:
+    count = len(cluster.voter_ids)
+    what = f"{count} voter{'s' if count > 1 else ''}" + (f" of {service.name}" if service else "")
+    export = f"export TREX_CONFIG={shlex.quote(str(cluster.config_path))}"
+    if os.environ.get("TREX_CREDENTIALS"):  # they are another cluster's
+        export += f" TREX_CREDENTIALS={shlex.quote(str(cluster.credentials()))}"
+    beside = (
+        None if shutil.which("trex") else shutil.which("trex", path=Path(sys.executable).parent)
+    )
+    trex = shlex.quote(beside or "trex")
+    path = "config/colour" if service is None else "config"
+    sql = "key, value FROM config" if service is None else "* FROM commits"
+    commands = (
+        f"{trex} {'config put colour green' if service is None else _call(service)}",
+        f"{trex} sql --read linearizable 'SELECT {sql}'",
+        f"curl -sS -w '\\n' 'http://{cluster.http}/v1/{path}?read=linearizable'",
+    )
+    end = f"The data stays in {cluster.directory}." if is_kept else "All its data is then deleted."
+    return "\n".join(
+        (
+            f"TRex is ready: {what} and a listener, on loopback. In another terminal:\n",
+            f"  {export}\n",
+            *(f"  {command}" for command in commands),
+            f"\nCtrl-C stops the cluster. {end}",
+        )
+    )
+
+
+def _call(service: Service) -> str:
+    """A call that needs no arguments and changes nothing; or else the one that lists all."""
+    plain = (each for each in service.methods.values() if not (each.is_command or each.parameters))
+    return " ".join(("call", *(each.name for each in plain))[:2])
