@@ -32,6 +32,7 @@ COMMANDS: Final = {
     "sql": "watch_sql",
     "import": "demo",
     "demo": "demo",
+    "dev": "demo",
 }
 """Top-level commands in the order of the help, each with the module whose ``app`` has it."""
 GROUPS: Final = {
