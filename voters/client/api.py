@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeV
 
 import msgspec
 
+from trex_paxos.core.machine import METADATA
 from trex_paxos.core.metadata import commands as rows
 from trex_paxos.core.metadata.commands import (
     Claim,
@@ -647,9 +648,10 @@ async def connect(
     cluster file, or None for the file that TREX_CONFIG names. ``credentials`` is the folder of the
     client's certificate. It defaults to the folder that TREX_CREDENTIALS names, or else
     ``credentials/admin`` beside the cluster file. Raises ConfigError. A cluster that is down is
-    only noticed at the first call."""
+    only noticed at the first call, and so is one that runs a ``Machine`` of your own: there, all
+    but the administrative calls raise :class:`Rejected`."""
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
-    driver = Driver(cluster, folder, deadline_s, in_flight_max)
+    driver = Driver(cluster, folder, deadline_s, in_flight_max, machine=METADATA)
     keeper = LeaseKeeper(driver)
     async with driver.opened(keeper.run):
         yield Client(driver, keeper)

@@ -327,7 +327,7 @@ def unreachable(entry: VoterEntry, why: str) -> Unavailable:
         )
     return Unavailable(
         f"{who} at {with_port(entry.host, entry.client_port)} cannot be reached: {why}. "
-        f"Check that it is running (`trex-voter run`){advice}"
+        f"Check that it is running{advice}"
     )
 
 

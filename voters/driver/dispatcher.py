@@ -141,7 +141,7 @@ class Dispatcher:
                         pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
                         self.leader = voter
                         if wanted:
-                            hint = await self._serve(link, place)
+                            hint = await self._serve(link, place, topology.why_unfit(status))
                     else:
                         hint = status.leader
                         contact.trouble = f"voter {voter} ({status.role}) knows no leader"
@@ -164,14 +164,14 @@ class Dispatcher:
                         await self._woken()
                 rest_s = min(rest_s_max, rest_s * 1.5)
 
-    async def _serve(self, link: _Link, place: VoterEntry) -> int:
+    async def _serve(self, link: _Link, place: VoterEntry, unfit: str) -> int:
         """Work with the leader until it stops leading or is lost. Returns the next leader, if it
         names one. If this is cancelled, :meth:`close` ends what is in flight."""
         contact = self._contact
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
         pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
         connection = self._connection = LeaderConnection(
-            link, place.id, self._pipeline, self._queue, self._topology, contact, pacing
+            link, place.id, self._pipeline, self._queue, self._topology, contact, pacing, unfit
         )
         self.schedule_send = connection.schedule_send
         contact.has_leader = True
@@ -211,7 +211,7 @@ class Dispatcher:
 
     async def _first_status(self, link: _Link) -> Status:
         with anyio.move_on_after(ATTEMPT_S):
-            reply = await link.ask(StatusRequest(self._pipeline.new_id()))
+            reply = await link.ask(StatusRequest(self._pipeline.new_id(), compares=True))
             if isinstance(reply, Refusal) and reply.reason == RefusalReason.UNAUTHORIZED:
                 raise _TurnedAway(reply.detail)  # every role may ask for a status
             if not isinstance(reply, Status):

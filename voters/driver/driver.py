@@ -143,6 +143,10 @@ class Driver:
 
     Commands begun one after another are applied in that order, each exactly once. Each call takes
     ``deadline_s`` (seconds; by default the driver's) and raises a :class:`TrexError` when it ends.
+
+    ``machine`` names the state machine that the caller needs (``voters.machines.why_not_for``). On
+    a cluster with another one, commands, queries, watches and renewals raise :class:`Rejected`
+    without being sent. The administrative requests work on any cluster.
     """
 
     def __init__(
@@ -153,6 +157,8 @@ class Driver:
         in_flight_max: int = IN_FLIGHT_MAX,
         session: int = 0,
         next_sequence: int = 1,
+        *,
+        machine: str = "",
     ) -> None:
         if _seconds(deadline_s) <= 0:
             raise ValueError(f"deadline_s is {deadline_s}. It must be above 0")
@@ -165,13 +171,15 @@ class Driver:
         """The highest slot that a write or a read of this driver has returned."""
         silence_s = max(0.5, cluster.timing.election_ticks_max * cluster.timing.tick_ms / 1000)
         pacing = Pacing(silence_s, LOOK_S, LOOK_IDLE_S, PAUSE_S_MIN, PAUSE_S_MAX, _random)
-        topology = self._topology = Topology(cluster)
+        topology = self._topology = Topology(cluster, machine)
         contact = self._contact = Contact(StateRecord(sure_s=LOOK_S + 2 * silence_s))
         self._pipeline = Pipeline(session, next_sequence)
         self._dispatcher = Dispatcher(
             self._pipeline, topology, contact, identity, pacing, self._end_waits
         )
-        self._local = LocalReads(self._readers, self._dispatcher.greet, silence_s)
+        self._local = LocalReads(
+            self._readers, self._dispatcher.greet, silence_s, topology.why_unfit
+        )
         self._admin = Admin(topology, contact, identity, pacing, self._ask)
         self._in_flight_max = in_flight_max
         self._command_permits = anyio.Semaphore(in_flight_max, fast_acquire=True)
@@ -463,7 +471,9 @@ class Driver:
         with anyio.move_on_after(deadline_s) as scope:
             async with self._level_lock:
                 if self._topology.level < level:
-                    await self.find_leader(deadline_s)
+                    leader = await self.find_leader(deadline_s)
+                    if why := self._topology.why_unfit(leader):
+                        raise Rejected("refused", why)
         if scope.cancelled_caught:
             raise self._contact.not_done(since)
         if self._topology.level < level:

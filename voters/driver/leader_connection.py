@@ -16,12 +16,15 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from trex_paxos.core.wire.messages import (
+    Await,
     AwaitEnd,
     ClientReply,
     ClientRequest,
     Outcome,
+    Query,
     Refusal,
     RefusalReason,
+    Renew,
     Status,
     StatusRequest,
 )
@@ -64,6 +67,9 @@ class LeaderConnection:
 
     Call :meth:`run` once, and :meth:`end` after it has returned or lost the link. Meanwhile, call
     :meth:`schedule_send` whenever there is something new to send.
+
+    ``unfit`` says why the voter's state machine is not the one that the driver is for. If so,
+    whatever is meant for the machine is refused here, and only the other requests are sent.
     """
 
     def __init__(
@@ -75,7 +81,9 @@ class LeaderConnection:
         topology: Topology,
         contact: Contact,
         pacing: Pacing,
+        unfit: str,
     ) -> None:
+        self._unfit = Refusal(0, RefusalReason.MALFORMED, 0, unfit) if unfit else None
         self._link = link
         self._voter = voter
         self._pipeline = pipeline
@@ -213,13 +221,23 @@ class LeaderConnection:
             self._unanswered = True
         while self._queue:
             request = self._queue.popleft()
-            if not request.given_up:
-                request.id = self._pipeline.new_id()
+            if request.given_up:
+                continue
+            request.id = self._pipeline.new_id()
+            message = request.make(request.id)
+            if self._unfit is not None and isinstance(message, Query | Await | Renew):
+                request.reply = self._unfit
+                request.done.set()
+            else:
                 (self._watches if request.is_watch else self._requests)[request.id] = request
-                batch.append(request.make(request.id))
+                batch.append(message)
         while self._ended_watches:
             batch.append(AwaitEnd(self._ended_watches.pop()))
-        submits = self._pipeline.outgoing(BATCH_BYTES)
+        if self._unfit is None:
+            submits = self._pipeline.outgoing(BATCH_BYTES)
+        else:  # what an earlier leader was sent may be applied: it waits for another leader
+            self._pipeline.refuse_queued(self._unfit)
+            submits = []
         if LOG.isEnabledFor(logging.DEBUG):
             for each in submits:
                 name = command_id(each.session, each.sequence)

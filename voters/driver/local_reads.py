@@ -22,6 +22,7 @@ from trex_paxos.core.wire.messages import (
     Query,
     Refusal,
     RefusalReason,
+    Status,
 )
 from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _TurnedAway, answer_of
 from trex_paxos.voters.driver.dialer import Dialer, Greet
@@ -44,14 +45,16 @@ class _LocalRead:
 class LocalReads:
     """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
     A voter counts as lost if an answer is due and it sends nothing for ``silence_s``, or for longer
-    if it is far away."""
+    if it is far away. ``why_unfit`` is as in ``Topology``."""
 
     def __init__(
         self,
         places: Callable[[], list[VoterEntry]],
         greet: Greet,
         silence_s: float,
+        why_unfit: Callable[[Status], str],
     ) -> None:
+        self._why_unfit = why_unfit
         self._places = places
         self._greet = greet
         self._silence_s = silence_s
@@ -112,6 +115,10 @@ class LocalReads:
                     with attempt as (link, status):
                         if status.role == "learner":
                             raise _LinkLost("it does not vote")
+                        if why := self._why_unfit(status):
+                            if status.leader:  # it follows one, so its machine is the cluster's
+                                self._take(Refusal(0, RefusalReason.MALFORMED, 0, why))
+                            raise _LinkLost(why)
                         dialer.cancel()
                         await self._serve(link)
                 except _TurnedAway as refusal:

@@ -127,6 +127,13 @@ class Pipeline:
         self._fill(call)
         return True
 
+    def refuse_queued(self, refusal: Refusal) -> None:
+        """End the commands that have no sequence yet, and so surely were not proposed."""
+        for waiting in self._queue:
+            if not waiting.given_up:
+                self._end(waiting, refusal)
+        self._queue.clear()
+
     @property
     def busy(self) -> bool:
         """Whether something waits to be sent or answered."""
@@ -193,10 +200,7 @@ class Pipeline:
             self._open_id = 0
             if isinstance(reply, Refusal):
                 if reply.reason in FINAL:  # no session, so no command: none has a sequence yet
-                    for waiting in self._queue:
-                        if not waiting.given_up:
-                            self._end(waiting, reply)
-                    self._queue.clear()
+                    self.refuse_queued(reply)
                     return True
                 self._limit = 1
                 return False

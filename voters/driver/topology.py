@@ -10,13 +10,16 @@ from itertools import chain
 
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.wire.messages import Eras, Seat, Status
+from trex_paxos.voters.machines import machine_of, why_not_for
 
 
 class Topology:
-    """The voters of a cluster and their addresses. Pass each received status to :meth:`update`."""
+    """The voters of a cluster and their addresses. Pass each received status to :meth:`update`.
+    ``wanted`` is the state machine that the client needs; "" if any will do."""
 
-    def __init__(self, file: ClusterConfig) -> None:
+    def __init__(self, file: ClusterConfig, wanted: str = "") -> None:
         self._file = file
+        self._wanted = wanted
         self.cluster = file
         """The cluster file, with the current voters as far as they are known."""
         self.eras: Eras | None = None
@@ -59,6 +62,10 @@ class Topology:
         ):
             places.setdefault((entry.id, entry.host, entry.client_port), entry)
         self.places = tuple(places.values())
+
+    def why_unfit(self, status: Status) -> str:
+        """Why the machine of the voter with ``status`` is of no use to this client; "" if it is."""
+        return why_not_for(machine_of(status), self._wanted)
 
     def places_of(self, voter: int) -> list[VoterEntry]:
         """The addresses of ``voter``, the most likely first."""

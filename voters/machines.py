@@ -1,0 +1,52 @@
+"""The names of state machines (``core.machine``): what they offer, and how messages put them."""
+
+from __future__ import annotations
+
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX
+from trex_paxos.core.wire.messages import Status
+
+
+def machine_of(status: Status) -> str:
+    """The machine that a voter runs; "" if it is not known. An older voter gives no name, but the
+    built-in machine has had several feature levels since voters report them."""
+    return status.machine or (OWN_MACHINE if status.level_known == 1 else "")
+
+
+def is_named(name: str, wanted: str) -> bool:
+    """Whether ``name`` is the machine ``wanted``. SERVICE_PREFIX alone stands for any service."""
+    return name.startswith(wanted) if wanted == SERVICE_PREFIX else name == wanted
+
+
+def why_not_for(name: str, wanted: str) -> str:
+    """Why a client of the machine ``wanted`` ("": any) cannot use a voter that runs ``name``; "" if
+    it can. A service offers the metadata too. A voter that gives no name is too old for one."""
+    if not wanted or is_named(name, wanted) or (wanted == METADATA and name != OWN_MACHINE):
+        return ""
+    if wanted == METADATA:
+        return (
+            f"this cluster runs {in_words(name)}, so it has no keys, members, leases or locks: "
+            "send it commands from your program, with `open_driver`"
+        )
+    runs = in_words(name) if name else "an older version of TRex, without services"
+    return f"this cluster runs {runs}, not {in_words(wanted)}: check the cluster file that you use"
+
+
+def in_words(name: str) -> str:
+    """The machine ``name``, for a sentence."""
+    if name.startswith(SERVICE_PREFIX):
+        service = name.removeprefix(SERVICE_PREFIX)
+        return f"the service {service}" if service else "a service"
+    return "a state machine of your own" if name == OWN_MACHINE else "the built-in metadata machine"
+
+
+def how_to_start(name: str, voter: int | str) -> str:
+    """What starts ``voter`` with the machine ``name`` ("": unknown). Follows "start it with"."""
+    if name == METADATA:
+        return f"`trex-voter run --id {voter}`"
+    if name.startswith(SERVICE_PREFIX):
+        service = name.removeprefix(SERVICE_PREFIX)
+        named = service if service.isidentifier() else "CLASS"
+        return f"`trex-voter run --id {voter} --service MODULE:{named}`"
+    if name == OWN_MACHINE:
+        return f"your program, which calls `open_voter(voter_id={voter}, machine=...)`"
+    return "the command or program that runs this cluster's voters"
