@@ -28,6 +28,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import HttpOptions, bound
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.peers import check_sockets
@@ -122,6 +123,15 @@ def refuse_fenced(directory: Path) -> None:
         )
 
 
+def _machine(machine: Machine | None, service: type | None) -> Machine:
+    """The machine that the arguments of :func:`open_voter` ask for."""
+    if service is None:
+        return MetadataMachine() if machine is None else machine
+    if machine is not None:
+        raise TypeError("a voter runs one state machine: give `service` or `machine`, not both")
+    return ServiceMachine(service)
+
+
 @in_own_task
 async def open_voter(
     cluster: ClusterSource = None,
@@ -129,6 +139,7 @@ async def open_voter(
     directory: Path | str | None = None,
     machine: Machine | None = None,
     *,
+    service: type | None = None,
     credentials: Path | str | None = None,
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
@@ -141,21 +152,26 @@ async def open_voter(
     in the cluster file. If only ``directory`` is given, the journal is in ``directory/journal``.
     The journal must have been created by :func:`format_voter`.
 
-    ``machine`` is the deterministic state machine to replicate (see ``trex_core.machine``); the
-    default is the metadata service. ``credentials`` is the folder with this voter's certificate and
-    keys; the default is the folder named by TREX_CREDENTIALS, or else ``credentials/voter-N``
-    beside the cluster file. ``web`` overrides where the cluster file serves metrics and health.
+    The voter replicates the metadata, and beside it the class ``service`` if one is given (see
+    ``trex_paxos.service``). Or it replicates only ``machine``, a deterministic state machine on
+    bytes (see ``trex_core.machine``).
+
+    ``credentials`` is the folder with this voter's certificate and keys; the default is the folder
+    named by TREX_CREDENTIALS, or else ``credentials/voter-N`` beside the cluster file. ``web``
+    overrides where the cluster file serves metrics and health.
 
     On entry the voter has recovered, is listening and takes part in the cluster, and its archive
     process is starting. On exit a leader first hands over leadership, for up to HAND_OVER_S
     seconds. Then the journal is closed cleanly. Needs an asyncio event loop.
 
-    Raises ``ConfigError`` (no such voter, or unusable credentials), ``StartError`` (a port is in
-    use) or ``JournalError`` (the journal is missing, foreign, in use or damaged). If the voter has
-    to stop itself, the body of the context is cancelled and ``VoterFailedError`` is raised.
+    Raises ``ConfigError`` (no such voter, or unusable credentials), ``ServiceError`` (the class
+    cannot work), ``StartError`` (a port is in use) or ``JournalError`` (the journal is missing,
+    foreign, in use or damaged). If the voter has to stop itself, the body of the context is
+    cancelled and ``VoterFailedError`` is raised.
     """
     if sys.flags.optimize:
         raise StartError("a voter does not run under python -O: its assertions are part of it")
+    machine = _machine(machine, service)
     base = Path()
     if not isinstance(cluster, ClusterConfig):
         cluster, base = read_cluster(cluster)
@@ -193,10 +209,7 @@ async def open_voter(
         await check_sockets(cluster, voter_id)
         snapshots = Snapshots(paths.snapshots)
         state, replica, snapshot_slot = await recover(
-            journal,
-            snapshots,
-            MetadataMachine() if machine is None else machine,
-            cluster.cluster_id_bytes,
+            journal, snapshots, machine, cluster.cluster_id_bytes
         )
         identity = journal.start(state)
         timing = cluster.timing
