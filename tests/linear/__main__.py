@@ -17,16 +17,24 @@ from pathlib import Path
 
 import anyio
 
-from tests.linear import changes, clock, hosts, nemesis
+from tests.linear import changes, clock, hosts, nemesis, service
 from tests.linear.machines import Machines
 from tests.linear.nemesis import Harm
 from tests.linear.trial import run_trial
 
 SLOW_ELECTIONS = {"election_ticks_min": 150, "election_ticks_max": 250}
 TRIAL_S = 120.0
+SORTS = ("processes", "resets", "networks", "clocks", "voters", "service")
 
 
 async def _trial(folder: Path, name: str, voters: int, seed: int, until_s: float) -> None:
+    if name == "service":
+        apart = not hosts.why_not()
+        with Machines(folder, voters, listeners=(), apart=apart, service=service.SERVICE) as served:
+            chosen = service.ALL if apart else service.PROCESSES
+            counts = await service.run_service_trial(served, chosen, seed=seed, until_s=until_s)
+        print(", ".join(f"{what} {count}" for what, count in counts.most_common()), flush=True)
+        return
     harms: dict[str, tuple[Harm, ...]] = {
         "processes": nemesis.PROCESSES,
         "resets": nemesis.RESETS,
@@ -56,7 +64,7 @@ def main() -> int:
     """Exit code 0: every promise was kept. 1: one was not; the directory of that trial is kept."""
     parser = argparse.ArgumentParser(prog="python -m tests.linear", description=__doc__)
     parser.add_argument("--minutes", type=float, default=5.0, help="for so long, about")
-    parser.add_argument("--only", default="", help="processes, resets, networks, clocks or voters")
+    parser.add_argument("--only", default="", help=f"one of {', '.join(SORTS)}")
     parser.add_argument("--voters", type=int, default=0, help="so many voters alone")
     parser.add_argument("--seed", type=int, default=0, help="what the clients of the first do")
     args = parser.parse_args()
@@ -66,7 +74,7 @@ def main() -> int:
             print(f"{name} are left out: {why}")
     sorts = [
         (name, voters)
-        for name in ("processes", "resets", "networks", "clocks", "voters")
+        for name in SORTS
         for voters in (3, 5)
         if (name, voters) != ("voters", 5)  # that begins with three
         if not absent.get(name) and args.only in ("", name) and args.voters in (0, voters)

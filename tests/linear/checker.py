@@ -5,9 +5,10 @@ allows, keep the (operations taken, state) seen, go back where an answer does no
 independent, so each is judged alone. What may have happened may be taken at any later point, or
 never.
 
-Two models. ``BLIND`` knows values only: a value is written once, so it names its version. ``SLOTS``
-also believes the slots of the answers: writes take effect in ascending slots, a read or a refusal
-names the slot of the write it saw. What passes SLOTS passes BLIND; SLOTS sees more, and sooner.
+Two models of a key. ``BLIND`` knows values only: a value is written once, so it names its version.
+``SLOTS`` also believes the slots of the answers: writes take effect in ascending slots, a read or a
+refusal names the slot of the write it saw. What passes SLOTS passes BLIND; SLOTS sees more, and
+sooner. A third, ``appends``, is for the calls of a service.
 """
 
 from __future__ import annotations
@@ -58,6 +59,13 @@ def blind(now: Register, op: Op) -> Register | None:
     if op.outcome == "refused":
         return None if fits else now
     return Register(op.value) if fits else None
+
+
+def appends(now: Register, op: Op) -> Register | None:
+    """A text that only grows. An append is answered with the whole text, so one that was lost or
+    done twice fits nowhere."""
+    value = now.value if op.kind == "get" else f"{now.value or ''}{op.value}"
+    return Register(value) if op.outcome == "pending" or op.read == value else None
 
 
 def _met(now: Register, slot: int) -> Register | None:

@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-Kind = Literal["put", "cas", "delete", "get"]
+Kind = Literal["put", "cas", "delete", "append", "get"]
 Outcome = Literal["pending", "done", "refused", "not_done"]
 
 READS: Final = frozenset({"get"})
@@ -26,9 +26,9 @@ class Op:
 
     ``value`` is what it writes (None: it removes the key), ``expected`` what a compare-and-set
     takes for there: the value (None: absent) and its slot. ``slot`` is that of a write done, the
-    version a refusal found, or the version a read found; ``read`` is the value a read found.
-    ``level`` is the read level, ``at`` the slot its answer is as of, ``least`` the slot it asked to
-    be at least at.
+    version a refusal found, or the version a read found; ``read`` is the value a read found,
+    or an append left. ``level`` is the read level, ``at`` the slot its answer is as of, ``least``
+    the slot it asked to be at least at.
     """
 
     client: str
@@ -49,9 +49,9 @@ class Op:
         what = f"{self.client} {self.kind} {self.key}"
         if self.kind == "cas":
             what += f" {self.expected[0]}@{self.expected[1]} ->"
-        if self.kind in ("put", "cas"):
+        if self.kind in ("put", "cas", "append"):
             what += f" {self.value}"
-        if self.kind == "get":
+        if self.kind in ("get", "append"):
             what += f" = {self.read}"
             what += f" ({self.level} at {self.at})" if self.at >= 0 else ""
         end = "for ever" if self.ended is None else f"{self.ended:.6f}"

@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.linear import brute
-from tests.linear.checker import NotLinearizable, Undecided, blind, judge, slots, with_slots_met
+from tests.linear.checker import (
+    NotLinearizable,
+    Undecided,
+    appends,
+    blind,
+    judge,
+    slots,
+    with_slots_met,
+)
 from tests.linear.history import History, Op
 from tests.linear.planted import BUGS, simulate
 
@@ -330,3 +339,19 @@ def test_a_history_keeps_for_the_register_what_it_must_explain():
     assert history.register() == {"k": [done, lost], "k2": [refused]}
     assert done.ended is not None and done.began <= done.ended
     assert "a put k 1: done @5" in str(done)
+
+
+@pytest.mark.parametrize(
+    ("last", "fits"),
+    [("a;c;", True), ("a;c;b;", True), ("a;", False), ("a;c;c;", False), ("a;c;b;b;", False)],
+    ids=["never", "late", "lost", "twice", "twice without an answer"],
+)
+def test_an_append_is_done_once_or_if_unanswered_never(last, fits):
+    ops = [
+        Op("a", "append", "k", 0, "a;", ended=1, outcome="done", read="a;"),
+        Op("b", "append", "k", 2, "b;"),
+        Op("a", "append", "k", 3, "c;", ended=4, outcome="done", read="a;c;"),
+        get(5, 6, last, -1),
+    ]
+    with nullcontext() if fits else pytest.raises(NotLinearizable):
+        judge(ops, appends)

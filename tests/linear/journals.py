@@ -1,0 +1,19 @@
+"""The service under trial. Its command is not idempotent, so a lost or doubled call shows."""
+
+from trex_paxos.service import command, query
+
+
+class Journals:
+    texts: dict[str, str]
+
+    def __init__(self) -> None:
+        self.texts = {}
+
+    @command
+    def append(self, key: str, word: str) -> str:
+        self.texts[key] = self.texts.get(key, "") + word
+        return self.texts[key]
+
+    @query
+    def read(self, key: str) -> str | None:
+        return self.texts.get(key)
