@@ -1,0 +1,60 @@
+"""Mutants of ``check_deterministic``: each would let a faulty class pass."""
+
+from tests.mutants.tree import one
+
+CHECK = "src/trex_paxos/testing/determinism.py"
+REPLAY = "src/trex_paxos/testing/replay.py"
+SURROUNDINGS = "src/trex_paxos/testing/surroundings.py"
+TESTS = "testing/test_determinism.py"
+LUCK = f"{TESTS}::test_what_two_processes_may_have_alike_by_luck_is_found"
+
+MUTANTS = (
+    one(
+        "determinism-tosses-one-coin",
+        "a service that uses chance runs in more than two processes",
+        CHECK,
+        "range(2, PROCESSES_MAX, 2)",
+        "range(0)",
+        f"{LUCK}[coin-random]",
+    ),
+    one(
+        "determinism-keeps-the-year",
+        "datetime.now reads the false clock",
+        SURROUNDINGS,
+        '        _replace(datetime, "now", classmethod(now))\n',
+        "",
+        f"{LUCK}[year-clock]",
+    ),
+    one(
+        "determinism-sorts-sets-alike",
+        "sets have opposite orders in the two processes",
+        SURROUNDINGS,
+        "reverse=self._odd",
+        "reverse=False",
+        f"{LUCK}[pop-over a set]",
+    ),
+    one(
+        "determinism-misses-globals",
+        "global variables differ between the processes",
+        REPLAY,
+        "(self._spare, self._machine))",
+        "(self._machine,))",
+        f"{LUCK}[global-global variable]",
+    ),
+    one(
+        "determinism-never-restores",
+        "one process is restored after every call",
+        REPLAY,
+        "restores=bool(variant)",
+        "restores=False",
+        f"{TESTS}::test_each_value_that_a_restore_changes_is_named",
+    ),
+    one(
+        "determinism-lets-queries-write",
+        "a query that changes the state is found",
+        REPLAY,
+        "used, is_command=is_command)",
+        "used, is_command=True)",
+        f"{TESTS}::test_a_query_that_changes_the_state_is_found[SQLite]",
+    ),
+)
