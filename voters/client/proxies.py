@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
+from trex_paxos.core.machine import service_machine
 from trex_paxos.core.metadata.calls import Declined, Lost, Raised, Returned, decode_call_result
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.wire.messages import Answer, Outcome
@@ -20,7 +21,8 @@ from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.service.definition import Service, service_of
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import error_of
-from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.api import Client
+from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import Failed, OutcomeUnknown, Rejected, ResultLost
 
@@ -49,9 +51,9 @@ async def connect_service(
     and else Failed. It raises ``TypeError`` for a bad argument before anything is sent, ResultLost,
     and the errors of a :class:`Client`.
     """
-    service_of(service)
-    async with connect(
-        cluster, credentials, deadline_s=deadline_s, in_flight_max=in_flight_max
+    machine = service_machine(service_of(service).name)
+    async with client_for(
+        machine, cluster, credentials, deadline_s=deadline_s, in_flight_max=in_flight_max
     ) as client:
         yield proxy_of(service, client)
 
@@ -68,14 +70,31 @@ def connect_service_blocking(
     a forked process. It works without ``with`` too, and is then closed when the program ends."""
     from trex_paxos.voters.client.blocking import BlockingClient
 
-    service_of(service)
+    machine = service_machine(service_of(service).name)
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
-    opener = functools.partial(connect, cluster, folder.absolute())
+    opener = functools.partial(client_for, machine, cluster, folder.absolute())
     client = BlockingClient(lambda: opener(deadline_s=deadline_s, in_flight_max=in_flight_max))
     proxy: Any = blocking_proxy_of(service, client)
     type(proxy).__enter__ = lambda self: self
     type(proxy).__exit__ = lambda *_: client.close()
     return cast("AbstractContextManager[T]", proxy)
+
+
+@in_own_task
+async def client_for(
+    machine: str,
+    cluster: ClusterSource,
+    credentials: Path | str | None,
+    *,
+    deadline_s: float,
+    in_flight_max: int = IN_FLIGHT_MAX,
+) -> AsyncIterator[Client]:
+    """As :func:`connect`, for a client that sends nothing to a cluster with another ``machine``."""
+    cluster, folder = find_cluster(cluster, credentials, ADMIN)
+    driver = Driver(cluster, folder, deadline_s, in_flight_max, machine=machine)
+    keeper = LeaseKeeper(driver)
+    async with driver.opened(keeper.run):
+        yield Client(driver, keeper)
 
 
 # --- proxies --------------------------------------------------------------------------------
