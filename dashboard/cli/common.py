@@ -10,7 +10,7 @@ import functools
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
 
@@ -51,7 +51,8 @@ Credentials = Annotated[
     ),
 ]
 Json = Annotated[
-    bool, typer.Option("--json", envvar="TREX_JSON", help="Print an array of objects.")
+    bool,
+    typer.Option("--json", envvar="TREX_JSON", help="Print JSON. A table is an array of objects."),
 ]
 Deadline = Annotated[
     float,
@@ -160,6 +161,8 @@ def exit_if_expected(error: Exception) -> None:
             end(NO_QUORUM, f"no quorum: {error}")
         case errors.Unavailable():
             end(NO_QUORUM, f"unavailable: {error}")
+        case errors.ResultLost():
+            end(BROKEN, f"result lost: {error}")
         case errors.Fenced():
             end(REFUSED, f"lease lost: {error}")
         case ConfigError() | errors.TrexError():
@@ -219,11 +222,13 @@ class Call(NamedTuple):
         self,
         work: Callable[[Client], Awaitable[Rows | None]],
         interrupted: Callable[[bool], str] | None = None,
+        opener: Callable[..., AbstractAsyncContextManager[Client]] | None = None,
     ) -> None:
         """Run ``work`` with a client of the cluster, and print the rows that it returns.
 
         After Ctrl-C, exit with a message on the outcome. ``interrupted`` replaces the usual
-        message; its argument is whether a command that was sent may still be applied.
+        message; its argument is whether a command that was sent may still be applied. ``opener``
+        replaces ``connect``.
         """
         import anyio
 
@@ -231,12 +236,12 @@ class Call(NamedTuple):
 
         cluster, base = self.read_cluster()
         credentials = self.credentials_folder(base)
-        describe = interrupted or _outcome
+        describe, opened = interrupted or _outcome, opener or connect
         outcome = describe(False)
 
         async def run() -> None:
             nonlocal outcome
-            async with connect(cluster, credentials, deadline_s=self.deadline_s) as client:
+            async with opened(cluster, credentials, deadline_s=self.deadline_s) as client:
                 try:
                     if (rows := await work(client)) is not None:
                         self.show(rows)

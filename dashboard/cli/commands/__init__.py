@@ -25,6 +25,7 @@ COMMANDS: Final = {
     "status": "cluster",
     "doctor": "cluster",
     "txn": "txn",
+    "call": "call",
     "lock": "locks",
     "elect": "locks",
     "locks": "locks",
@@ -79,8 +80,11 @@ class LazyCommands(MutableMapping[str, Any]):
         return len(self._builders)
 
 
-class _Command(TyperCommand):
+class Subcommand(TyperCommand):
+    """The class of every command, unless it names a subclass of this."""
+
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
+        """Parse the words after the command's name."""
         convert_without_pydantic(self.get_params(ctx))
         rest = super().parse_args(ctx, args)
         if any(str(ctx.params.get(name)) == "-" for name in FOLDERS):
@@ -133,5 +137,6 @@ def _builders(app: typer.Typer) -> dict[str, Callable[[], object]]:
 def _build(info: CommandInfo) -> object:
     single = typer.Typer(add_completion=False)
     single.registered_commands = [copy.copy(info)]
-    single.registered_commands[0].cls = _Command
+    if info.cls is None or not issubclass(info.cls, Subcommand):
+        single.registered_commands[0].cls = Subcommand
     return get_command(single)

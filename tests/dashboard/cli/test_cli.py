@@ -590,6 +590,7 @@ def options():
 def test_every_flag_can_come_from_the_environment():
     skipped = {"--help", "--version", "--install-completion", "--show-completion"}
     skipped |= {"--all", "--file"}  # without them, `cert renew` and `config cas` do something else
+    skipped |= {"--arg"}  # it is an argument of the method that `trex call` calls
     found = 0
     for path, option in options():
         if not skipped & set(option.opts):
@@ -606,7 +607,7 @@ def test_every_verb_takes_the_cluster_file():
     without = {path for path in all_verbs - with_config if len(path) > 1}
     assert without <= {
         ("trex", "init"), ("trex", "demo"), ("trex", "config"), ("trex", "lease"),
-        ("trex", "snapshot", "verify"),
+        ("trex", "snapshot", "verify"), ("trex", "dev"),
     }  # fmt: skip
 
 

@@ -1,0 +1,215 @@
+"""``trex call``: call a method of the cluster's service, without its class.
+
+The cluster knows the signatures, and turns the words of the command line into arguments.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
+
+import typer
+
+from trex_paxos.dashboard.cli.commands import Subcommand
+from trex_paxos.dashboard.cli.common import REFUSED, USAGE, Call, end, on_cluster, output
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.calls import MethodSummary
+    from trex_paxos.voters.client import Client
+
+app = typer.Typer()
+
+
+class _CallCommand(Subcommand):
+    """Takes an unknown ``--NAME VALUE`` for a named argument, and ``-5`` for a value."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
+        own = {flag: each for each in self.get_params(ctx) for flag in each.opts if flag[0] == "-"}
+        options: list[str] = []
+        values: list[str] = []
+        words = iter(args)
+        for word in words:
+            flag, equals, value = word.partition("=")
+            if word == "--":
+                values += words
+            elif flag in own and (equals or getattr(own[flag], "is_flag", False)):
+                options.append(word)
+            elif not word.startswith("--"):
+                values.append(word)
+            else:
+                given = value if equals else next(words, None)
+                if given is None or (not equals and given in own):
+                    advice = "" if flag in own else ". If it is a value itself, put -- before it"
+                    ctx.fail(f"{flag} needs a value{advice}")
+                name = flag[2:].replace("-", "_")
+                options.append(f"{flag}={given}" if flag in own else f"--arg={name}={given}")
+        return super().parse_args(ctx, [*options, "--", *values])
+
+
+@app.command("call", cls=_CallCommand)
+@on_cluster()
+def call_(
+    call: Call,
+    method: Annotated[str | None, typer.Argument(metavar="[METHOD]")] = None,
+    arguments: Annotated[list[str] | None, typer.Argument(metavar="[ARGUMENT]...")] = None,
+    named: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--arg",
+            metavar="NAME=VALUE",
+            help="An argument by name. `--NAME VALUE` is the same, if that is no option of this "
+            "command.",
+        ),
+    ] = None,
+) -> None:
+    """Call a command or query of the cluster's service. Without METHOD, list them.
+
+    Each argument is read by its annotation: text, dates and enums as they are, anything else as
+    JSON. For example: trex call deposit ann --amount 5
+
+    Exit code 1: the call was refused, or the method raised an exception.
+    """
+    from functools import partial
+
+    from trex_paxos.core.machine import SERVICE_PREFIX
+    from trex_paxos.voters.client.proxies import client_for
+
+    by_name = _by_name(named or [])
+    if method is None and by_name:
+        end(USAGE, f"--{next(iter(by_name))} is no option. For an argument, name a method first")
+
+    async def work(client: Client) -> None:
+        await _call(client, call, method, tuple(arguments or ()), by_name)
+
+    call.run(work, opener=partial(client_for, SERVICE_PREFIX))
+
+
+def _by_name(named: list[str]) -> dict[str, str]:
+    texts = {}
+    for each in named:
+        name, equals, text = each.partition("=")
+        if not equals:
+            end(USAGE, f"--arg takes NAME=VALUE, not {each!r}")
+        if name in texts:
+            end(USAGE, f"The argument {name!r} is given twice")
+        texts[name] = text
+    return texts
+
+
+async def _call(
+    client: Client, call: Call, name: str | None, texts: tuple[str, ...], named: dict[str, str]
+) -> None:
+    import anyio
+    import msgspec
+
+    from trex_paxos.core.metadata import calls
+    from trex_paxos.voters.client import Failed, Rejected
+    from trex_paxos.voters.client.proxies import returned
+
+    driver, ends = client.driver, anyio.current_time() + call.deadline_s
+    described = await driver.query(calls.encode_request(calls.ServiceDescribe()))
+    methods = msgspec.msgpack.decode(
+        returned(described, "describe"), type=list[calls.MethodSummary]
+    )
+    if name is None:
+        call.show([_row(each, as_json=call.as_json) for each in methods])
+        return
+    method = next((each for each in methods if each.name == name.replace("-", "_")), None)
+    if method is None:
+        _unknown(name, [each.name for each in methods])
+    parse = calls.encode_request(calls.ServiceParse(method.name, texts, named))
+    parsed = await driver.query(parse, deadline_s=ends - anyio.current_time())
+    try:
+        request = returned(parsed, name)
+    except Rejected as error:
+        end(USAGE, f"{error.detail}. Nothing was called")
+    send = driver.submit if method.is_command else driver.query
+    try:
+        result = returned(await send(request, deadline_s=ends - anyio.current_time()), name)
+    except Failed as error:
+        end(REFUSED, f"{name} raised {error.detail}{': ' if error.message else ''}{error.message}")
+    _print(result, as_json=call.as_json)
+
+
+def _row(method: MethodSummary, *, as_json: bool) -> dict[str, object]:
+    kind = "command" if method.is_command else "query"
+    shown = {"method": method.name, "signature": method.signature}
+    if not as_json:
+        shown = {"method": method.name + method.signature}
+    return {**shown, "kind": kind, "level": method.level, "summary": method.summary}
+
+
+def _unknown(name: str, names: list[str]) -> NoReturn:
+    from difflib import get_close_matches
+
+    close = " or ".join(get_close_matches(name, names, 2))
+    guess = f"Did you mean {close}? " if close else ""
+    end(USAGE, f"The service has no method {name!r}. {guess}`trex call` lists its methods")
+
+
+def _print(result: bytes, *, as_json: bool) -> None:
+    """Print a result as JSON. Without ``as_json``, print text as it is, and nothing for None."""
+    import json
+
+    from trex_paxos.dashboard.fmt import visible
+
+    is_terminal = sys.stdout.isatty()
+    text = _json_of(result, for_terminal=is_terminal)
+    if not as_json and text == "null":
+        return
+    if not as_json and text.startswith('"'):
+        text = visible(json.loads(text)) if is_terminal else json.loads(text)
+    with output():
+        print(text)
+
+
+def _json_of(data: bytes, *, for_terminal: bool) -> str:
+    """An encoded value as JSON. Bytes become base64, and NaN, the infinities and all keys text.
+
+    Containers are taken apart and never built, because a key may be an object that Python cannot
+    hash without its class, and the nesting may be deeper than a recursion could follow.
+    """
+    import json
+    from decimal import Decimal
+
+    from trex_paxos.dashboard.fmt import json_line
+    from trex_paxos.service.codec import decode_untyped
+
+    written: list[str] = []
+    todo: list[str | bytes] = [data]
+    while todo:
+        part = todo.pop()
+        if isinstance(part, str):
+            written.append(part)
+        elif (found := _container(part)) is not None:
+            brackets, items = found
+            inside: list[str | bytes] = []
+            for at, item in enumerate(items):
+                if brackets == "[]" or at % 2:
+                    inside += item, ","
+                else:
+                    key = _json_of(item, for_terminal=for_terminal)
+                    inside += key if key.startswith('"') else json.dumps(key), ":"
+            todo += brackets[1], *reversed(inside[:-1]), brackets[0]
+        elif type(value := decode_untyped(part)) is int:
+            written.append(str(Decimal(value)))  # str() refuses more than 4,300 digits
+        else:
+            if isinstance(value, float) and value - value != 0:
+                value = json.dumps(value)
+            written.append(json_line(value, for_terminal=for_terminal))
+    return "".join(written)
+
+
+def _container(data: bytes) -> tuple[str, list[bytes]] | None:
+    """The brackets and the encoded items of a MessagePack array, or of a map, whose keys and values
+    alternate. None for any other value."""
+    import msgspec
+
+    first, brackets = data[0], "[]"
+    if first >> 4 == 8 or first in (0xDE, 0xDF):  # a map is an array but for its header
+        start = {0xDE: 3, 0xDF: 5}.get(first, 1)
+        pairs = int.from_bytes(data[1:start]) if start > 1 else first & 15
+        data, brackets = b"\xdd" + (2 * pairs).to_bytes(4) + data[start:], "{}"
+    elif first >> 4 != 9 and first not in (0xDC, 0xDD):
+        return None
+    return brackets, [bytes(each) for each in msgspec.msgpack.decode(data, type=list[msgspec.Raw])]
