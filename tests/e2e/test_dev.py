@@ -1,0 +1,177 @@
+"""``trex dev``: what it prints works, nothing is left of it, and ``--dir`` keeps the data."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import uuid
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
+from tests.readme import run_block
+from trex_paxos import connect_blocking
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
+
+pytestmark = pytest.mark.e2e
+TREX = Path(sys.executable).with_name("trex")
+SOON_S = 120.0
+needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+
+
+@pytest.fixture
+def place():
+    """A folder near the root: paths of sockets must be short."""
+    with tempfile.TemporaryDirectory(prefix="trex-test-") as directory:
+        yield Path(directory)
+
+
+@pytest.fixture
+def dev(place, tmp_path):
+    """Starts ``trex dev`` as the leader of a process group, with a ``mark`` on its processes."""
+    started = []
+
+    def start(*arguments, **environment):
+        mark = uuid.uuid4().hex
+        environment |= {MARK: mark, "TMPDIR": str(place)}
+        child = Child(
+            "dev", ["/usr/bin/env", "setsid", TREX, "dev", *arguments], tmp_path / mark, environment
+        )
+        child.mark = mark
+        started.append(child)
+        return child
+
+    yield start
+    for child in started:
+        child.kill()
+        wait_until_gone(list(marked_processes(child.mark)), SOON_S)
+
+
+def ready(child):
+    """The lines that it has printed to be typed."""
+    child.wait_for_line("Ctrl-C stops", SOON_S)
+    return re.findall(r"^  (.*)", child.output, re.MULTILINE)
+
+
+def wait_for_file(path, child):
+    while not path.exists():
+        assert child.running, child.output
+        time.sleep(0.005)
+
+
+@needs_curl
+def test_two_run_at_once_and_their_commands_work_as_printed(dev, place, tmp_path):
+    other = {"TREX_CREDENTIALS": "/none", "TREX_CONFIG": "/none", "TREX_LOG_LEVEL": "error"}
+    first, second = dev(), dev(**other)
+    export, *commands = ready(first)
+    assert len(commands) == 3 and export != ready(second)[0]
+    for child, environment in ((first, {}), (second, other)):
+        output = run_block("\n".join(ready(child)), tmp_path, **environment)
+        assert output.count("green") == 3, output
+    for child, number in ((first, signal.SIGINT), (second, signal.SIGTERM)):
+        os.killpg(child.pid, number)
+    for child in (first, second):
+        assert child.wait(SOON_S) == 0, child.output
+        assert "Traceback" not in child.output
+        assert wait_until_gone(list(marked_processes(child.mark)), SOON_S) == []
+    assert list(place.iterdir()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("send", "number", "is_early"),
+    [
+        (os.kill, signal.SIGKILL, False),
+        (os.killpg, signal.SIGKILL, True),
+        (os.kill, signal.SIGHUP, True),
+    ],
+)
+def test_nothing_is_left_however_it_ends(dev, place, send, number, is_early):
+    child = dev()
+    if is_early:
+        while not list(place.glob("*/logs/listener.log")):
+            assert child.running, child.output
+            time.sleep(0.005)
+    else:
+        ready(child)
+    running = marked_processes(child.mark)
+    assert len(running) >= 4 and list(place.iterdir())
+    send(child.pid, number)
+    assert child.wait(SOON_S) == (-number if number == signal.SIGKILL else 0)
+    assert wait_until_gone([*running, *marked_processes(child.mark)], SOON_S) == []
+    assert list(place.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(dev, place):
+    file = place / "kept" / "cluster.toml"
+    first = dev("--dir", file.parent, "--voters", "3")
+    wait_for_file(file, first)
+    assert (file.parent / "listener" / "sql.sock").is_socket()
+    with connect_blocking(file, deadline_s=SOON_S) as client:
+        client.put("bytes", b"\xff")  # it needs the highest feature level
+        second = dev("--dir", file.parent)
+        assert second.wait(SOON_S) == 1
+        second.wait_for_line("another `trex dev` runs in", SOON_S)
+
+        (victim,) = (
+            pid for pid, line in marked_processes(first.mark).items() if "run --id 2" in line
+        )
+        os.kill(victim, signal.SIGKILL)
+        first.wait_for_line("voter-2 has ended. The other voters go on", SOON_S)
+        client.put("colour", "green")
+        first.kill()
+
+        fewer = dev("--dir", file.parent, "--voters", "1")
+        fewer.wait_for_line("made with --voters 3", SOON_S)
+        assert fewer.wait(SOON_S) == 1
+        again = dev("--dir", file.parent)
+        assert client.get("colour").value == "green"
+    assert "3 voters" in again.wait_for_line("TRex is ready.*", SOON_S)[0]
+
+
+def test_a_folder_with_other_files_is_refused_and_left_as_it_is(place):
+    for names in (["notes.txt"], ["cluster.toml"], [MARK_FILE, "voter-1"]):
+        folder = place / names[0]
+        folder.mkdir()
+        for name in names:
+            (folder / name).write_text("mine")
+        with pytest.raises(ConfigError, match="is not empty"), kept_folder(folder):
+            pass
+        assert {path.name: path.read_text() for path in folder.iterdir()} == dict.fromkeys(
+            names, "mine"
+        )
+
+
+def test_what_a_failed_first_start_has_left_is_replaced(place):
+    (place / "voter-1").mkdir()
+    for name in (DRAFT_FILE, "notes.txt", "voter-1/journal"):
+        (place / name).touch()
+    with kept_folder(place):
+        assert {path.name for path in place.iterdir()} == {DRAFT_FILE, MARK_FILE, "notes.txt"}
+
+
+@pytest.mark.slow
+def test_bad_arguments_are_refused_in_one_line(place):
+    for arguments, code, words in (
+        (["--voters", "2"], 2, "1, 3, 5 or 7"),
+        (["--dir", place / ("deep" * 30)], 1, "too long"),
+        (["--dir", __file__], 1, "cannot be used|too long"),
+        (["--service", "no_such_module:Class"], 1, "no module no_such_module"),
+    ):
+        told = subprocess.run(
+            [TREX, "dev", *arguments],
+            env={**os.environ, "TMPDIR": str(place)},
+            capture_output=True, text=True, timeout=SOON_S,
+        )  # fmt: skip
+        assert (told.returncode, told.stdout, told.stderr.count("\n")) == (code, "", 1), told
+        assert re.search(words, told.stderr)
+    assert list(place.iterdir()) == []
