@@ -67,6 +67,12 @@ def wait_for_file(path, child):
         time.sleep(0.005)
 
 
+def kill_voter(child, voter):
+    running = marked_processes(child.mark)
+    (victim,) = (pid for pid, line in running.items() if f"run --id {voter}" in line)
+    os.kill(victim, signal.SIGKILL)
+
+
 @needs_curl
 def test_two_run_at_once_and_their_commands_work_as_printed(dev, place, tmp_path):
     other = {"TREX_CREDENTIALS": "/none", "TREX_CONFIG": "/none", "TREX_LOG_LEVEL": "error"}
@@ -111,9 +117,10 @@ def test_nothing_is_left_however_it_ends(dev, place, send, number, is_early):
 
 
 @pytest.mark.slow
-def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(dev, place):
+@pytest.mark.parametrize("voters", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(dev, place, voters):
     file = place / "kept" / "cluster.toml"
-    first = dev("--dir", file.parent, "--voters", "3")
+    first = dev("--dir", file.parent, "--voters", str(voters))
     wait_for_file(file, first)
     assert (file.parent / "listener" / "sql.sock").is_socket()
     with connect_blocking(file, deadline_s=SOON_S) as client:
@@ -122,20 +129,22 @@ def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(de
         assert second.wait(SOON_S) == 1
         second.wait_for_line("another `trex dev` runs in", SOON_S)
 
-        (victim,) = (
-            pid for pid, line in marked_processes(first.mark).items() if "run --id 2" in line
-        )
-        os.kill(victim, signal.SIGKILL)
-        first.wait_for_line("voter-2 has ended. The other voters go on", SOON_S)
+        if voters > 1:
+            kill_voter(first, 2)
+            first.wait_for_line("voter-2 has ended. The other voters go on", SOON_S)
         client.put("colour", "green")
         first.kill()
 
-        fewer = dev("--dir", file.parent, "--voters", "1")
-        fewer.wait_for_line("made with --voters 3", SOON_S)
-        assert fewer.wait(SOON_S) == 1
+        more = dev("--dir", file.parent, "--voters", "5")
+        more.wait_for_line(f"made with --voters {voters}", SOON_S)
+        assert more.wait(SOON_S) == 1
         again = dev("--dir", file.parent)
         assert client.get("colour").value == "green"
-    assert "3 voters" in again.wait_for_line("TRex is ready.*", SOON_S)[0]
+    again.wait_for_line(f"TRex is ready: {voters} voter", SOON_S)
+    for voter in range(1, voters // 2 + 2):
+        kill_voter(again, voter)
+    again.wait_for_line("was ended by signal 9, so the cluster stops", SOON_S)
+    assert again.wait(SOON_S) == 1
 
 
 def test_a_folder_with_other_files_is_refused_and_left_as_it_is(place):

@@ -151,7 +151,7 @@ def test_clients_write_whoever_leads_until_their_voter_loses_its_seat(tmp_path):
             assert removed.get("visits").value == "6"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_under_a_leader_of_an_earlier_release_a_write_is_refused_and_reads_work(tmp_path):
     old = environment_of(check_out(SECOND, tmp_path / "old"))
     with LocalCluster(tmp_path / "rex", 3) as cluster:

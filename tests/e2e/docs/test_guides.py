@@ -1,0 +1,119 @@
+"""Two guides show a whole program, and it does what they say."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.docs.test_pages import anchors
+from tests.readme import README, blocks, run_block
+from trex_paxos import connect_blocking
+from trex_paxos.dashboard.local import Child
+
+ROOT = README.parent
+COORDINATION, RING = (ROOT / "docs" / "guides" / f"{name}.md" for name in ("coordination", "ring"))
+PROGRAMS = {COORDINATION: "examples/coordination.py", RING: "examples/ring_store.py"}
+PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin"
+SOON_S = 120
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Starts a program, as typed in the repository."""
+    started = []
+
+    def start(*command, **environment):
+        log = tmp_path / f"{len(started)}.log"
+        started.append(
+            Child(
+                log.stem, ["/usr/bin/env", "-C", ROOT, *command], log, {"PATH": PATH, **environment}
+            )
+        )
+        return started[-1]
+
+    yield start
+    for child in started:
+        child.kill()
+
+
+def first_to_print(children, pattern):
+    """The id of a process that prints such a line."""
+    until_s = time.monotonic() + SOON_S
+    while time.monotonic() < until_s:
+        for number, child in children.items():
+            assert child.running, child.output
+            if re.search(pattern, child.output):
+                return number
+        time.sleep(0.02)
+    raise TimeoutError([child.output for child in children.values()])
+
+
+@pytest.mark.parametrize("page", PROGRAMS, ids=lambda page: page.name)
+def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
+    assert blocks("python", page) == [(ROOT / PROGRAMS[page]).read_text().strip()]
+    for target, anchor in re.findall(r"\]\(([^)#]+)#?([^)]*)\)", page.read_text()):
+        text = (page.parent / target).read_text()
+        assert not anchor or anchor in anchors(text), f"{target}#{anchor}"
+
+
+@pytest.mark.slow
+def test_three_equal_processes_go_on_when_their_scheduler_is_killed(start, tmp_path):
+    create, run, greet = blocks("sh", COORDINATION)
+    run_block(create, tmp_path, PATH=PATH)
+    cluster = {"TREX_CONFIG": str(tmp_path / "app" / "cluster.toml")}
+    command = re.fullmatch(r"for id in 1 2 3; do (.*) \$id & done", run)[1].split()
+    alive = {number: start(*command, str(number), **cluster) for number in (1, 2, 3)}
+    scheduler = first_to_print(alive, "is the scheduler")
+    run_block(greet, tmp_path, PATH=PATH, **cluster)
+    for number, child in alive.items():
+        child.wait_for_line(f"^{number} greets with hello$", SOON_S)
+
+    killed = alive.pop(scheduler)
+    killed.kill()
+    first_to_print(alive, "is the scheduler")
+    with connect_blocking(cluster["TREX_CONFIG"], deadline_s=SOON_S) as client:
+        client.put("app/greeting", "goodbye")
+    for child in alive.values():
+        child.wait_for_line("greets with goodbye", SOON_S)
+    survivor = next(iter(alive.values()))
+    survivor.wait_for_line("writes the report", SOON_S, survivor.line_count)
+    tokens = re.findall(r"with token (\d+)", "\n".join(c.output for c in (killed, *alive.values())))
+    assert len(set(tokens)) == len(tokens)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_path):
+    setting, two, write, third, read = blocks("sh", RING)
+    with tempfile.TemporaryDirectory(prefix="trex-test-") as place:
+        dev = start("trex", "dev", TMPDIR=place)
+        cluster = {"TREX_CONFIG": dev.wait_for_line(r"export TREX_CONFIG=(\S+)", SOON_S)[1]}
+        nodes, ports = {}, {}
+
+        def typed(block):
+            block = re.sub(r"800\d", lambda shown: ports[shown[0]], block)
+            return run_block(block, tmp_path, PATH=PATH, **cluster)
+
+        def start_nodes(block):
+            """On free ports instead of those shown."""
+            lines = {line.split()[-2]: line.split()[:-2] for line in block.splitlines()}
+            nodes.update({port: start(*words, "0", **cluster) for port, words in lines.items()})
+            for port in lines:
+                ports[port] = nodes[port].wait_for_line(r"on port (\d+)", SOON_S)[1]
+
+        typed(setting)
+        start_nodes(two)
+        assert typed(write).splitlines() == ['["node-1", "node-2"]'] * 6
+        start_nodes(third)
+        assert [nodes["8003"].output.replace(ports["8003"], "8003")] == blocks("text", RING)
+        nodes["8001"].kill()
+        assert typed(read).splitlines() == ['"ripe"'] * 6
+        with connect_blocking(cluster["TREX_CONFIG"], deadline_s=SOON_S) as client:
+            assert all(member.lease for member in client.members())
+        assert dev.terminate(SOON_S) == 0
