@@ -52,7 +52,7 @@ def test_a_stopped_leader_is_replaced_and_catches_up_when_it_starts_again(trex_c
     client.put("a", "1")
     with caplog.at_level("INFO", "trex.voter"):
         old = trex_cluster.stop_leader()
-    assert "voter.stopped" not in caplog.messages, "that follows a hand-over"
+    assert "no other voter hears from a leader" in caplog.text, "an election, not a hand-over"
     assert trex_cluster.leader() != old
     assert client.get("a").value == "1"
     slot = client.put("a", "2").slot
@@ -114,7 +114,7 @@ def test_a_voter_catches_up_from_the_snapshot_of_an_archive(monkeypatch, caplog)
         while any(file.exists() for file in first):
             client.put("a", "x" * 8000)
         cluster.start()
-    assert "voter.snapshot.installed" in caplog.messages
+    assert "voter.snapshot.installed" in caplog.text
 
 
 def test_an_ended_lease_takes_its_keys_and_its_holder_knows(trex_cluster):
@@ -168,6 +168,11 @@ async def test_each_start_of_a_voter_gets_a_new_machine():
         assert (await driver.submit(b"")).body == b"2"
         await cluster.start()
         assert len(made) == 4 and made[-1].count == 2
+
+
+@pytest.mark.trex(machine=Tally)
+def test_a_machine_has_a_blocking_driver(trex_cluster):
+    assert trex_cluster.driver(deadline_s=SOON_S).submit(b"").body == b"1"
 
 
 async def test_a_voter_that_fails_is_reported_by_the_next_call_and_at_the_end():
@@ -261,6 +266,21 @@ async def test_a_cancelled_test_and_a_failed_start_leave_no_task_or_file(tmp_pat
     assert asyncio.all_tasks() <= tasks and not list(tmp_path.iterdir())
 
 
+async def test_a_start_that_was_cancelled_may_be_repeated():
+    def machine():
+        for task in starting:
+            task.cancel()
+        return Tally()
+
+    starting = []
+    async with open_cluster(machine=machine) as cluster:
+        await cluster.stop(1)
+        starting.append(asyncio.create_task(cluster.start()))
+        await asyncio.wait(starting)
+        await cluster.start()
+        assert starting[0].cancelled() and await cluster.leader() == 1
+
+
 @pytest.mark.parametrize(
     ("options", "error", "text"),
     [
@@ -268,6 +288,8 @@ async def test_a_cancelled_test_and_a_failed_start_leave_no_task_or_file(tmp_pat
         ({"voters": True}, ValueError, "not True"),
         ({"deadline_s": float("nan")}, ValueError, "above 0"),
         ({"machine": Tally()}, TypeError, "each voter needs its own"),
+        ({"level": 2}, ValueError, "Give service= too"),
+        ({"service": Tally, "machine": Tally}, ValueError, "only one of the two"),
     ],
 )
 def test_bad_arguments_are_refused(options, error, text):
@@ -282,6 +304,9 @@ def test_bad_calls_are_refused_and_change_nothing(trex_cluster):
         trex_cluster.cut_off(1)
     with pytest.raises(TypeError, match="not 'a'"):
         trex_cluster.end_lease("a")
+    for call in (trex_cluster.service, trex_cluster.replica, trex_cluster.raise_service_level):
+        with pytest.raises(ValueError, match="runs no service"):
+            call()
     assert trex_cluster.leader() == 1
     trex_cluster.close()
     for call in (trex_cluster.client, trex_cluster.start):

@@ -1,7 +1,8 @@
 """Tools for the tests of programs that use TRex. docs/testing.md describes them.
 
 :func:`open_cluster` and :func:`open_cluster_blocking` run a cluster in the process of a test.
-``plugin`` offers it to pytest as a fixture.
+``plugin`` offers it to pytest as a fixture. :func:`set_current` is for unit tests of a service,
+and :func:`check_deterministic` checks that its replicas stay equal.
 """
 
 from typing import TYPE_CHECKING
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
     from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
     from trex_paxos.testing.cluster import InProcessCluster, open_cluster
     from trex_paxos.testing.determinism import NotDeterministic, check_deterministic
+    from trex_paxos.testing.moment import set_current
 
 __all__ = [
     "BlockingCluster",
@@ -20,9 +22,12 @@ __all__ = [
     "check_deterministic",
     "open_cluster",
     "open_cluster_blocking",
+    "set_current",
 ]
 
 if not TYPE_CHECKING:  # else a type checker would take any name for one of this package
     __getattr__ = lazily(
-        __name__, __all__, ("testing.determinism", "testing.cluster", "testing.blocking")
+        __name__,
+        __all__,
+        ("testing.moment", "testing.determinism", "testing.cluster", "testing.blocking"),
     )

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self
 
+import trex_paxos
 from trex_paxos.core.machine import Machine
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import LoopThread
@@ -22,12 +23,14 @@ from trex_paxos.testing.cluster import (
     open_cluster,
 )
 from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
+from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.errors import Rejected, Unavailable
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.blocking import BlockingListener
+    from trex_paxos.listeners.blocking_replica import BlockingReplica
 
 P = ParamSpec("P")
 
@@ -76,6 +79,17 @@ class BlockingCluster:
         self._clients.append(client := self._keep(connect_blocking, ADMIN, options))
         return client
 
+    def service(self, **options: Any) -> Any:  # noqa: ANN401
+        """As :meth:`InProcessCluster.service`."""
+        cls = self._thread.value.service_class
+        return self._keep(
+            functools.partial(trex_paxos.connect_service_blocking, cls), ADMIN, options
+        )
+
+    def driver(self, **options: Any) -> BlockingDriver:  # noqa: ANN401
+        """As :meth:`InProcessCluster.driver`."""
+        return self._keep(open_driver_blocking, ADMIN, options)
+
     def listener(self, **options: Any) -> BlockingListener:  # noqa: ANN401
         """As :meth:`InProcessCluster.listener`."""
         from trex_paxos.listeners.blocking import BlockingListener
@@ -84,6 +98,16 @@ class BlockingCluster:
         listener = self._keep(BlockingListener, "listener", options)
         listener.barrier(self.deadline_s)
         return listener
+
+    def replica(self, **options: Any) -> BlockingReplica[Any]:  # noqa: ANN401
+        """As :meth:`InProcessCluster.replica`."""
+        from trex_paxos.listeners.blocking_replica import open_replica_blocking
+
+        options.setdefault("name", f"replica-{next(self._numbers)}")
+        opener = functools.partial(open_replica_blocking, self._thread.value.service_class)
+        replica = self._keep(opener, "listener", options)
+        replica.barrier(self.deadline_s)
+        return replica
 
     def _keep(
         self, opener: Callable[..., AbstractContextManager[T]], name: str, options: Options
@@ -94,6 +118,7 @@ class BlockingCluster:
         options.setdefault("credentials", self.credentials(name))
         return self._opened.enter_context(opener(self.config_path, **options))
 
+    raise_service_level = _blocking(InProcessCluster.raise_service_level)
     leader = _blocking(InProcessCluster.leader)
     stop_leader = _blocking(InProcessCluster.stop_leader)
     stop = _blocking(InProcessCluster.stop)
@@ -112,11 +137,15 @@ class BlockingCluster:
 def open_cluster_blocking(
     voters: int = 1,
     *,
+    service: type | None = None,
+    level: int | None = None,
     machine: Callable[[], Machine] | None = None,
     deadline_s: float = DEADLINE_S,
 ) -> BlockingCluster:
     """As :func:`open_cluster`, with the voters in a thread of their own. Use it in a ``with``
     statement, or call ``close()``."""
     check_threads()
-    opener = functools.partial(open_cluster, voters, machine=machine, deadline_s=deadline_s)
+    opener = functools.partial(
+        open_cluster, voters, service=service, level=level, machine=machine, deadline_s=deadline_s
+    )
     return BlockingCluster(LoopThread("cluster", opener))

@@ -7,6 +7,7 @@ for it. Listeners get the stream by unicast. Everything that it opens or writes 
 from __future__ import annotations
 
 import asyncio
+import functools
 import itertools
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -27,13 +28,18 @@ import trex_paxos
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.machine import Machine
+from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.paxos.state import Follower, Leader, Polling, Tick
+from trex_paxos.core.paxos.algorithm import window_left
+from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
+from trex_paxos.core.wire.messages import Kind, Value, encode_value
 from trex_paxos.dashboard.admin.authority import make_authority
 from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
+from trex_paxos.service.definition import service_of
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.group import VoterGroup
 from trex_paxos.voters.client.api import Client, connect
@@ -42,10 +48,12 @@ from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.driver.errors import NoQuorum, Rejected
 from trex_paxos.voters.server.startup import open_voter
+from trex_paxos.voters.server.status import wall_ms
 from trex_paxos.voters.server.voter import Voter
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener
+    from trex_paxos.listeners.read_replica import ReadReplica
 
 DEADLINE_S: Final = 30.0
 """Default for the longest wait of a method of the cluster, in seconds."""
@@ -72,7 +80,11 @@ class InProcessCluster:
     """
 
     def __init__(
-        self, config_path: Path, machine: Callable[[], Machine], deadline_s: float
+        self,
+        config_path: Path,
+        machine: Callable[[], Machine],
+        service: type | None,
+        deadline_s: float,
     ) -> None:
         self.config_path: Final = config_path
         """The cluster file. The credentials are beside it, where every program looks for them."""
@@ -80,6 +92,7 @@ class InProcessCluster:
         self._config = read_cluster(config_path)
         self.voter_ids: Final = self._config[0].voter_ids
         self._machine = machine
+        self._service = service
         self._group = VoterGroup(self._open_voter, deadline_s)
         self._changing = asyncio.Lock()
         self._opened = AsyncExitStack()
@@ -91,12 +104,27 @@ class InProcessCluster:
         """The credentials folder of ``name``: "admin", "listener", "voter-1", ..."""
         return self.config_path.parent / FOLDER / name
 
+    @property
+    def service_class(self) -> type[Any]:
+        """The class of the service. Raises ``ValueError`` if the cluster runs none."""
+        if self._service is None:
+            raise ValueError(
+                "This cluster runs no service. Open it with service=YourClass, or mark the test: "
+                "@pytest.mark.trex(service=YourClass)"
+            )
+        return self._service
+
     # --- what uses the cluster --------------------------------------------------------------
 
     async def client(self, **options: Any) -> Client:  # noqa: ANN401
         """A new client. ``options`` are those of ``connect``."""
         self._clients.append(await self._keep(connect, ADMIN, options))
         return self._clients[-1]
+
+    async def service(self, **options: Any) -> Any:  # noqa: ANN401
+        """A new proxy of the service. ``options`` are those of ``connect_service``."""
+        opener = functools.partial(trex_paxos.connect_service, self.service_class)
+        return await self._keep(opener, ADMIN, options)
 
     async def driver(self, **options: Any) -> Driver:  # noqa: ANN401
         """A new driver, for a machine of your own. ``options`` are those of ``open_driver``."""
@@ -109,6 +137,41 @@ class InProcessCluster:
         listener = await self._keep(trex_paxos.open_listener, "listener", options)
         await listener.barrier(self.deadline_s)
         return listener
+
+    async def replica(self, **options: Any) -> ReadReplica[Any]:  # noqa: ANN401
+        """A new read replica that has applied all earlier calls. ``options`` are those of
+        ``open_replica``."""
+        options.setdefault("name", f"replica-{next(self._numbers)}")
+        opener = functools.partial(trex_paxos.open_replica, self.service_class)
+        replica = await self._keep(opener, "listener", options)
+        await replica.barrier(self.deadline_s)
+        return replica
+
+    async def raise_service_level(self, level: int | None = None) -> None:
+        """Raise the service to ``level``, or to the highest of its class. Unlike `trex upgrade
+        raise`, this does not wait seconds for the reports of read replicas."""
+        level = _checked_level(self.service_class, level)
+        command = encode_request(ServiceRaise(level))
+        async with self._change(()):
+            with self._waiting(f"The service has not reached level {level}"):
+                async with asyncio.timeout(self.deadline_s):
+                    while (leader := await self._leader()).replica.service_level < level:
+                        await self._propose(leader, command)
+
+    async def _propose(self, leader: Voter, command: bytes) -> None:
+        """Propose a command in the leader's own name, and wait until its slot is decided or the
+        leader has changed."""
+        ballot = leader.state.leader
+
+        def is_deposed() -> bool:
+            return leader.state.leader != ballot
+
+        await self._group.until(lambda: is_deposed() or window_left(leader.state)[0] > 0)
+        role = leader.state.role
+        if isinstance(role, Leader):
+            value = Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)
+            leader.inject(Propose((encode_value(value),)))
+            await self._group.until(lambda: is_deposed() or _is_at(leader, role.next_slot))
 
     async def _keep(
         self, opener: Callable[..., AbstractAsyncContextManager[T]], name: str, options: Options
@@ -277,6 +340,13 @@ def _is_at(voter: Voter, slot: int) -> bool:
     return voter.replica.applied >= slot and voter.replica.level >= voter.replica.level_first
 
 
+def _checked_level(service: type, level: int | None) -> int:
+    known = service_of(service).level_known
+    if level is not None and not (type(level) is int and 1 <= level <= known):
+        raise ValueError(f"level must be from 1 to {known} for {service.__name__}, not {level!r}")
+    return level or known
+
+
 def lease_id(lease: int | HeldLease | HeldClaim) -> int:
     """The id of a lease, or of the lease of a lock. Raises ``TypeError``."""
     if isinstance(lease, HeldClaim):
@@ -292,14 +362,17 @@ def lease_id(lease: int | HeldLease | HeldClaim) -> int:
 async def open_cluster(
     voters: int = 1,
     *,
+    service: type | None = None,
+    level: int | None = None,
     machine: Callable[[], Machine] | None = None,
     deadline_s: float = DEADLINE_S,
 ) -> AsyncIterator[InProcessCluster]:
     """Run a new, empty cluster of ``voters`` voters in this event loop while the block lasts.
 
-    It runs the metadata service, or a machine of your own that ``machine()`` makes for each start
-    of a voter. On entry it has a leader. ``deadline_s`` limits each wait of its methods. If a voter
-    has stopped itself, the end of the block raises ``VoterFailedError``.
+    It runs the metadata service; or the class ``service`` beside it, at ``level`` (default: the
+    highest of the class); or a machine of your own that ``machine()`` makes for each start of a
+    voter. On entry it has a leader. ``deadline_s`` limits each wait of its methods. If a voter has
+    stopped itself, the end of the block raises ``VoterFailedError``.
     """
     if type(voters) is not int or voters not in VOTER_COUNTS:
         raise ValueError(f"voters must be 1, 3, 5 or 7, not {voters!r}")
@@ -310,6 +383,12 @@ async def open_cluster(
             f"machine must be a class or a function that makes a machine, not {machine!r:.100}: "
             "each voter needs its own"
         )
+    if service is not None:
+        if machine is not None:
+            raise ValueError("A cluster runs a service or a machine. Give only one of the two")
+        level, machine = _checked_level(service, level), functools.partial(ServiceMachine, service)
+    elif level is not None:
+        raise ValueError("level is the level of a service. Give service= too")
     with closing(PortBlock()) as block, tempfile.TemporaryDirectory(prefix="trex-test-") as folder:
         path = Path(folder) / "cluster.toml"
         hosts = ["127.0.0.1"] * voters
@@ -319,6 +398,8 @@ async def open_cluster(
         config, base = read_cluster(path)
         make_authority(base, config)
         format_voters(path, config)
-        cluster = InProcessCluster(path, machine or MetadataMachine, deadline_s)
+        cluster = InProcessCluster(path, machine or MetadataMachine, service, deadline_s)
         async with cluster._running():  # noqa: SLF001
+            if service is not None:
+                await cluster.raise_service_level(level)
             yield cluster

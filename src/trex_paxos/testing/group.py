@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from trex_paxos.core.paxos.state import CatchupFailed, Leader
 from trex_paxos.voters.config import VoterFailedError
@@ -13,6 +13,14 @@ from trex_paxos.voters.server.voter import Voter
 
 TURN_S: Final = 0.05
 """Longest wait for the next turn of one voter, in seconds. It may have been stopped meanwhile."""
+
+
+class _Holding(NamedTuple):
+    """The task that holds a voter open, from ``started`` until ``over`` is set."""
+
+    task: asyncio.Task[None]
+    started: asyncio.Future[None]
+    over: asyncio.Event
 
 
 class VoterGroup:
@@ -27,47 +35,48 @@ class VoterGroup:
         """The running voters that are cut off, each with what heals it."""
         self._open_voter = open_voter
         self._deadline_s = deadline_s
-        self._tasks: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        self._held: dict[int, _Holding] = {}
 
     async def start(self, voter: int) -> None:
         """Start a voter. Raises what ``open_voter`` raises."""
-        started: asyncio.Future[Voter] = asyncio.get_running_loop().create_future()
-        over = asyncio.Event()
-        task = asyncio.create_task(self._hold(voter, started, over))
-        self._tasks[voter] = (task, over)
-        either: list[asyncio.Future[Voter] | asyncio.Task[None]] = [task, started]
-        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        if voter not in self._held:  # else an earlier call was cancelled, and its start went on
+            started, over = asyncio.get_running_loop().create_future(), asyncio.Event()
+            self._held[voter] = _Holding(
+                asyncio.create_task(self._hold(voter, started, over)), started, over
+            )
+        task, started, _ = self._held[voter]
+        await asyncio.wait([task, started], return_when=asyncio.FIRST_COMPLETED)
         if not started.done():
-            del self._tasks[voter]
+            del self._held[voter]
             await task
 
-    async def _hold(self, voter: int, started: asyncio.Future[Voter], over: asyncio.Event) -> None:
+    async def _hold(self, voter: int, started: asyncio.Future[None], over: asyncio.Event) -> None:
         async with self._open_voter(voter) as running:
             self.running[voter] = running
-            started.set_result(running)
+            started.set_result(None)
             await over.wait()
 
     async def stop(self, voter: int) -> None:
         """Stop a voter cleanly. If it had already failed, raise its error."""
-        task, over = self._forget(voter)
+        task, _, over = self._forget(voter)
         over.set()
         await task
 
     async def crash(self, *voters: int) -> list[VoterFailedError]:
         """Stop these voters, or all, without a hand-over. Returns the errors of those that had
         already failed."""
-        voters = voters or tuple(self._tasks)
+        voters = voters or tuple(self._held)
         stopped = [self.running[voter] for voter in voters if voter in self.running]
-        tasks = [self._forget(voter)[0] for voter in voters]
+        tasks = [self._forget(voter).task for voter in voters]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         return [each.failure for each in stopped if each.failure is not None]
 
-    def _forget(self, voter: int) -> tuple[asyncio.Task[None], asyncio.Event]:
+    def _forget(self, voter: int) -> _Holding:
         self.running.pop(voter, None)
         self.cut.pop(voter, None)
-        return self._tasks.pop(voter)
+        return self._held.pop(voter)
 
     def cut_off(self, voter: int) -> None:
         """Drop all messages between a running voter and the others, until :meth:`heal`."""
