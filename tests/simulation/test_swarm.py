@@ -73,6 +73,8 @@ AT_LEAST = {
     "held_back_by_a_clogged_path": 1_800,
     # what came of it
     "slots_fixed": 10_500,
+    "spans_agreed": 2_000,
+    "states_agreed": 1_700,
     "commands_answered": 6_000,
     "commands_of_the_newer_level": 150,
     "client_retries": 5_250,

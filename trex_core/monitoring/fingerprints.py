@@ -68,7 +68,9 @@ class OwnHashes:
         self._next = slot + 1
         if delivered is not None and delivered.slot == slot and delivered.status <= _FAILED:
             body = delivered.body
-            if self._comparable is not None:
+            if delivered.status:  # the message of the exception follows its class name
+                body = body.partition(b"\n")[0]
+            elif self._comparable is not None:
                 body = self._comparable(command, body)
             self._hash = crc32(body, self._hash + 2 * slot + delivered.status)
         if not slot % self.span_slots:

@@ -471,7 +471,7 @@ class Voter(OwnClients):
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends it
                 continue
             if type(event.message) is ChainReport:
-                self._divergence.hear(event, event.message)
+                self._divergence.hear(self.state, event, event.message)
             self._events.append(event)
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if self._tick_due:

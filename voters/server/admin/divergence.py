@@ -47,26 +47,25 @@ class DivergenceWatch:
         """Send the other voters the newest chain mark, hashes and findings. Call this whenever
         there is a new hash, and once a second: messages may be lost, and between elections it is
         the only one by which followers know that they reach each other."""
+        self._use_voters(state)
         self._update()
         marks = state.chain_marks
         slot, chain = marks[-1] if marks else (0, b"")
         fingerprints = self._replica.hashes.fingerprints()
         self._send_to_all(ChainReport(slot, chain, fingerprints, self._comparison.compared()))
 
-    def hear(self, event: Receive, report: ChainReport) -> None:
+    def hear(self, state: State, event: Receive, report: ChainReport) -> None:
         """Take another voter's report. Those of older versions have no hashes."""
         if report.fingerprints is not None:
-            self._use_voters()
+            self._use_voters(state)
             sender = event.sender, event.incarnation
             self._comparison.hear(sender, event.boot, report.fingerprints, report.compared)
             self._update()
 
-    def _use_voters(self) -> None:
-        eras = self._replica.eras
-        self._comparison.use_voters(eras.now.disks if eras is not None else ())
+    def _use_voters(self, state: State) -> None:
+        self._comparison.use_voters(state.eras.now.disks if state.eras is not None else ())
 
     def _update(self) -> None:
-        self._use_voters()
         self._comparison.compare()
         found, before = self._comparison.divergence(), self._report.divergence
         self._report.divergence = found
