@@ -104,6 +104,29 @@ groups:
         annotations:
           summary: The cluster uses {{ $value | humanizePercentage }} of its limit of {{ $labels.quota }}
           description: Writes that would exceed the limit are rejected, and no setting raises it. Remove what is no longer needed.
+      - alert: TrexVotersDiffer
+        expr: trex_diverged_slot{job="trex-voters"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Voter {{ $labels.instance }} has other results or another state than another voter
+          description: 'First seen at slot {{ $value | printf "%.0f" }}. The code is not deterministic, or memory is damaged. `trex status` names the voter to replace.'
+      - alert: TrexSnapshotsDiffer
+        expr: trex_snapshots_differ_slot > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Voter {{ $labels.instance }} writes other snapshots than another voter
+          description: Either your `Machine` writes equal states as different bytes, or the states differ. Run `trex status`.
+      - alert: TrexSnapshotFails
+        expr: trex_snapshot_failed == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Voter {{ $labels.instance }} cannot write a snapshot
+          description: Its journal grows until it can. `trex status` names the attribute or the error.
   - name: trex-listeners
     rules:
       - alert: TrexListenerDown
@@ -122,6 +145,13 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} is behind or cannot store
           description: 'Its `/readyz` says why.'
+      - alert: TrexListenerDiffers
+        expr: max by (listener) (trex_listener_diverged_slot) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Listener {{ $labels.listener }} has other results or another state than the voters
+          description: What is read from it may be wrong. Check its code, and start it again without its stored state.
       - alert: TrexListenerLosesPackets
         expr: rate(trex_nack_sent_total[2m]) * 60 >= 20
         for: 10m

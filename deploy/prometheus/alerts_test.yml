@@ -161,3 +161,45 @@ tests:
             exp_annotations:
               summary: The cluster uses 80% of its limit of keys
               description: Writes that would exceed the limit are rejected, and no setting raises it. Remove what is no longer needed.
+  - name: replicas differ, and a snapshot fails
+    interval: 10s
+    input_series:
+      - series: trex_diverged_slot{job="trex-voters", instance="v1"}
+        values: 0 0 2048x20
+      - series: trex_listener_diverged_slot{job="trex-voters", instance="v1", listener="web"}
+        values: _ _ 1024x20
+      - series: trex_snapshots_differ_slot{job="trex-voters", instance="v1"}
+        values: 0 0 7x20
+      - series: trex_snapshot_failed{job="trex-voters", instance="v1"}
+        values: 0 0 1x20
+    alert_rule_test:
+      - eval_time: 10s
+        alertname: TrexVotersDiffer
+      - eval_time: 20s
+        alertname: TrexVotersDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trex-voters, instance: v1}
+            exp_annotations:
+              summary: Voter v1 has other results or another state than another voter
+              description: First seen at slot 2048. The code is not deterministic, or memory is damaged. `trex status` names the voter to replace.
+      - eval_time: 20s
+        alertname: TrexListenerDiffers
+        exp_alerts:
+          - exp_labels: {severity: critical, listener: web}
+            exp_annotations:
+              summary: Listener web has other results or another state than the voters
+              description: What is read from it may be wrong. Check its code, and start it again without its stored state.
+      - eval_time: 2m
+        alertname: TrexSnapshotsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, instance: v1}
+            exp_annotations:
+              summary: Voter v1 writes other snapshots than another voter
+              description: Either your `Machine` writes equal states as different bytes, or the states differ. Run `trex status`.
+      - eval_time: 2m
+        alertname: TrexSnapshotFails
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, instance: v1}
+            exp_annotations:
+              summary: Voter v1 cannot write a snapshot
+              description: Its journal grows until it can. `trex status` names the attribute or the error.

@@ -121,6 +121,8 @@ APPLY_SLOTS: Final = 256
 """It applies them at its next tick if this many are waiting."""
 DATAGRAMS_PER_TURN: Final = 512
 """Maximum number of datagrams from other voters that are read in one turn."""
+PERIOD_S: Final = 1.0
+"""Interval of the greetings and periodic checks, in seconds."""
 HAND_OVER_S: Final = 2.0
 """How long a stopping leader waits for its successor, in seconds."""
 NO_QUORUM_TIMEOUTS: Final = 2
@@ -536,7 +538,7 @@ class Voter(OwnClients):
         # Otherwise write last: the sync thread then wakes just as this loop releases the GIL.
         self._write()
         if now_s >= self._next_second_s:
-            self._next_second_s = now_s + 1.0
+            self._next_second_s = now_s + PERIOD_S
             self._each_second()
         if self._watchers:
             self._wake_watchers()

@@ -21,7 +21,7 @@ from trex_paxos.core.monitoring.vitals import (
     is_alive,
     is_ready,
 )
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, PeerView, Status
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Divergence, PeerView, Status
 from trex_paxos.runtime.http.monitor import Monitor
 
 NOW_S = 1_000.0
@@ -66,6 +66,12 @@ def failed(vitals, after_ms=0) -> list[str]:
         (replace(VOTER_2, quorum_age_ms=QUORUM_MS), 0, []),
         (replace(VOTER_2, quorum_age_ms=QUORUM_MS), 1, ["quorum"]),
         (replace(VOTER_2, votes=False), 0, ["vote"]),
+        (replace(VOTER_2, status=replace(STATUS, divergence=Divergence(9, (1, 3)))), 0, []),
+        (
+            replace(VOTER_2, status=replace(STATUS, divergence=Divergence(9, (1, 3), True))),
+            0,
+            ["state"],
+        ),
         (replace(VOTER_2, free_bytes_min=10), 0, ["disk"]),
         (replace(VOTER_2, status=replace(STATUS, certificate_until_s=60)), 0, ["certificate"]),
         (LISTENER_A, 0, []),

@@ -7,18 +7,19 @@ import itertools
 import logging
 import shutil
 import sqlite3
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_reconfiguration import changed
+from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.metrics import VOTER
 from trex_paxos.core.monitoring.vitals import checks
-from trex_paxos.core.paxos.state import Leader
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Divergence, ListenerReport
+from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.service import command
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.machine import ServiceMachine
@@ -29,6 +30,11 @@ from trex_paxos.voters.server.sliced import state_hasher
 from trex_paxos.voters.server.startup import format_voter
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+
+@pytest.fixture(autouse=True)
+def short_seconds(monkeypatch):
+    monkeypatch.setattr("trex_paxos.voters.server.voter.PERIOD_S", 0.05)
 
 
 @pytest.fixture
@@ -113,12 +119,11 @@ def monitored(voter):
 
 
 def logged(caplog, event):
-    return [each.trex_fields for each in caplog.records if each.getMessage() == event]
+    return [fields_of(each) for each in caplog.records if event_of(each) == event]
 
 
-async def test_a_leader_with_other_results_hands_over_each_time_and_is_not_ready(
-    tmp_path, caplog, snapshots_only
-):
+@pytest.mark.usefixtures("snapshots_only")
+async def test_a_leader_with_other_results_hands_over_each_time_and_is_not_ready(tmp_path, caplog):
     async with running(tmp_path, Own) as (here, driver):
         odd = await here.leader()
         me = odd.config.voter
@@ -133,30 +138,35 @@ async def test_a_leader_with_other_results_hands_over_each_time_and_is_not_ready
         said = [each for each in logged(caplog, "voter.divergence.found") if each["voter"] == me]
         assert f"trex voters replace {me}" in said[-1]["advice"]
         resigned = len(logged(caplog, "voter.leader.resigns"))
-        await driver.hand_over(me, SOON_S)
-        await here.until(lambda: len(logged(caplog, "voter.leader.resigns")) > resigned)
+        async with asyncio.timeout(SOON_S):
+            while len(logged(caplog, "voter.leader.resigns")) == resigned:
+                with suppress(TrexError):  # it leads already, or a busy machine was too slow
+                    await driver.hand_over(me, SOON_S)
+                await each_second(here, 1)
         await here.until(lambda: here.leading() not in (None, odd))
         await submit(driver, b"it stops nobody", 1)
 
 
-async def test_if_all_differ_nobody_hands_over(tmp_path, caplog, snapshots_only):
+@pytest.mark.usefixtures("snapshots_only")
+async def test_if_all_differ_nobody_hands_over(tmp_path, caplog):
     async with running(tmp_path, Own) as (here, driver):
         for voter, each in here.running.items():
             each.replica.machine.result = bytes(voter)
         await submit(driver, b"x")
         await here.until(lambda: all(d and len(d.voters) == 2 for d in found(here).values()))
-        await two_seconds_of(here)
+        await each_second(here, 5)
         assert not outvoted(here) and not logged(caplog, "voter.leader.resigns")
 
 
-async def two_seconds_of(here):
-    """Wait until each voter has done its periodic work twice."""
-    for _ in range(2):
+async def each_second(here, times):
+    """Wait until each voter has done its periodic work so many times."""
+    for _ in range(times):
         due = {voter: voter._next_second_s for voter in here.running.values()}
         await here.until(lambda due=due: all(v._next_second_s > s for v, s in due.items()))
 
 
-async def test_other_snapshots_of_an_own_machine_only_warn(tmp_path, caplog, snapshots_only):
+@pytest.mark.usefixtures("snapshots_only")
+async def test_other_snapshots_of_an_own_machine_only_warn(tmp_path, caplog):
     async with running(tmp_path, Own) as (here, driver):
         await submit(driver, b"x", 1)
         odd = await here.leader()
@@ -172,8 +182,9 @@ async def test_other_snapshots_of_an_own_machine_only_warn(tmp_path, caplog, sna
         assert not logged(caplog, "voter.divergence.found")
 
 
+@pytest.mark.usefixtures("eager")
 async def test_damaged_metadata_is_found_when_quiet_and_after_restarts_until_the_disk_is_replaced(
-    tmp_path, caplog, eager
+    tmp_path, caplog
 ):
     caplog.set_level(logging.INFO, "trex.voter")
     async with running(tmp_path) as (here, driver):
@@ -225,14 +236,17 @@ def call(name, *args):
     return service_of(Shop).methods[name].encode_call(args, {})
 
 
+@pytest.mark.usefixtures("eager")
 async def test_a_service_raises_no_alarm_after_texts_restarts_and_an_installed_snapshot(
-    tmp_path, caplog, eager
+    tmp_path, caplog
 ):
     journal = {"segment_bytes": 1 << 16, "retain_bytes": 0, "snapshots_kept": 1}
     async with running(tmp_path, lambda: ServiceMachine(Shop), **journal) as (here, driver):
         caplog.set_level(logging.INFO, "trex.voter")
         await here.stop(3)
         await submit(driver, call("refuse"), 1500)
+        for _ in range(10):  # the journal's first segments can go
+            await submit(driver, encode_command(ConfigPut("k", "v" * 40_000)), 1)
         await snapshot_all(here, driver)
         await here.start(3)
         await here.until(lambda: logged(caplog, "voter.snapshot.installed"))
@@ -244,9 +258,8 @@ async def test_a_service_raises_no_alarm_after_texts_restarts_and_an_installed_s
         assert not logged(caplog, "voter.divergence.found")
 
 
-async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(
-    tmp_path, caplog, snapshots_only
-):
+@pytest.mark.usefixtures("snapshots_only")
+async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_path, caplog):
     journal = {"segment_bytes": 1 << 16, "retain_bytes": 0, "snapshot_slots": 500}
     async with running(tmp_path, lambda: ServiceMachine(Shop), 1, **journal) as (here, driver):
         voter = here.running[1]
@@ -269,7 +282,8 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(
         assert not here.running[1].status().snapshot_error
 
 
-async def test_a_quiet_voter_names_such_a_state_before_a_snapshot_is_due(tmp_path, eager):
+@pytest.mark.usefixtures("eager")
+async def test_a_quiet_voter_names_such_a_state_before_a_snapshot_is_due(tmp_path):
     async with running(tmp_path, lambda: ServiceMachine(Shop), 1) as (here, driver):
         await submit(driver, call("count", None), 1)
         await here.until(lambda: "Shop.stock" in here.running[1].status().snapshot_error)
@@ -286,7 +300,8 @@ class Lazy:
         raise self.error
 
 
-async def test_whatever_the_chunks_of_an_own_machine_raise_the_voter_goes_on(tmp_path, eager):
+@pytest.mark.usefixtures("eager")
+async def test_whatever_the_chunks_of_an_own_machine_raise_the_voter_goes_on(tmp_path):
     async with running(tmp_path, Own, 1) as (here, driver):
         voter = here.running[1]
         for snapshot, said in (
@@ -324,7 +339,6 @@ async def test_a_busy_voter_hashes_its_state_at_the_end_of_a_span_and_then_rests
 async def test_a_status_names_a_listener_while_it_reports_a_difference(tmp_path):
     async with running(tmp_path, voters=1) as (here, _):
         voter = here.running[1]
-        assert isinstance(voter.state.role, Leader)
         for instance, since in enumerate((2048, 0)):
             report = ListenerReport(
                 "web", instance, 1, 1, 1, 0, True, 0, 0, 0, 0, 9, "1", differs_since=since

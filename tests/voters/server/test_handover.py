@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.paxos.state import Ack, Config, Follower, Leader, StartHandOver, first_state
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
-from trex_paxos.voters.server.admin.handover import RESIGN_ROUND_S, HandOvers
+from trex_paxos.voters.server.admin.handover import OUTVOTED_AGAIN_S, RESIGN_ROUND_S, HandOvers
 
 CONFIG = Config(voter=2, voters=(1, 2, 3), incarnation=1, boot=1)
 BALLOT = Ballot(0, 1, 2)
@@ -83,3 +83,18 @@ def test_a_resigning_leader_tries_each_reachable_voter_once_a_round():
     handovers.answer(state)
     assert handovers.resign(state, RESIGN_ROUND_S - 1, "expired") is None
     assert handovers.resign(state, RESIGN_ROUND_S, "expired") == StartHandOver(3)
+
+
+def test_an_outvoted_leader_tries_each_able_voter_of_the_majority_with_pauses():
+    handovers = HandOvers(CONFIG, TICK_MS, lambda _: 0, lambda voter: voter != 5)
+    acks = tuple(Ack(voter, 1, 9, 9, voter != 4, 0) for voter in (1, 3, 4, 5, 6))
+    state, majority = leading(acks=acks), (3, 4, 5, 6)
+    assert handovers.yield_to(state, 0, ()) is None
+    assert handovers.yield_to(following(BALLOT), 0, majority) is None
+    for attempt, to in enumerate((3, 6, 3)):
+        now_s = attempt * OUTVOTED_AGAIN_S
+        assert handovers.yield_to(state, now_s, majority) == StartHandOver(to)
+        handovers.answer(state)  # it failed
+        assert handovers.yield_to(state, now_s + 1, majority) is None
+    elected_again = leading(acks=acks, ballot=Ballot(0, 5, 2))
+    assert handovers.yield_to(elected_again, now_s + 1, majority) == StartHandOver(6)

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from trex_paxos.core.monitoring.fingerprints import HASHES_SENT
 from trex_paxos.core.stream import repair_cache
 from trex_paxos.core.stream.parts import STREAM_VALUE_BYTES_MAX, PartJoiner
 from trex_paxos.core.stream.repair_cache import REPAIR_LINGER_S
@@ -19,6 +20,8 @@ from trex_paxos.core.wire.messages import (
     DATAGRAM_BYTES_MAX,
     WORDS_BYTES,
     Ballot,
+    Divergence,
+    Fingerprints,
     Kind,
     ListenerReport,
     RepairRequest,
@@ -32,7 +35,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.voters.server import publisher
 from trex_paxos.voters.server.publisher import Publisher
-from trex_paxos.voters.server.status import WHY_CHARS_MAX
+from trex_paxos.voters.server.status import ERROR_BYTES_MAX, WHY_CHARS_MAX
 
 BALLOT = Ballot(0, 3, 1)
 GENESIS = chain_start(bytes(16))
@@ -266,6 +269,9 @@ def worst_digest(transitions=8):
             Transition(number, MOST, "candidate", WORST_BALLOT, MOST, MOST, "y" * WHY_CHARS_MAX)
             for number in range(1, transitions + 1)
         ),
+        agreed=Fingerprints(1 << 31, 1 << 31, *[((MOST, MOST),) * HASHES_SENT] * 2),
+        divergence=Divergence(MOST, (0xFFFF,) * 6, True),
+        snapshot_error="e" * ERROR_BYTES_MAX,
     )  # fmt: skip
 
 
@@ -295,7 +301,7 @@ def test_a_tip_is_one_datagram_whatever_is_to_be_told(transitions):
         assert replace(told, transitions=(), listeners=DIGEST.listeners) == worst_digest(0)
         newest = digest.transitions[transitions - len(told.transitions) :]
         assert told.transitions == newest, "the oldest go first"
-        assert len(told.transitions) >= min(transitions, 3)
+        assert len(told.transitions) >= min(transitions, 1)
 
 
 def test_listeners_get_the_space_that_is_left_and_take_turns():

@@ -1,0 +1,62 @@
+"""What status, doctor and dashboard say of replicas that differ, and of a failed snapshot."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.dashboard.health.test_doctor import VOTERS, evidence, said, tip, view
+from tests.dashboard.health.test_status import Cluster
+from trex_paxos.core.wire.messages import Divergence, Fingerprints, ListenerReport
+from trex_paxos.dashboard.health import advice, status_report
+from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG
+
+OUTVOTED = {
+    **{voter: {"divergence": Divergence(2048, (5,))} for voter in (1, 2, 3, 4)},
+    5: {"divergence": Divergence(2048, (1, 2, 3, 4), outvoted=True)},
+}
+UNDECIDED = {5: {"divergence": Divergence(2048, (1,))}}
+ONLY_BYTES = {5: {"divergence": Divergence(2048, (1,), only_bytes=True)}}
+UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
+
+
+@pytest.mark.parametrize(
+    ("changes", "code", "check", "level", "words"),
+    [
+        (OUTVOTED, "voter_diverged", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
+        (UNDECIDED, "voters_differ", "replicas", "bad", "differ since slot 2,048"),
+        (ONLY_BYTES, "snapshots_differ", "replicas", "warn", "other snapshots than voter 1"),
+        (UNWRITABLE, "snapshot_failed", "snapshots", "warn", "Shop.stock is not a dict[str, int]"),
+    ],
+)
+def test_all_tools_name_the_voter_at_fault_and_no_other(changes, code, check, level, words):
+    cluster = Cluster(changes=changes)
+    rows = json.loads(json.dumps(status_report.status_json(cluster.found, cluster.judged)))
+    assert [row["problems"] for row in rows] == [[], [], [], [], [code]]
+    assert words in cluster.said and "problem" in cluster.printed()
+    assert cluster.judged.serves and cluster.judged.can_lose == 2, "it still votes"
+    shown = view({voter: tip(voter, **changes.get(voter, {})) for voter in VOTERS})
+    (line,), exit_code = said(evidence(view=shown), check)
+    assert (line.subject, line.level, exit_code) == ("voter 5", level, WRONG)
+    assert words in line.words and line.advice in cluster.said
+    assert advice.verdict(shown).state == "degraded"
+
+
+def test_all_tools_name_a_listener_that_differs():
+    cluster = Cluster(changes={1: {"differing_listeners": (("web", 1024),)}})
+    assert "Listener web has diverged from the voters" in cluster.said
+    report = ListenerReport(
+        "web", 1, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, "1.0", differs_since=1024
+    )
+    shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
+    (line,), exit_code = said(evidence(view=shown), "listeners")
+    assert (line.subject, exit_code) == ("listener web", WRONG) and "slot 1,024" in line.words
+    assert "Listener web: diverged" in advice.verdict(shown).words
+
+
+def test_the_doctor_says_how_far_the_voters_are_known_to_be_equal():
+    agreed = Fingerprints(1, 1, ((1024, 5),), ((1100, 6),))
+    shown = view({voter: tip(voter, agreed=agreed) for voter in VOTERS})
+    (line,), exit_code = said(evidence(view=shown), "replicas")
+    assert "equal at slot 1,100" in line.words and exit_code == ALL_WELL
