@@ -29,6 +29,10 @@ T = TypeVar("T")
 _WHAT: Final = "read replica"
 
 
+def _stopped_by(failure: BaseException) -> ListenerStoppedError:
+    return ListenerStoppedError(f"this {_WHAT} has stopped: {failure}")
+
+
 class _Turns:
     """The lock on a replica's state. Its loop enters it, and other threads use :meth:`guarded`.
 
@@ -61,8 +65,7 @@ class _Turns:
                     pass
             with lock:
                 if self._failure is not None:
-                    why = f"this {_WHAT} has stopped: {self._failure}"
-                    raise ListenerStoppedError(why) from self._failure
+                    raise _stopped_by(self._failure) from self._failure
                 return query(*args, **kwargs)
 
         return run
@@ -104,10 +107,21 @@ class BlockingReplica(BlockingListener, Generic[T]):
 
     def _on_loop(self, query: Target) -> Target:
         def run(*args: object, **kwargs: object) -> object:
-            async def answer() -> object:
-                return query(*args, **kwargs)
+            async def answer() -> tuple[object, Exception | None]:
+                try:
+                    return query(*args, **kwargs), None
+                except Exception as error:  # noqa: BLE001 - raised in the caller's thread
+                    return None, error
 
-            return self._call(answer)
+            try:
+                value, raised = self._call(answer)
+            except ListenerStoppedError:
+                raise
+            except Exception as failure:
+                raise _stopped_by(failure) from failure
+            if raised is not None:
+                raise raised
+            return value
 
         return run
 

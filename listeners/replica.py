@@ -421,6 +421,7 @@ class ListenerReplica:
                 event = arrived.popleft()
                 if isinstance(event, _Jump):
                     self._install(event)
+                    self._replica.machine.prepare_restore(None)  # in case it was not used
                 else:
                     self._learn(event)
             while self._learned.slot < enough:

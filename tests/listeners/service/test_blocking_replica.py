@@ -5,6 +5,7 @@ import os
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
+import anyio.lowlevel
 import pytest
 
 from tests.listeners.service.stage import (
@@ -39,6 +40,12 @@ class Stage:
             return self.voters.fix(call(self.voters.cls, name, *args))
 
         return self.thread.run(fix)
+
+    def connect(self, connected):
+        async def change():
+            self.voters.mute, self.voters.down = not connected, set() if connected else {1, 2, 3}
+
+        self.thread.run(change)
 
     def replica(self, cls=None):
         return open_replica_blocking(cls or self.voters.cls, *self.voters.access, deadline_s=SOON_S)
@@ -117,24 +124,33 @@ def test_a_replica_that_waits_to_apply_comes_before_new_queries(stage_of):
 
 def test_errors_are_those_of_the_replica_in_a_loop(stage_of):
     stage = stage_of(Accounts)
-    stage.voters.mute, stage.voters.down = True, {1, 2, 3}
+    stage.connect(False)
     with stage.replica() as replica:
         with pytest.raises(NotReadyError):
             replica.local.balance("ann")
         with pytest.raises(AttributeError, match="connect_service"):
             replica.local.deposit("ann", 1)
-        stage.voters.mute, stage.voters.down = False, set()
+        stage.connect(True)
         stage.call("deposit", "ann", 5)
         replica.barrier()
         replica.local.everything().clear()
         assert replica.local.scaled("ann", plus=0) == 10
         with pytest.raises(KeyError):
             replica.local.balance("bob")
-    with (
-        pytest.raises(ConfigError, match="runs the service Accounts"),
-        stage.replica(Pair) as other,
-    ):
-        other.wait_ready()
+
+
+@pytest.mark.parametrize("cls", [Pair, SqlPair])
+def test_a_replica_that_has_failed_refuses_queries_with_the_reason(stage_of, cls):
+    stage = stage_of(Accounts)
+    stage.connect(False)
+    replica = stage.replica(cls)
+    stage.connect(True)
+    with pytest.raises(ConfigError):
+        replica.wait_ready()
+    with pytest.raises(ConfigError):
+        replica.close()
+    with pytest.raises(ListenerStoppedError, match="runs the service Accounts"):
+        replica.local.both()
 
 
 def test_a_kept_method_keeps_its_replica_open(stage_of):
@@ -143,6 +159,7 @@ def test_a_kept_method_keeps_its_replica_open(stage_of):
     replica.wait_applied(stage.call("deposit", "ann", 5))
     balance, thread = replica.local.balance, replica._thread
     del replica
+    thread.run(anyio.lowlevel.checkpoint)  # the loop has let go of the last call
     gc.collect()
     assert (thread._ended, balance("ann")) == (False, 5)
     del balance

@@ -12,6 +12,8 @@ from tests.listeners.service.test_read_replica import Echo
 from tests.releases import SECOND, check_out, environment_of
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.monitoring.vitals import checks
+from trex_paxos.dashboard.tui.feed import open_feed
+from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.listeners import ListenerOptions, NoCaptureError, TooOld, open_listener
 from trex_paxos.testing import open_cluster
 
@@ -73,6 +75,33 @@ async def test_no_snapshot_is_captured_before_the_first_call_either():
         await listener.wait_ready(SOON_S)
         with pytest.raises(NoCaptureError):
             listener.capture()
+
+
+async def test_it_passes_calls_on_to_a_read_replica_that_reaches_no_archive():
+    async with pretended(Accounts) as voters, voters.listener() as listener:
+        await listener.wait_applied(voters.call("deposit", "ann", 5), SOON_S)
+        voters.repairs, voters.down = False, {1, 2, 3}
+        async with voters.read_replica() as replica:
+            listener._reports.soon()
+            await replica.wait_ready()
+            assert replica.local.balance("ann") == 5
+
+
+@pytest.mark.slow
+async def test_the_dashboard_records_and_replays_it_across_a_jump(tmp_path):
+    record = tmp_path / "recording"
+    async with (
+        pretended(Accounts) as voters,
+        open_feed(*voters.access, name="dash", directory=tmp_path / "a", record=record) as feed,
+    ):
+        await feed.listener.wait_applied(voters.call("deposit", "ann", 5), SOON_S)
+        voters.fix(encode_command(ConfigPut("k", "v")), call(Accounts, "deposit", "ann", 5))
+        voters.cut_log()
+        slot = voters.call("deposit", "ann", 5)
+        await feed.listener.wait_applied(slot, SOON_S)
+    async with open_replay(record, directory=tmp_path / "b", speed=0, at_ms=10**9) as feed:
+        found = await feed.listener.sql(CALLS, at_least=slot, deadline_s=SOON_S)
+        assert (len(found.rows), feed.listener.state.config["k"].value) == (1, "v")
 
 
 async def test_a_newer_level_of_the_metadata_still_stops_it():

@@ -1,0 +1,193 @@
+"""Mutants of read replicas, and of listeners in a cluster that runs more than the metadata."""
+
+from tests.mutants.tree import one
+
+REPLICA = "listeners/replica.py"
+READ = "listeners/read_replica.py"
+BLOCKING = "listeners/blocking_replica.py"
+MACHINES = "listeners/machines.py"
+IN_A_LOOP = "listeners/service/test_read_replica.py::"
+IN_THREADS = "listeners/service/test_blocking_replica.py::"
+NO_CLASS = "listeners/service/test_without_class.py::"
+DIFFERENCES = "listeners/service/test_differences.py::"
+
+MUTANTS = (
+    one(
+        "read-replica-of-any-cluster",
+        "a read replica follows only a cluster that runs its service",
+        REPLICA,
+        "            if name != machine.name:\n",
+        "            if name is None:\n",
+        IN_A_LOOP + "test_a_replica_of_another_machine_is_refused",
+    ),
+    one(
+        "read-replica-applies-unconfirmed-stream",
+        "nothing is applied before the machine is known",
+        REPLICA,
+        "        if self.may_apply:\n            self._learn(StreamIn",
+        "        if message:\n            self._learn(StreamIn",
+        IN_A_LOOP + "test_nothing_is_applied_before_a_voter_with_data_has_named_the_machine",
+    ),
+    one(
+        "read-replica-applies-unconfirmed-entries",
+        "nothing is applied before the machine is known",
+        REPLICA,
+        "                    if not self.may_apply:\n",
+        "                    if not answer:\n",
+        IN_A_LOOP + "test_nothing_is_applied_before_a_voter_with_data_has_named_the_machine",
+    ),
+    one(
+        "read-replica-believes-an-empty-voter",
+        "only a voter with data names the cluster's machine",
+        REPLICA,
+        "(digest.machine and message.tip_slot)",
+        "digest.machine",
+        IN_A_LOOP + "test_nothing_is_applied_before_a_voter_with_data_has_named_the_machine",
+        "ConfigError",
+    ),
+    one(
+        "read-replica-answers-before-ready",
+        "a replica that has not caught up answers no query",
+        READ,
+        "        if not self._replica.ready.is_set():\n            return refusing",
+        "        if self._replica.has_ended:\n            return refusing",
+        IN_A_LOOP + "test_a_kept_method_answers_only_while_the_replica_is_ready_and_open",
+    ),
+    one(
+        "read-replica-answers-when-closed",
+        "a replica that has ended answers no query",
+        "listeners/listener.py",
+        "        self.window.close(failure)\n        self.on_change()\n",
+        "        self.window.close(failure)\n",
+        IN_A_LOOP + "test_a_kept_method_answers_only_while_the_replica_is_ready_and_open",
+    ),
+    one(
+        "read-replica-keeps-the-old-instance",
+        "queries follow a restore",
+        READ,
+        "(closed, ready, id(machine.instance), machine.service_level)",
+        "(closed, ready, machine.service_level)",
+        IN_A_LOOP + "test_a_kept_method_follows_a_jump_to_a_snapshot",
+    ),
+    one(
+        "read-replica-ignores-levels",
+        "a query above the service's level is refused",
+        READ,
+        "why_not_reached(query.name, query.level)",
+        "why_not_reached(query.name, 1)",
+        IN_A_LOOP + "test_a_query_above_the_level_of_the_service_is_refused_until_that_is_raised",
+    ),
+    one(
+        "read-replica-hands-out-its-state",
+        "a mutable result is a copy",
+        "listeners/local_queries.py",
+        "            return codec.decode(codec.encode(value))\n",
+        "            return value\n",
+        IN_A_LOOP + "test_local_offers_only_queries_and_copies_what_is_mutable",
+    ),
+    one(
+        "read-replicas-share-across-classes",
+        "only replicas of one class share a follower",
+        "listeners/listener.py",
+        "folder.resolve(), options, service)",
+        "folder.resolve(), options, service is None)",
+        IN_A_LOOP + "test_replicas_share_a_follower_only_with_those_of_their_class",
+    ),
+    one(
+        "read-replica-applies-without-the-lock",
+        "a query of another thread never sees half a command",
+        BLOCKING,
+        "                replica.apply_within(turns)\n",
+        "",
+        IN_THREADS + "test_a_query_of_another_thread_waits_for_the_end_of_a_command",
+    ),
+    one(
+        "read-replica-shows-a-broken-command",
+        "a command that stops the replica halfway stays hidden",
+        BLOCKING,
+        "        self._failure = error\n",
+        "",
+        IN_THREADS + "test_half_a_command_stays_hidden_when_it_stops_the_replica",
+    ),
+    one(
+        "read-replica-starves",
+        "queries cannot keep a replica from applying",
+        BLOCKING,
+        "            if gate.locked():\n",
+        "            if not gate:\n",
+        IN_THREADS + "test_a_replica_that_waits_to_apply_comes_before_new_queries",
+    ),
+    one(
+        "read-replica-uses-sqlite-in-any-thread",
+        "a SQLite connection is used in the thread that made it",
+        BLOCKING,
+        " or None in service.attributes.values()",
+        "",
+        IN_THREADS + "test_a_query_of_another_thread_waits_for_the_end_of_a_command",
+        "ProgrammingError",
+    ),
+    one(
+        "read-replica-answers-after-a-fork",
+        "a forked child's copy never moves, so it answers nothing",
+        BLOCKING,
+        "why_not_here(_WHAT, process)",
+        "why_not_here(_WHAT, os.getpid())",
+        IN_THREADS + "test_a_forked_child_gets_no_answer_from_its_frozen_copy",
+    ),
+    one(
+        "no-class-captures",
+        "a listener without the class captures no snapshot",
+        "listeners/listener.py",
+        "        if not self._replica.is_whole:\n",
+        "        if self._replica.has_ended:\n",
+        NO_CLASS + "test_no_snapshot_is_captured_before_the_first_call_either",
+    ),
+    one(
+        "no-class-forgets-the-service",
+        "the store remembers that its sessions lack results",
+        "listeners/store/database.py",
+        "        statements.extend(self._name_machine(batch.machine))\n",
+        "",
+        NO_CLASS + "test_no_snapshot_is_captured_after_a_restart_without_voters",
+    ),
+    one(
+        "no-class-forgets-the-service-of-a-snapshot",
+        "the store remembers that its state lacks a service",
+        "listeners/store/database.py",
+        "        statements.extend(self._name_machine(machine))\n",
+        "",
+        NO_CLASS + "test_no_snapshot_is_captured_after_a_restart_without_voters",
+    ),
+    one(
+        "no-class-skips-newer-metadata",
+        "only a service's commands are passed over",
+        MACHINES,
+        "                if self.followed != OWN_MACHINE:\n",
+        "                if self.followed == METADATA:\n",
+        NO_CLASS + "test_a_newer_level_of_the_metadata_still_stops_it",
+    ),
+    one(
+        "listener-compares-no-results",
+        "a listener compares its results with the voters'",
+        REPLICA,
+        "        self.differences.hear(digest.agreed)\n",
+        "",
+        DIFFERENCES + "test_a_listener_of_the_metadata_compares_its_results",
+    ),
+    one(
+        "listener-differs-and-is-ready",
+        "a listener that differs is not ready",
+        "listeners/listener.py",
+        " and not self._replica.differences.since\n",
+        "\n",
+        DIFFERENCES + "test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot",
+    ),
+    one(
+        "listener-compares-the-replica-before-a-jump",
+        "after a jump, the new state is compared",
+        REPLICA,
+        "            self.differences.use(self._replica)\n",
+        "",
+        DIFFERENCES + "test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot",
+    ),
+)
