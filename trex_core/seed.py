@@ -1,12 +1,14 @@
 """Seeds: the initial data of a restored cluster, and how several seeds are merged.
 
-A seed is a snapshot, followed by the values that its voter had accepted above the snapshot's slot.
+A seed is a snapshot, followed by the values that its voter had above the snapshot's slot.
 A snapshot alone is also a seed. Format, big endian::
 
     snapshot   see :mod:`trex_core.snapshot`
     tail       MessagePack of :class:`SeedTail`
-    end        8 length of the tail, 6 magic "TxSeed", 2 format version (1),
+    end        8 length of the tail, 6 magic "TxSeed", 2 format version,
                32 BLAKE2b-256 of all bytes before these 32
+
+The version is 2 if the tail has fixed values, which older programs would ignore, and otherwise 1.
 """
 
 from __future__ import annotations
@@ -15,12 +17,18 @@ import hashlib
 import itertools
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, service_machine
+from trex_paxos.core.metadata.calls import is_service, split_state
+from trex_paxos.core.metadata.commands import level_of
+from trex_paxos.core.metadata.encoding import pieces_in
+from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.paxos.state import Run
 from trex_paxos.core.snapshot import (
     DIGEST_BYTES,
@@ -29,10 +37,10 @@ from trex_paxos.core.snapshot import (
     SnapshotError,
     decode_snapshot,
 )
-from trex_paxos.core.wire.messages import Ballot, Era, Number
+from trex_paxos.core.wire.messages import Ballot, Era, Kind, Number, Value
 
 MAGIC: Final = b"TxSeed"
-FORMAT_VERSION: Final = 1
+FORMAT_VERSIONS: Final = (1, 2)
 LIFE_SLOTS: Final = 1 << 32
 """A restored cluster continues at a multiple of this, at least half of it above the last known
 slot, so that it never reuses a slot number that a client may have seen."""
@@ -42,12 +50,22 @@ the name of a snapshot file."""
 
 _END: Final = struct.Struct(">Q6sH32s")
 _encoder: Final = msgspec.msgpack.Encoder()
+_value: Final = msgspec.msgpack.Decoder(Value)
+_level_and_slot: Final = msgspec.msgpack.Decoder(tuple[int, int])
+_UNDECODABLE: Final = (ValueError, RecursionError, OverflowError)
+_FIRST_FIELDS: Final = 7
+"""The fields of a tail that are always written."""
 
 
 class SeedTail(msgspec.Struct, frozen=True, array_like=True):
     """The part of a seed after the snapshot: the id and name of its cluster. A salvaged seed also
     has its voter and incarnation, the highest slot that this voter knew of, the values that it had
-    accepted above the snapshot, and the chain at earlier slots for comparison with other voters."""
+    accepted above the snapshot, and the chain at earlier slots for comparison with other voters.
+
+    ``machine`` names the state machine (``core.machine``); "" leaves that to :func:`machine_of`.
+    ``fixed`` are the values right after the snapshot that are fixed, but were not applied because
+    the machine was not at hand. A snapshot at slot 0 then stands for a machine as it is made.
+    """
 
     cluster_id: bytes = b""
     cluster: str = ""
@@ -56,6 +74,8 @@ class SeedTail(msgspec.Struct, frozen=True, array_like=True):
     last_slot: Number = 0
     accepted: tuple[Run, ...] = ()
     chains: tuple[tuple[Number, bytes], ...] = ()
+    machine: str = ""
+    fixed: tuple[bytes, ...] = ()
 
 
 _tail: Final = msgspec.msgpack.Decoder(SeedTail)
@@ -68,6 +88,11 @@ class Seed(msgspec.Struct, frozen=True):
     snapshot: Snapshot
     tail: SeedTail = SeedTail()
 
+    @property
+    def slot(self) -> int:
+        """The newest slot that is known to be fixed."""
+        return self.snapshot.slot + len(self.tail.fixed)
+
 
 class Merged(msgspec.Struct, frozen=True):
     """The result of merging seeds: the snapshot of ``newest`` and the values that follow it.
@@ -75,7 +100,7 @@ class Merged(msgspec.Struct, frozen=True):
     ``last_slot`` is the highest slot that any seed knew of. ``is_backup``: no seed was salvaged
     from a voter. ``salvaged`` are the voters that seeds were salvaged from, out of ``voters``
     (empty if the seeds do not record the voters). ``is_whole``: the salvaged voters are a majority,
-    so no acknowledged write is missing.
+    so no acknowledged write is missing. ``machine`` is the name that the seeds record, or "".
     """
 
     newest: Seed
@@ -85,6 +110,7 @@ class Merged(msgspec.Struct, frozen=True):
     is_whole: bool
     salvaged: tuple[int, ...]
     voters: tuple[int, ...]
+    machine: str
 
     @property
     def first_slot(self) -> int:
@@ -107,8 +133,9 @@ def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
     for piece in snapshot:
         digest.update(piece)
         yield piece
-    data = _encoder.encode(tail)
-    end = _END.pack(len(data), MAGIC, FORMAT_VERSION, b"")[:-DIGEST_BYTES]
+    fields = msgspec.structs.astuple(tail)
+    data = _encoder.encode(fields if tail.machine or tail.fixed else fields[:_FIRST_FIELDS])
+    end = _END.pack(len(data), MAGIC, 2 if tail.fixed else 1, b"")[:-DIGEST_BYTES]
     digest.update(data + end)
     yield data + end + digest.digest()
 
@@ -121,8 +148,8 @@ def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
     length, magic, version, digest = _END.unpack_from(data, len(data) - _END.size)
     if magic != MAGIC:
         return data, SeedTail()
-    if version != FORMAT_VERSION:
-        raise SnapshotError(f"version: seed {version} is unknown here, only {FORMAT_VERSION} is")
+    if version not in FORMAT_VERSIONS:
+        raise SnapshotError(f"version: seed {version} is unknown here, only 1 and 2 are")
     whole = memoryview(data)[:-DIGEST_BYTES]
     if hashlib.blake2b(whole, digest_size=DIGEST_BYTES).digest() != digest:
         raise SnapshotError("digest: the bytes were changed")
@@ -139,18 +166,63 @@ def decode_seed(name: str, data: bytes) -> Seed:
     return Seed(name, decode_snapshot(snapshot), tail)
 
 
+def machine_in(snapshot: Snapshot) -> str:
+    """The machine that wrote ``snapshot``, judged by how its state begins. So a state of the
+    built-in machine or of a service stays one if the rest is damaged. The bytes of a user's
+    ``Machine`` may happen to begin like them."""
+    try:
+        head, _, _ = split_state(snapshot.machine)
+    except StateError:
+        return SERVICE_PREFIX
+    if head is not None:
+        return service_machine(head.name)
+    try:
+        level, slot = _level_and_slot.decode(next(pieces_in(snapshot.machine), b""))
+    except _UNDECODABLE:
+        return OWN_MACHINE
+    return METADATA if level > 0 and 0 <= slot <= snapshot.slot else OWN_MACHINE
+
+
+def name_to_record(machine: str, snapshot: Snapshot) -> str:
+    """The ``machine`` in the tail of a backup. That of a user's ``Machine`` has the bytes that
+    older versions write, unless it would be taken for another machine's."""
+    return "" if machine == machine_in(snapshot) == OWN_MACHINE else machine
+
+
+def commands_in(values: Iterable[bytes]) -> list[bytes]:
+    """The commands for the state machine among ``values``. Undecodable values have none."""
+    commands = []
+    for data in values:
+        with suppress(*_UNDECODABLE):
+            if (value := _value.decode(data)).kind in (Kind.COMMAND, Kind.ENGINE):
+                commands.append(value.command)
+    return commands
+
+
+def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
+    """The machine of a cluster whose name is not recorded: that of ``snapshot``, or, if there is no
+    state yet, the one that the ``values`` after it are for."""
+    if snapshot.slot:
+        return machine_in(snapshot)
+    commands = commands_in(values)
+    if any(map(is_service, commands)):
+        return SERVICE_PREFIX
+    return METADATA if all(map(level_of, commands)) else OWN_MACHINE
+
+
 def merge(seeds: Sequence[Seed]) -> Merged:
     """Merge one or more seeds. The result has every slot that any of them knew to be fixed. After
     those, up to the first gap, it has the values accepted at the highest ballot. Raises
     :class:`SeedError` if the seeds are from different clusters or contradict each other."""
     _check_clusters(seeds)
+    _check_machines(seeds)
     _check_chains(seeds)
-    newest = max(seeds, key=lambda seed: seed.snapshot.slot)
+    newest = max(seeds, key=lambda seed: (seed.slot, seed.snapshot.slot))
     accepted = _accepted(seeds)
-    values: list[bytes] = []
+    values = list(newest.tail.fixed)
     while (slot := newest.snapshot.slot + len(values) + 1) in accepted:
         values.append(accepted[slot][1])
-    eras = _eras(newest.snapshot, tuple(values))
+    eras = _eras(newest.snapshot, newest.tail.fixed, tuple(values))
     disks = {(seed.tail.voter, seed.tail.incarnation) for seed in seeds if seed.tail.voter}
     seated = [
         {seat.id for seat in era.seats if (seat.id, seat.incarnation) in disks} for era in eras
@@ -158,20 +230,22 @@ def merge(seeds: Sequence[Seed]) -> Merged:
     return Merged(
         newest,
         tuple(values),
-        last_slot=max(max(seed.snapshot.slot, seed.tail.last_slot) for seed in seeds),
+        last_slot=max(max(seed.slot, seed.tail.last_slot) for seed in seeds),
         is_backup=not disks,
         is_whole=bool(eras)
         and all(2 * len(ids) > len(era.seats) for ids, era in zip(seated, eras, strict=True)),
         salvaged=tuple(sorted(seated[-1] if seated else {voter for voter, _ in disks})),
         voters=eras[-1].voters if eras else (),
+        machine=max(seed.tail.machine for seed in seeds),
     )
 
 
-def _eras(newest: Snapshot, values: tuple[bytes, ...]) -> tuple[Era, ...]:
-    """The eras of the slots after ``newest``, up to the slot after ``values``. Each of them may
-    have acknowledged writes. Empty if the cluster is not known to have formed."""
+def _eras(newest: Snapshot, fixed: tuple[bytes, ...], values: tuple[bytes, ...]) -> tuple[Era, ...]:
+    """The eras of the slots after ``fixed``, up to the slot after ``values``; both follow
+    ``newest``. Each of these eras may have acknowledged writes. Empty if the cluster is not known
+    to have formed."""
     genesis = genesis_of(values, newest.formed)
-    before = eras_after(newest.eras, genesis, newest.slot + 1, ())
+    before = eras_after(newest.eras, genesis, newest.slot + 1, fixed)
     after = eras_after(newest.eras, genesis, newest.slot + 1, values)
     if before is None or after is None:
         return ()
@@ -187,6 +261,17 @@ def _check_clusters(seeds: Sequence[Seed]) -> None:
                 f"{one.name} and {other.name} are from different clusters. Give only seeds of the "
                 "cluster that you want to restore"
             )
+
+
+def _check_machines(seeds: Sequence[Seed]) -> None:
+    found = {
+        seed.tail.machine or machine_in(seed.snapshot): seed.name
+        for seed in seeds
+        if seed.tail.machine or seed.snapshot.slot
+    }
+    if len(found) > 1:
+        listed = " and ".join(f"{name} ({machine})" for machine, name in found.items())
+        raise SeedError(f"{listed} hold different state machines. Leave out the wrong one")
 
 
 def _check_chains(seeds: Sequence[Seed]) -> None:

@@ -11,10 +11,21 @@ import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.machine import TooOld
+from trex_paxos.core.machine import OWN_MACHINE, TooOld
+from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.state import StateError
-from trex_paxos.core.seed import Merged, Seed, SeedError, SeedTail, decode_seed, encode_seed, merge
+from trex_paxos.core.seed import (
+    Merged,
+    Seed,
+    SeedError,
+    SeedTail,
+    decode_seed,
+    encode_seed,
+    machine_of,
+    merge,
+    name_to_record,
+)
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest
 from trex_paxos.listeners.replica import STORE_FILE
@@ -24,6 +35,7 @@ from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import StoreError
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.files import input_name
+from trex_paxos.voters import machines
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.recovery.seed_file import read_seed_file
@@ -33,15 +45,21 @@ TRIES: Final = 3
 the next attempt takes the newest."""
 LOOK_AGAIN_S: Final = 0.05
 """Seconds between two checks of whether a voter has caught up."""
+IF_OWN: Final = (
+    ". If it is from a `Machine` of your own whose bytes begin like those of the built-in one, "
+    "restore it with `trex init --seed FILE --machine MODULE:CLASS`"
+)
+"""Added to an error in a state whose machine was judged by its first bytes."""
 
 
 class Contents(msgspec.Struct, frozen=True):
     """A summary of a snapshot file.
 
     ``cluster`` and ``cluster_id`` are None for a file from a voter's ``snapshots`` folder, which
-    does not name its cluster. ``keys``, ``members`` and ``leases`` are None for a custom state
-    machine. For a salvaged file, ``voter`` is its source and ``accepted`` the number of further
-    slots that voter had accepted; otherwise both are None.
+    does not name its cluster. ``keys``, ``members`` and ``leases`` are None for a user's
+    ``Machine``, and if there are slots that only a service's class can apply. For a salvaged file,
+    ``voter`` is its source and ``accepted`` the number of further slots that voter had accepted;
+    otherwise both are None. ``machine`` is a name of ``core.machine``.
     """
 
     file: str
@@ -54,6 +72,7 @@ class Contents(msgspec.Struct, frozen=True):
     leases: int | None
     voter: int | None
     accepted: int | None
+    machine: str
 
 
 async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s: float) -> bytes:
@@ -63,7 +82,8 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
     least = await driver.settled_slot(deadline_s)
     leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
     chosen = voter or leader.voter
-    seat = (await driver.status(chosen, deadline_s)).seat  # a non-voting node is in no era
+    status = await driver.status(chosen, deadline_s)
+    seat = status.seat  # a non-voting node is in no era
     places = Voters(driver.cluster, () if seat is None else (seat,))
     for _ in range(TRIES):
         slot = await _written(driver, chosen, least, deadline_s)
@@ -73,10 +93,10 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
     else:
         raise Unavailable(f"voter {chosen} deletes its snapshots faster than they are read")
     try:
-        decode_snapshot(data)
+        name = name_to_record(machines.machine_of(status), decode_snapshot(data))
     except SnapshotError as error:
         raise Unavailable(f"the snapshot of voter {chosen} arrived damaged: {error}") from error
-    tail = SeedTail(driver.cluster.cluster_id_bytes, driver.cluster.name)
+    tail = SeedTail(driver.cluster.cluster_id_bytes, driver.cluster.name, machine=name)
     return b"".join(encode_seed([data], tail))
 
 
@@ -140,21 +160,29 @@ def contents(file: Path, data: bytes) -> Contents:
     """Summarize ``data``, which was read from ``file``. Raises :class:`SnapshotError`."""
     seed = decode_seed(str(file), data)
     tail = seed.tail
-    try:
-        state = state_from(seed.snapshot.machine)
-    except (StateError, TooOld):
+    name = tail.machine or machine_of(seed.snapshot, tail.fixed)
+    state = None
+    if name != OWN_MACHINE and seed.snapshot.slot:
+        try:
+            state = state_from(split_state(seed.snapshot.machine)[1])
+        except TooOld:
+            pass
+        except StateError as error:
+            raise SnapshotError(f"state: {error}{'' if tail.machine else IF_OWN}") from error
+    if tail.fixed:
         state = None
     return Contents(
         file=seed.name,
         cluster=tail.cluster or None,
         cluster_id=tail.cluster_id.hex() or None,
-        slot=seed.snapshot.slot,
+        slot=seed.slot,
         bytes=len(data),
         keys=len(state.config) if state else None,
         members=len(state.members) if state else None,
         leases=len(state.leases) if state else None,
         voter=tail.voter or None,
         accepted=sum(len(run.values) for run in tail.accepted) if tail.voter else None,
+        machine=name,
     )
 
 

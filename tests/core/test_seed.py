@@ -12,6 +12,10 @@ import msgspec
 import pytest
 
 from trex_paxos.core.chain import chain_run
+from trex_paxos.core.metadata.calls import ServiceHead, ServiceRaise, encode_request, joined_state
+from trex_paxos.core.metadata.commands import ConfigPut, encode_command
+from trex_paxos.core.metadata.encoding import piece_of
+from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Run, overlay
 from trex_paxos.core.seed import (
     LIFE_SLOTS,
@@ -21,11 +25,23 @@ from trex_paxos.core.seed import (
     SeedTail,
     decode_seed,
     encode_seed,
+    machine_in,
+    machine_of,
     merge,
+    name_to_record,
 )
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, encode_snapshot
-from trex_paxos.core.wire.messages import Ballot, Era, Eras, Genesis, Seat
+from trex_paxos.core.wire.messages import (
+    Ballot,
+    Era,
+    Eras,
+    Genesis,
+    Kind,
+    Seat,
+    Value,
+    encode_value,
+)
 
 CLUSTER = bytes(range(16))
 GENESIS = Genesis((1, 2, 3, 4, 5), (11, 12, 13, 14, 15))
@@ -65,7 +81,7 @@ def test_a_seed_of_a_newer_version_and_one_whose_tail_is_no_tail_are_refused():
     with pytest.raises(SnapshotError, match="version: seed 9"):
         decode_seed("", data[:version] + b"\x09" + data[version + 1 :])
     with pytest.raises(SnapshotError, match="tail"):
-        decode_seed("", b"".join(encode_seed([snapshot()], "no tail")))
+        decode_seed("", b"".join(encode_seed([snapshot()], SeedTail("no id"))))
 
 
 # --- the merge, against a model -------------------------------------------------------------------
@@ -205,3 +221,84 @@ def test_a_new_life_begins_above_every_slot_that_was_known():
         assert merge([seed(tail=SeedTail(CLUSTER, last_slot=last))]).first_slot == first
         assert merge([seed(slot=7)]).after(last).first_slot == first
         assert merge([seed(slot=last)]).after(7).first_slot == first
+
+
+# --- the machine, and values that were not applied ------------------------------------------------
+
+
+METADATA_STATE = b"".join(MetadataMachine().snapshot())
+SERVICE_STATE = b"".join(joined_state(ServiceHead("Bank", 1, 1, 0), [METADATA_STATE], [b"own"]))
+
+
+def holding(state, slot=7):
+    return Snapshot(slot, b"c" * 32, GENESIS, NO_SESSIONS, state)
+
+
+def test_a_seed_without_the_newer_fields_has_the_bytes_and_the_version_of_older_programs():
+    def end_of(tail):
+        data = b"".join(encode_seed([snapshot()], tail))
+        assert decode_seed("", data).tail == tail
+        return data[len(snapshot()) : -DIGEST_BYTES]
+
+    assert end_of(SeedTail(b"i", "n")) == (
+        b"\x97\xc4\x01i\xa1n\0\0\0\x90\x90" + (11).to_bytes(8, "big") + b"TxSeed\0\1"
+    )
+    assert end_of(SeedTail(machine="metadata")).endswith(b"TxSeed\0\1")
+    assert end_of(SeedTail(fixed=(b"v",))).endswith(b"TxSeed\0\2"), "older ones would drop them"
+
+
+@pytest.mark.parametrize(
+    ("state", "name"),
+    [
+        (METADATA_STATE, "metadata"),
+        (METADATA_STATE + b"damage", "metadata"),
+        (piece_of(msgspec.msgpack.encode((9, 7))), "metadata"),  # of a newer version
+        (SERVICE_STATE, "service:Bank"),
+        (SERVICE_STATE[:12], "service:"),
+        (b"", "machine"),
+        (b"42", "machine"),
+        (bytes(8), "machine"),
+        (piece_of(msgspec.msgpack.encode((0, 0))), "machine"),
+        (piece_of(msgspec.msgpack.encode((1, 8))), "machine"),  # above the snapshot's slot
+        (piece_of(msgspec.msgpack.encode((1, -1))), "machine"),
+    ],
+)
+def test_a_state_tells_its_machine(state, name):
+    assert machine_in(holding(state)) == machine_of(holding(state), ()) == name
+    assert name_to_record("machine", holding(state)) == ("" if name == "machine" else "machine")
+    assert name_to_record("metadata", holding(state)) == "metadata"
+
+
+def test_before_the_first_snapshot_the_commands_tell_the_machine():
+    def judged(*commands):
+        values = [encode_value(Value(Kind.COMMAND, Ballot(), command=each)) for each in commands]
+        opening = encode_value(Value(Kind.OPEN, Ballot(), command=b"admin"))
+        return machine_of(holding(b"", 0), [opening, b"no value", *values])
+
+    put = encode_command(ConfigPut("a", "b"))
+    assert judged() == judged(put) == "metadata"
+    assert judged(b"42") == judged(put, b"42") == "machine"
+    assert judged(put, encode_request(ServiceRaise(2))) == "service:"
+
+
+def test_seeds_of_different_machines_are_refused():
+    own = Seed("own", holding(b"42"), SeedTail(machine="machine"))
+    assert merge([Seed("empty", holding(b"", 0)), own]).machine == "machine"
+    with pytest.raises(SeedError, match=r"own \(machine\) and stock \(metadata\) hold different"):
+        merge([own, Seed("stock", holding(METADATA_STATE))])
+
+
+def test_fixed_values_come_first_whatever_was_accepted_in_their_slots():
+    far = seed("far", 5, tail=SeedTail(CLUSTER, "", 1, 11, fixed=(b"6", b"7", b"8")))
+    merged = merge([seed(tail=SeedTail(CLUSTER, "", 2, 12, accepted=RUNS)), far])
+    assert (merged.newest, merged.values) == (far, (b"6", b"7", b"8", b"two"))
+    assert merged.last_slot == 8
+
+
+def test_a_majority_is_not_needed_of_an_era_that_ended_among_the_fixed_values():
+    now, coming = (
+        Era(number, first, 1, (Seat(voter, 10 + voter),))
+        for number, first, voter in ((0, 1, 1), (1, 9, 2))
+    )
+    base = msgspec.structs.replace(holding(b""), eras=Eras(now, coming))
+    assert merge([Seed("", base, SeedTail(CLUSTER, "", 2, 12, fixed=(b"8", b"9")))]).is_whole

@@ -43,6 +43,8 @@ class Running:
     ) -> None:
         self.base, self.config, self.portal = base, base / "cluster.toml", portal
         self.machine = machine
+        self.printed = ""
+        """What `trex init` printed for the operator."""
         self.voters: dict[int, Voter] = {}
         self._opened: dict[int, AbstractContextManager[Voter]] = {}
 
@@ -77,15 +79,21 @@ class Running:
 
 @contextmanager
 def running(
-    base: Path, voters: int, machine: Callable[[], Machine] = Counter, *options: str
+    base: Path,
+    voters: int,
+    machine: Callable[[], Machine] = Counter,
+    *options: str,
+    start: bool = True,
 ) -> Iterator[Running]:
-    """Make a cluster, with more ``options`` of `trex init`, and start all its voters."""
+    """Make a cluster, with more ``options`` of `trex init`, and ``start`` all its voters."""
     ran = Ran("init", str(base), "--voters", str(voters), "--format", *options)
     assert ran.code == 0, ran.err
     with anyio.from_thread.start_blocking_portal() as portal:
         cluster = Running(base, machine, portal)
+        cluster.printed = ran.err
         try:
-            cluster.start(*range(1, voters + 1))
+            if start:
+                cluster.start(*range(1, voters + 1))
             yield cluster
         finally:
             cluster.stop(*cluster.voters)

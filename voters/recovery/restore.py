@@ -13,13 +13,25 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from trex_paxos.voters.machines import in_words, is_named
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.machine import Machine
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine
+from trex_paxos.core.metadata.calls import split_state
+from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.replica import Capture
-from trex_paxos.core.seed import Merged, SeedTail, encode_seed, split_seed
+from trex_paxos.core.replica import Capture, name_of
+from trex_paxos.core.seed import (
+    Merged,
+    SeedTail,
+    commands_in,
+    encode_seed,
+    machine_in,
+    machine_of,
+    name_to_record,
+    split_seed,
+)
 from trex_paxos.core.snapshot import (
     NOT_FORMED,
     Snapshot,
@@ -38,23 +50,92 @@ LIFE_FILE: Final = "life.seed"
 
 
 class Life(msgspec.Struct, frozen=True):
-    """The snapshot that a new cluster begins with, decoded and as bytes."""
+    """The snapshot that a new cluster begins with, decoded and as bytes, and its machine's name."""
 
     snapshot: Snapshot
     data: bytes
+    machine: str
+
+
+class MachineNeeded(ValueError):  # noqa: N818 - it asks for something
+    """A restore needs the user's class, or another one. The message says how to give it."""
+
+
+class _Unopened:
+    """The state of the machine ``name``, whose class is not at hand. It keeps the bytes."""
+
+    undo = False
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._data = b""
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        raise NotImplementedError
+
+    def query(self, query: bytes) -> bytes:
+        raise NotImplementedError
+
+    def snapshot(self) -> list[bytes]:
+        return [self._data]
+
+    def restore(self, data: bytes) -> None:
+        if self.name != OWN_MACHINE:
+            state_from(split_state(data)[1])  # the metadata of a service must be sound
+        self._data = data
 
 
 def first_life(merged: Merged, machine: Machine | None = None) -> Replica:
-    """A replica with the snapshot and the values of ``merged`` applied. Raises ``TooOld``, and
-    whatever the state machine raises."""
-    newest = merged.newest.snapshot
-    replica = Replica(machine or MetadataMachine(), newest.chain)
-    replica.restore(newest)
-    if merged.values:
-        chains = chain_run(newest.chain, newest.slot + 1, merged.values)
-        for _ in replica.apply(FixedRun(newest.slot + 1, newest.chain, merged.values, chains)):
+    """A replica with the snapshot and the values of ``merged`` applied. A service or a user's
+    ``Machine`` must be given only if there are commands to apply. Raises :class:`MachineNeeded`,
+    ``TooOld``, and whatever the state machine raises."""
+    snapshot, values = merged.newest.snapshot, merged.values
+    name = merged.machine or machine_of(snapshot, values)
+    if machine is not None:
+        check_machine(machine, merged.machine, name)
+    elif name == METADATA:
+        machine = MetadataMachine()
+    elif (commands := commands_in(values)) or not snapshot.slot:
+        raise MachineNeeded(_how_to_apply(name, len(commands), is_sure=bool(merged.machine)))
+    else:
+        machine = _Unopened(name)
+    return replayed(snapshot, values, machine)
+
+
+def check_machine(machine: Machine, recorded: str, judged: str) -> None:
+    """Raise :class:`MachineNeeded` if some data is not for ``machine``. Where no name is
+    ``recorded``, the one ``judged`` by its bytes may be wrong, but never misses a service."""
+    given = name_of(machine)
+    name = recorded or (judged if given.startswith(SERVICE_PREFIX) else given)
+    if not is_named(given, name):
+        raise MachineNeeded(f"the data is of {in_words(name)}, not of {in_words(given)}")
+
+
+def replayed(snapshot: Snapshot, values: tuple[bytes, ...], machine: Machine) -> Replica:
+    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it."""
+    replica = Replica(machine, snapshot.chain)
+    if snapshot.slot:
+        replica.restore(snapshot)
+    if values:
+        chains = chain_run(snapshot.chain, snapshot.slot + 1, values)
+        for _ in replica.apply(FixedRun(snapshot.slot + 1, snapshot.chain, values, chains)):
             pass
     return replica
+
+
+def _how_to_apply(name: str, commands: int, *, is_sure: bool) -> str:
+    held = f"commands that no snapshot holds yet ({commands:,})" if commands else "no snapshot"
+    text = f"it has {held}, so it needs the code of {in_words(name)}. "
+    if name != OWN_MACHINE:
+        return text + "Add --service MODULE:CLASS"
+    text += "Add --machine MODULE:CLASS, a class or a function that makes it without arguments"
+    return text if is_sure else f"{text}. If the cluster ran the built-in one: --machine {METADATA}"
+
+
+def machine_name(replica: Replica) -> str:
+    """The name of the machine whose state the result of :func:`first_life` holds."""
+    machine = replica.machine
+    return machine.name if isinstance(machine, _Unopened) else name_of(machine)
 
 
 def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator[bytes]:
@@ -68,7 +149,8 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
         )
 
     data = b"".join(capture(chain_start(cluster.cluster_id_bytes)).encode())
-    tail = SeedTail(cluster.cluster_id_bytes, cluster.name)
+    name = name_to_record(machine_name(replica), decode_snapshot(data))
+    tail = SeedTail(cluster.cluster_id_bytes, cluster.name, machine=name)
     yield from encode_seed(capture(snapshot_digest(data)).encode(), tail)
 
 
@@ -87,7 +169,7 @@ def read_life(path: Path, cluster: ClusterConfig) -> Life:
             "init` wrote beside its cluster file. To begin with other data, make a new cluster: "
             f"`trex init DIR --seed {path}`"
         )
-    return Life(snapshot, data)
+    return Life(snapshot, data, tail.machine or machine_in(snapshot))
 
 
 def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | None = None) -> int:

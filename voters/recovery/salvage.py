@@ -2,7 +2,8 @@
 
 The voter must be stopped. Its folders are not changed, so a read-only copy is enough. The seed
 includes the values accepted above the newest fixed slot. ``trex_core.seed`` merges them with those
-that other voters accepted.
+that other voters accepted. Without the class of a service or of a user's ``Machine``, it also
+includes the fixed values above the newest snapshot, which the restore then applies.
 """
 
 from __future__ import annotations
@@ -19,15 +20,16 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.machine import Machine
+from trex_paxos.core.machine import METADATA, Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import State, first_state, replay
-from trex_paxos.core.seed import SeedTail, encode_seed
-from trex_paxos.core.snapshot import Snapshot, SnapshotError
+from trex_paxos.core.seed import SeedTail, encode_seed, machine_of
+from trex_paxos.core.sessions import NO_SESSIONS
+from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
 from trex_paxos.runtime.files import write_file
 from trex_paxos.voters.config import VoterPaths
-from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.recovery.restore import check_machine, replayed
 from trex_paxos.voters.server.startup import FENCED_FILE
 from trex_paxos.voters.storage.journal import verify
 from trex_paxos.voters.storage.segments import JournalError, Survey, records_of, segment_name
@@ -58,16 +60,16 @@ def salvage(
     out: Path,
     machine: Machine | None = None,
 ) -> Salvaged:
-    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``. A fenced
-    voter has an outdated copy of its disk, so its seed does not count towards a majority. Raises
-    :class:`JournalError` if the voter is running or its journal is missing or damaged, ``OSError``,
-    and whatever the state machine raises."""
+    """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``, and may
+    be left to the restore. A fenced voter has an outdated copy of its disk, so its seed does not
+    count towards a majority. Raises :class:`JournalError` if the voter is running or its journal is
+    missing or damaged, ``OSError``, ``MachineNeeded``, and whatever the state machine raises."""
     state = first_state(cluster.cluster_id_bytes)
-    replica = Replica(machine or MetadataMachine(), state.chain)
+    nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")
+    fixed: list[bytes] = []
     with _stopped(paths.journal):
         snapshot, damaged = _newest(paths.snapshots)
         if snapshot is not None:
-            replica.restore(snapshot)
             state = msgspec.structs.replace(
                 state,
                 fixed=snapshot.slot,
@@ -81,8 +83,7 @@ def salvage(
             for after, runs in _replayed(survey, paths.journal, state):
                 state = after
                 for run in runs:
-                    for _ in replica.apply(run):
-                        pass
+                    fixed += run.values
                     chains.extend(enumerate(run.chains, run.first))
         except JournalError as error:
             if snapshot is None:
@@ -92,6 +93,19 @@ def salvage(
                 f"this snapshot is intact and holds all up to slot {snapshot.slot}. Give it to "
                 f"`trex init --seed` as it is. What came later cannot be salvaged here: {error}",
             ) from error
+    base = snapshot or nothing
+    name = ""
+    accepted = [value for run in state.accepted for value in run.values]
+    judged = machine_of(base, fixed + accepted)
+    if machine is None and (name or judged) == METADATA:
+        machine = MetadataMachine()
+    if machine is None:
+        pieces = encode_snapshot(
+            base.slot, base.chain, base.genesis, base.sessions, [base.machine], base.eras
+        )
+    else:
+        check_machine(machine, name, judged)
+        pieces, fixed = replayed(base, tuple(fixed), machine).capture().encode(), []
     tail = SeedTail(
         cluster.cluster_id_bytes,
         cluster.name,
@@ -100,9 +114,11 @@ def salvage(
         max(state.last_accepted, survey.last.last_slot),
         state.accepted,
         tuple(chains),
+        name,
+        tuple(fixed),
     )
-    write_file(out, encode_seed(replica.capture().encode(), tail), write_whole)
-    return Salvaged(state.fixed, sum(len(run.values) for run in state.accepted), damaged)
+    write_file(out, encode_seed(pieces, tail), write_whole)
+    return Salvaged(state.fixed, len(accepted), damaged)
 
 
 @contextmanager

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -26,6 +27,7 @@ from trex_paxos.dashboard.cli.common import (
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.machine import Machine
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health.rules import Health
     from trex_paxos.voters.client import Client
@@ -105,6 +107,22 @@ def init(
             help="Do not ask for confirmation if the seeds may lack acknowledged writes.",
         ),
     ] = False,
+    service: Annotated[
+        str | None,
+        typer.Option(
+            "--service", envvar="TREX_INIT_SERVICE", metavar="MODULE:CLASS",
+            help="With salvaged seeds of a service: its class, to apply the calls that no snapshot "
+            "holds yet. A backup needs none.",
+        ),
+    ] = None,
+    machine: Annotated[
+        str | None,
+        typer.Option(
+            "--machine", envvar="TREX_INIT_MACHINE", metavar="MODULE:CLASS",
+            help="The same for a `Machine` of your own: a class or a function that makes it "
+            "without arguments.",
+        ),
+    ] = None,
 ) -> None:  # fmt: skip
     """Create a cluster: write DIR/cluster.toml with every setting, and the certificates and keys.
     With --seed, the cluster starts with the data of an old one."""
@@ -112,13 +130,24 @@ def init(
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
     from trex_paxos.dashboard.admin.cluster_init import format_voters, init_cluster
     from trex_paxos.voters.recovery.restore import LIFE_FILE, read_life
+    from trex_paxos.voters.recovery.user_code import machine_named
     from trex_paxos.voters.storage.segments import JournalError
 
     if not name.isprintable() or not name or any(each in name for each in '"\\'):
         end(USAGE, "--name must have printable characters only, and no quotes or backslashes")
     if after_slot and not seed:
         end(USAGE, "--after-slot is for a restore. Name the backup with --seed")
-    life = _seed_encoder(seed, after_slot, accept_loss) if seed else None
+    if service and machine:
+        end(USAGE, "give --service or --machine, not both")
+    if (service or machine) and not seed:
+        end(
+            USAGE,
+            "--service and --machine are for a restore with --seed. A new cluster gets its machine "
+            "from its voters: `trex-voter run --service MODULE:CLASS`",
+        )
+    life, runs = None, ""
+    if seed:
+        life, runs = _seed_encoder(seed, after_slot, accept_loss, machine_named(service, machine))
     path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
     print(path)
     typer.echo(
@@ -136,33 +165,61 @@ def init(
             end(BROKEN, str(error))
     begin = f" --seed {path.parent / LIFE_FILE}" if seed else ""
     steps = [] if format_ else [f"trex-voter format --config {path} --id N{begin}"]
-    steps += [f"trex-voter run --config {path} --id N", f"trex status --config {path}"]
+    steps += [_start_step(path, runs, service), f"trex status --config {path}"]
     typer.echo("Next, for each voter N:", err=True)
     for step in steps:
         typer.echo(f"  {step}", err=True)
 
 
+def _start_step(path: Path, machine: str, service: str | None) -> str:
+    """What starts voter N of a cluster with the machine named ``machine``."""
+    from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX
+
+    if machine == OWN_MACHINE:
+        return f"start your program, which calls open_voter({str(path)!r}, N, machine=...)"
+    run = f"trex-voter run --config {path} --id N"
+    if not machine.startswith(SERVICE_PREFIX):
+        return run
+    name = machine.removeprefix(SERVICE_PREFIX)
+    return f"{run} --service {service or 'MODULE:' + (name if name.isidentifier() else 'CLASS')}"
+
+
 def _seed_encoder(
-    files: list[Path], after_slot: int, accept_loss: bool
-) -> Callable[[ClusterConfig], Iterable[bytes]]:
-    """A function that encodes the seed of the new cluster. Asks the user if writes may be lost."""
+    files: list[Path], after_slot: int, accept_loss: bool, machine: Machine | None
+) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str]:
+    """A function that encodes the seed of the new cluster, and the name of its machine. Asks the
+    user if writes may be lost."""
     from trex_paxos.core.machine import TooOld
+    from trex_paxos.core.metadata.state import StateError
     from trex_paxos.core.seed import AFTER_SLOT_MAX
     from trex_paxos.dashboard.admin import backup
-    from trex_paxos.voters.recovery.restore import encode_life, first_life
+    from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
 
     if after_slot > AFTER_SLOT_MAX:
         end(USAGE, f"--after-slot is too high. The limit is {AFTER_SLOT_MAX}")
     merged = backup.read_seeds(files).after(after_slot)
+
+    @contextmanager
+    def refusing() -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - whatever a user's code raises
+            why = str(error) if isinstance(error, TooOld | ValueError) else repr(error)
+            if isinstance(error, TooOld | StateError) and machine is None and not merged.machine:
+                why += backup.IF_OWN
+            end(REFUSED, f"{merged.newest.name} cannot be restored: {why}")
+
+    def encode(cluster: ClusterConfig) -> Iterator[bytes]:
+        with refusing():
+            yield from encode_life(replica, merged.first_slot, cluster)
+
+    with refusing():
+        replica = first_life(merged, machine)
     typer.echo(backup.in_words(merged), err=True)
     typer.echo(backup.slots_in_words(merged), err=True)
     if not (merged.is_backup or merged.is_whole or accept_loss):
         _confirm_loss()
-    try:
-        replica = first_life(merged)
-    except (TooOld, ValueError) as error:
-        end(REFUSED, f"{merged.newest.name} cannot be restored: {error}")
-    return functools.partial(encode_life, replica, merged.first_slot)
+    return encode, machine_name(replica)
 
 
 def _confirm_loss() -> None:

@@ -70,6 +70,7 @@ def save(
     """
     import msgspec
 
+    from trex_paxos.core.snapshot import SnapshotError
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.runtime import files
     from trex_paxos.runtime.credentials import Credentials
@@ -88,13 +89,17 @@ def save(
         call.run(work, lambda _: f"{name} was not written")
     else:
         data = backup.take_stored(cluster, directory or base / stored, stored)
+    try:
+        found = backup.contents(file, data)
+    except SnapshotError as error:
+        end(BROKEN, f"{name} was not written, because the snapshot is damaged: {error}")
     report = sys.stderr if files.is_standard_output(file) else sys.stdout
     try:
         files.write_file(file, [data], write_whole)
     except OSError as error:
         end(BROKEN, f"{name} cannot be written: {error.strerror}")
     with redirect_stdout(report):
-        call.show([msgspec.structs.asdict(backup.contents(file, data))])
+        call.show([msgspec.structs.asdict(found)])
 
 
 @snapshot_app.command()

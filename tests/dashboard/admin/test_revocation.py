@@ -128,12 +128,11 @@ def test_the_archive_refuses_it_too(tmp_path):
         config, held = papers(cluster, name)
         archive = CatchupConnection(config, held, Counter(), {}, frozenset, lambda: Voters(config))
         try:
-            await archive.ask(1, SnapshotRequest(1, 0))
+            return "may not" not in (await archive.ask(1, SnapshotRequest(1, 0))).reason
         except CatchupError:
             return False
         finally:
             await archive.hang_up()
-        return True
 
     def wait_until(holds):
         ends_s = time.monotonic() + SOON_S

@@ -7,7 +7,9 @@ import json
 import pytest
 
 from tests.dashboard.cli.test_cli import Ran
+from trex_paxos.core.metadata.calls import ServiceHead, joined_state
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
+from trex_paxos.core.metadata.encoding import piece_of
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Run
 from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
@@ -20,6 +22,15 @@ from trex_paxos.runtime.cluster_file import read_cluster
 
 GENESIS = Genesis((1, 2, 3, 4, 5), (11, 12, 13, 14, 15))
 CLUSTER = bytes(range(16))
+NAMED = SeedTail(CLUSTER, "old", machine="metadata")
+STATE = b"".join(MetadataMachine().snapshot()) + piece_of(b"no rows")
+
+
+def service_state(metadata):
+    return b"".join(joined_state(ServiceHead("Accounts", 1, 1, 0), [metadata], [b"own"]))
+
+
+SERVICE_STATE = service_state(b"".join(MetadataMachine().snapshot()))
 
 
 @pytest.fixture
@@ -50,7 +61,7 @@ def test_verify_says_what_is_in_a_file(write, tmp_path):
         {
             "file": str(tmp_path / "b"), "cluster": "old", "cluster_id": CLUSTER.hex(), "slot": 7,
             "bytes": (tmp_path / "b").stat().st_size, "keys": 1, "members": 0, "leases": 0,
-            "voter": None, "accepted": None,
+            "voter": None, "accepted": None, "machine": "metadata",
         }
     ]  # fmt: skip
     (own,) = Ran("snapshot", "verify", write("c", machine=b"a machine of one's own"), "--json").rows
@@ -66,6 +77,9 @@ def test_verify_refuses_what_is_damaged_and_what_is_not_there(write, tmp_path):
     (tmp_path / "b").write_bytes(data)
     ran = Ran("snapshot", "verify", path)
     assert (ran.code, "is damaged" in ran.err, ran.out) == (3, True, "")
+    for tail, state in ((None, STATE), (NAMED, b"other bytes"), (None, service_state(STATE))):
+        ran = Ran("snapshot", "verify", write("sound digest", tail, state))
+        assert (ran.code, "is damaged" in ran.err, ran.out) == (3, True, "")
     ran = Ran("snapshot", "verify", str(tmp_path / "none"))
     assert (ran.code, str(tmp_path / "none") in ran.err) == (3, True)
 
@@ -154,7 +168,10 @@ def test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written(wr
         ([good, other], f"{good} and {other} are from different clusters"),
         ([str(tmp_path / "text")], f"{tmp_path / 'text'} is no intact seed"),
         ([str(tmp_path / "none")], f"cannot read the seed {tmp_path / 'none'}"),
-        ([write("own", machine=b"a machine of one's own")], "own cannot be restored"),
+        ([write("cut", machine=STATE[:-1])], "cut cannot be restored: cut off"),
+        ([write("named", NAMED, machine=b"other bytes")], "named cannot be restored"),
+        ([write("cut service", machine=SERVICE_STATE[:-9])], "service cannot be restored"),
+        ([write("in service", machine=service_state(STATE))], "service cannot be restored"),
         ([write("newer", salvaged(2, json.dumps(1).encode()))], "newer cannot be restored"),
     ):
         options = [each for seed in seeds for each in ("--seed", seed)]

@@ -1,0 +1,53 @@
+"""Loading the user's state machine that an option of a command names."""
+
+from __future__ import annotations
+
+import pkgutil
+import sys
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.machine import METADATA, Machine
+from trex_paxos.core.metadata.machine import MetadataMachine
+
+_METHODS: Final = ("apply", "query", "snapshot", "restore")
+
+
+def machine_named(service: str | None, machine: str | None = None) -> Machine | None:
+    """A new machine for ``--service`` or ``--machine``; None if neither was given. Their modules
+    may be in the current folder. Raises :class:`ConfigError`."""
+    if service:
+        return _service(service)
+    if machine == METADATA:
+        return MetadataMachine()
+    return _own(machine) if machine else None
+
+
+def _service(path: str) -> Machine:
+    from trex_paxos.service import ServiceError
+    from trex_paxos.service.definition import load_service
+    from trex_paxos.service.machine import ServiceMachine
+
+    try:
+        return ServiceMachine(load_service(path))
+    except ServiceError as error:
+        raise ConfigError(str(error)) from error
+
+
+def _own(path: str) -> Machine:
+    if (folder := str(Path.cwd())) not in sys.path:
+        sys.path.insert(0, folder)
+    try:
+        made: Machine = pkgutil.resolve_name(path)()
+    except (Exception, SystemExit) as error:
+        raise ConfigError(
+            f"--machine {path} makes no machine: {error!r}. Name a class or a function without "
+            f"arguments as MODULE:CLASS, from a module in {folder} or an installed one"
+        ) from error
+    if lacks := [name for name in _METHODS if not callable(getattr(made, name, None))]:
+        raise ConfigError(
+            f"--machine {path} is no `Machine`: it lacks {', '.join(lacks)}. For a class with "
+            "@command, give --service"
+        )
+    return made
