@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 import anyio.from_thread
+import anyio.lowlevel
 
 from tests.dashboard.cli.test_cli import Ran
 from tests.voters.here import SOON_S
@@ -59,7 +60,7 @@ class Running:
 
     def stop(self, *voters: int) -> None:
         for voter in voters:
-            del self.voters[voter]
+            self.voters.pop(voter).hand_over = anyio.lowlevel.checkpoint  # it waits for nobody
             self._opened.pop(voter).__exit__(None, None, None)
 
     def until(self, voter: int, holds: Callable[[], bool]) -> None:

@@ -16,6 +16,7 @@ from tests.dashboard.with_machine import running
 from tests.voters.here import SOON_S
 from tests.voters.server.test_voter import no_archive
 from trex_paxos.core.wire.messages import SnapshotRequest, StatusRequest
+from trex_paxos.dashboard.cli.commands import certs
 from trex_paxos.dashboard.health.revoked import ask_lists
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
@@ -59,7 +60,11 @@ def refuses(cluster, voter):
 
 
 def wait_for_file(cluster, voter):
-    cluster.until(voter, (cluster.base / f"voter-{voter}" / "revoked.json").exists)
+    """Wait until the voter has a list. It looks for new serials once a second."""
+    file, state = cluster.base / f"voter-{voter}" / "revoked.json", cluster.voters[voter].state
+    ticks = state.tick + 1000  # of 20 ms, which do not pass while the process stalls
+    cluster.until(voter, lambda: file.exists() or cluster.voters[voter].state.tick > ticks)
+    assert file.exists()
 
 
 @WITHOUT_ARCHIVES
@@ -88,7 +93,9 @@ def test_a_revocation_is_in_force_at_once_and_after_a_restart(tmp_path):
 
 
 @WITHOUT_ARCHIVES
-def test_a_voter_that_is_down_is_named_and_learns_from_the_others(tmp_path):
+def test_a_voter_that_is_down_is_named_and_learns_from_the_others(tmp_path, monkeypatch):
+    find = certs._find_voters  # only the wait for voter 3 is short
+    monkeypatch.setattr(certs, "_find_voters", lambda driver, _: find(driver, SOON_S))
     with running(tmp_path, 3) as cluster:
         serial = issue(cluster)
         cluster.submit(b"1", "app")
@@ -96,7 +103,7 @@ def test_a_voter_that_is_down_is_named_and_learns_from_the_others(tmp_path):
         config, admin = papers(cluster, "admin")
         assert anyio.run(ask_lists, config, admin, [1], SOON_S, [serial]) == {1: {serial}}
         wait_for_file(cluster, 2)  # from voter 1, over a link that was open
-        ran = cluster.trex("cert", "revoke", "app", "--deadline", "1")
+        ran = cluster.trex("cert", "revoke", "app", "--deadline", "0.3")
         assert (ran.code, ran.out) == (4, "")
         assert "Voter 3 has not confirmed" in ran.err
         assert "upgrade" not in ran.err.lower()

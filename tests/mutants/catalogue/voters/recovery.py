@@ -1,10 +1,12 @@
 # ruff: noqa: E501 - edits and test names are copied whole
-"""Mutants of the files in ``voters/recovery/``."""
+"""Mutants of the files in ``voters/recovery/``, and of the formats and commands that they serve."""
 
 from tests.mutants.tree import one
 
 RESTORE = "voters/recovery/restore.py"
 SALVAGE = "voters/recovery/salvage.py"
+SEED = "trex_core/seed.py"
+BACKUP = "dashboard/admin/backup.py"
 
 MUTANTS = (
     one(
@@ -22,5 +24,77 @@ MUTANTS = (
         "                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)\n",
         "                fcntl.flock(fd, fcntl.LOCK_UN)\n",
         "voters/recovery/test_salvage.py::test_a_running_voter_is_refused",
+    ),
+    one(
+        "salvage-drops-unapplied-slots",
+        "slots beyond the snapshot are never dropped",
+        SALVAGE,
+        "        tuple(fixed),\n",
+        "        (),\n",
+        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-True]",
+    ),
+    one(
+        "restore-goes-on-without-the-class",
+        "commands are applied only by the user's machine",
+        RESTORE,
+        "(commands := commands_in(values)) or not snapshot.slot:",
+        "(commands := commands_in(())) or not snapshot.slot:",
+        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-True]",
+    ),
+    one(
+        "restore-takes-any-class",
+        "a seed is applied only by its own machine",
+        RESTORE,
+        "    if not is_named(given, name):\n",
+        "    if not given:\n",
+        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[machine-False]",
+    ),
+    one(
+        "damaged-metadata-of-a-service-is-restored",
+        "the metadata of a service is checked without the class",
+        RESTORE,
+        "        if self.name != OWN_MACHINE:\n",
+        "        if not self.name:\n",
+        "dashboard/cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
+    ),
+    one(
+        "damaged-state-counts-as-a-users",
+        "a damaged state of the built-in machine is refused",
+        SEED,
+        "    return METADATA if level > 0 and 0 <= slot <= snapshot.slot else OWN_MACHINE\n",
+        "    return OWN_MACHINE\n",
+        "dashboard/cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
+    ),
+    one(
+        "fixed-values-are-not-merged",
+        "fixed values come before accepted ones",
+        SEED,
+        "    values = list(newest.tail.fixed)\n",
+        "    values = []\n",
+        "core/test_seed.py::test_fixed_values_come_first_whatever_was_accepted_in_their_slots",
+    ),
+    one(
+        "seeds-of-two-machines-are-merged",
+        "seeds of different machines are refused",
+        SEED,
+        "    _check_machines(seeds)\n",
+        "",
+        "core/test_seed.py::test_seeds_of_different_machines_are_refused",
+    ),
+    one(
+        "older-programs-drop-fixed-values",
+        "an older program refuses a seed with fixed values",
+        SEED,
+        "2 if tail.fixed else 1",
+        "1",
+        "core/test_seed.py::test_a_seed_without_the_newer_fields_has_the_bytes_and_the_version_of_older_programs",
+    ),
+    one(
+        "backup-does-not-name-its-machine",
+        "a user's state that looks like metadata is still the user's",
+        BACKUP,
+        "driver.cluster.name, machine=name)",
+        "driver.cluster.name)",
+        "dashboard/admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
     ),
 )
