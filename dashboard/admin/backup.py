@@ -28,6 +28,7 @@ from trex_paxos.core.seed import (
 )
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
 from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest
+from trex_paxos.listeners.machines import is_more_than_metadata
 from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
@@ -114,6 +115,12 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
     store.close()
     if held is None:
         raise ConfigError(f"{path} is empty")
+    if is_more_than_metadata(held.machine):
+        raise ConfigError(
+            f"{path} is no backup: the cluster runs {machines.in_words(held.machine)}, whose state "
+            "a listener does not store. Use a file from the `snapshots` folder of a voter, or "
+            "`trex-voter salvage`"
+        )
     machine = state_chunks(held.metadata)
     pieces = encode_snapshot(held.slot, held.chain, held.genesis, held.sessions, machine, held.eras)
     return b"".join(encode_seed(pieces, SeedTail(cluster.cluster_id_bytes, cluster.name)))

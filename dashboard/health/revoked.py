@@ -24,6 +24,7 @@ from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.connection import answer_of, ask_voter
 from trex_paxos.voters.driver.errors import TrexError, Unavailable
+from trex_paxos.voters.machines import machine_of
 
 ASK_S: Final = 1.0
 """Time limit for reading the revocation list, and again for contacting the voters."""
@@ -32,12 +33,11 @@ REFUSED: Final = "peer_tcp.revoked"
 
 
 def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
-    """Whether these voters run a ``Machine`` of the user's. A voter of 0.2.0 names no machine, but
-    the built-in one of that version knows feature level 2."""
+    """Whether these voters run a ``Machine`` of the user's. One that follows no leader may have been
+    started with the wrong machine, so it counts only if all are like that."""
     answered = [each for each in found if isinstance(each, Status)]
-    if named := {each.machine for each in answered} - {""}:
-        return OWN_MACHINE in named
-    return any(each.level_known == 1 for each in answered)
+    led = [each for each in answered if each.leader]
+    return OWN_MACHINE in map(machine_of, led or answered)
 
 
 async def ask_lists(

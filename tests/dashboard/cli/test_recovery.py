@@ -109,6 +109,11 @@ def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monk
     voters = b"".join(encode_snapshot(7, b"c" * 32, GENESIS, sessions, held.snapshot()))
     tail = SeedTail(cluster.cluster_id_bytes, "trex")
     assert out.read_bytes() == b"".join(encode_seed([voters], tail))
+    store = Store.open(tmp_path / "here" / STORE_FILE, cluster.cluster_id_bytes, "here")
+    store.reset(9, b"c" * 32, GENESIS, sessions, held.state, None, "service:Accounts")
+    store.close()
+    assert "is no backup: the cluster runs the service Accounts" in save("here").err
+    assert out.read_bytes() == b"".join(encode_seed([voters], tail))
 
 
 def test_a_backup_needs_no_confirmation_and_the_next_steps_are_printed(write, tmp_path):

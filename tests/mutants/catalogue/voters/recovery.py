@@ -90,6 +90,14 @@ MUTANTS = (
         "core/test_seed.py::test_a_seed_without_the_newer_fields_has_the_bytes_and_the_version_of_older_programs",
     ),
     one(
+        "listener-store-is-a-backup-of-a-service",
+        "a backup holds the service's state",
+        BACKUP,
+        "    if is_more_than_metadata(held.machine):\n",
+        "    if is_more_than_metadata(name[:0]):\n",
+        "dashboard/cli/test_recovery.py::test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter",
+    ),
+    one(
         "backup-does-not-name-its-machine",
         "a user's state that looks like metadata is still the user's",
         BACKUP,
