@@ -17,7 +17,6 @@ import hashlib
 import itertools
 import struct
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -193,9 +192,12 @@ def commands_in(values: Iterable[bytes]) -> list[bytes]:
     """The commands for the state machine among ``values``. Undecodable values have none."""
     commands = []
     for data in values:
-        with suppress(*_UNDECODABLE):
-            if (value := _value.decode(data)).kind in (Kind.COMMAND, Kind.ENGINE):
-                commands.append(value.command)
+        try:
+            value = _value.decode(data)
+        except _UNDECODABLE:
+            continue
+        if value.kind in (Kind.COMMAND, Kind.ENGINE):
+            commands.append(value.command)
     return commands
 
 

@@ -46,6 +46,8 @@ TRIES: Final = 3
 the next attempt takes the newest."""
 LOOK_AGAIN_S: Final = 0.05
 """Seconds between two checks of whether a voter has caught up."""
+CONNECT_AGAIN_S: Final = 0.25
+"""Seconds between two attempts to reach an archive."""
 IF_OWN: Final = (
     ". If it is from a `Machine` of your own whose bytes begin like those of the built-in one, "
     "restore it with `trex init --seed FILE --machine MODULE:CLASS`"
@@ -88,7 +90,7 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
     places = Voters(driver.cluster, () if seat is None else (seat,))
     for _ in range(TRIES):
         slot = await _written(driver, chosen, least, deadline_s)
-        data = await _fetched(places, credentials, chosen, slot)
+        data = await _fetched(places, credentials, chosen, slot, deadline_s)
         if data is not None:
             break
     else:
@@ -140,8 +142,24 @@ async def _written(driver: Driver, voter: int, least: int, deadline_s: float) ->
     return slot
 
 
-async def _fetched(places: Voters, credentials: Credentials, voter: int, slot: int) -> bytes | None:
-    """The snapshot of ``voter`` at ``slot``; None if it is no longer there."""
+async def _fetched(
+    places: Voters, credentials: Credentials, voter: int, slot: int, deadline_s: float
+) -> bytes | None:
+    """The snapshot of ``voter`` at ``slot``; None if it is no longer there. Waits ``deadline_s``
+    for the voter's archive, which starts a little after the voter."""
+    ends_s = anyio.current_time() + deadline_s
+    while True:
+        try:
+            return await _downloaded(places, credentials, voter, slot)
+        except CatchupError as error:
+            if anyio.current_time() + CONNECT_AGAIN_S >= ends_s:
+                raise Unavailable(f"the snapshot cannot be downloaded from {error}") from error
+        await anyio.sleep(CONNECT_AGAIN_S)
+
+
+async def _downloaded(
+    places: Voters, credentials: Credentials, voter: int, slot: int
+) -> bytes | None:
     archive = CatchupConnection(
         places.cluster, credentials, Counter(), {}, frozenset, lambda: places
     )
@@ -157,8 +175,6 @@ async def _fetched(places: Voters, credentials: Credentials, voter: int, slot: i
                     return None
                 case answer:
                     raise Unavailable(f"voter {voter} answered with {type(answer).__name__}")
-    except CatchupError as error:
-        raise Unavailable(f"the snapshot cannot be downloaded from {error}") from error
     finally:
         await archive.hang_up()
 

@@ -33,8 +33,8 @@ REFUSED: Final = "peer_tcp.revoked"
 
 
 def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
-    """Whether these voters run a ``Machine`` of the user's. One that follows no leader may have been
-    started with the wrong machine, so it counts only if all are like that."""
+    """Whether these voters run a ``Machine`` of the user's. One that follows no leader may have
+    been started with the wrong machine, so it counts only if all are like that."""
     answered = [each for each in found if isinstance(each, Status)]
     led = [each for each in answered if each.leader]
     return OWN_MACHINE in map(machine_of, led or answered)

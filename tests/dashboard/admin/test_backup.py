@@ -38,8 +38,14 @@ async def test_a_voter_that_runs_without_a_vote_can_give_the_backup():
         )
     )
 
+    connections = []
+
     async def archive(reader, writer):
-        """Of voter 2: it sends the snapshot in one piece."""
+        """Of voter 2: it sends the snapshot in one piece, from its second connection on."""
+        if not connections:  # as if it had not started yet
+            connections.append(writer)
+            writer.close()
+            return
         buffer = FrameBuffer(CLUSTER_ID, Channel.CATCHUP)
         while data := await reader.read(1 << 16):
             for each in buffer.feed(data):

@@ -15,7 +15,8 @@ from tests.voters.here import SOON_S
 from tests.voters.server.test_voter import no_archive
 from trex_paxos.core.metadata.calls import ServiceCall, encode_request, split_state
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.seed import decode_seed
+from trex_paxos.core.seed import decode_seed, split_seed
+from trex_paxos.core.snapshot import DIGEST_BYTES
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import command, current
 from trex_paxos.service.machine import ServiceMachine
@@ -68,6 +69,10 @@ def state_in(path):
     return decode_seed("", path.read_bytes()).snapshot.machine
 
 
+def tail_of(seed):
+    return seed[len(split_seed(seed)[0]) : -DIGEST_BYTES]
+
+
 def salvaged(cluster, voter=1, machine=None):
     config, out = read_cluster(cluster.config)[0], cluster.base / f"{voter}.seed"
     salvage(config, voter, voter_paths(config, voter, cluster.base), out, machine)
@@ -104,7 +109,10 @@ def test_the_previous_release_saves_the_same_bytes_for_a_machine(tmp_path):
         save = ("snapshot", "save", str(tmp_path / "theirs"), "--config", str(old.config))
         program = (sys.executable, "-m", "trex_paxos.dashboard.cli", *save, *PATIENT)
         subprocess.run(program, env=environment, cwd=tmp_path, check=True)
-    assert (tmp_path / "theirs").read_bytes() == (tmp_path / "ours").read_bytes()
+    theirs, ours = ((tmp_path / name).read_bytes() for name in ("theirs", "ours"))
+    assert tail_of(theirs) == tail_of(ours)  # the slots may differ, by the end of a session
+    assert Ran("init", str(tmp_path / "new"), "--seed", str(tmp_path / "theirs")).code == 0
+    assert state_in(tmp_path / "new" / "life.seed") == state_in(tmp_path / "ours")
 
 
 def test_a_backup_of_a_service_is_restored_without_the_class(tmp_path):
@@ -122,7 +130,7 @@ def test_a_backup_of_a_service_is_restored_without_the_class(tmp_path):
         assert split_state(state_in(backup))[0].time_ms
         new.machine = diary
         new.start(1)
-        assert new.trex("config", "get", "colour", *PATIENT).out.strip() == "green"
+        assert new.trex("config", "get", "colour", "--json", *PATIENT).rows[0]["value"] == "green"
         assert new.voters[1].replica.machine.instance.entries == entries != []
 
 

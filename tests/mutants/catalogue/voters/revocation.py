@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of revocation in a cluster with a ``Machine`` of the user's."""
 
 from tests.mutants.tree import one
