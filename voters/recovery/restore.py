@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from trex_paxos.voters.machines import in_words, is_named
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
@@ -40,6 +39,7 @@ from trex_paxos.core.snapshot import (
     snapshot_digest,
 )
 from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import format_journal
