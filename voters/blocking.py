@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, ExitStack
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, Unpack
+from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.wire.messages import Status
@@ -23,14 +23,16 @@ from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.runtime.http.binding import HttpOptions
-from trex_paxos.voters.client.blocking import BlockingClient, Threaded, connect_blocking
+from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
+from trex_paxos.voters.client.proxies import connect_service_blocking
 from trex_paxos.voters.config import VoterFailedError
 from trex_paxos.voters.own_clients import ClientOptions, DriverOptions
 from trex_paxos.voters.server.startup import open_voter
 from trex_paxos.voters.server.voter import Voter
 
-_Client = TypeVar("_Client", bound=Threaded[Any])
+T = TypeVar("T")
+_Client = TypeVar("_Client", bound=AbstractContextManager[Any])
 
 
 class BlockingVoter:
@@ -44,7 +46,7 @@ class BlockingVoter:
         loop.set_default_executor(DaemonExecutor("trex-voter-work"))
         self._thread: Final = LoopThread("voter", opener, loop)
         self._voter: Final = self._thread.value
-        self._clients: Final[weakref.WeakKeyDictionary[Threaded[Any], None]] = (
+        self._clients: Final[weakref.WeakKeyDictionary[AbstractContextManager[Any], None]] = (
             weakref.WeakKeyDictionary()
         )
 
@@ -67,7 +69,7 @@ class BlockingVoter:
             stack.callback(self._thread.close)
             for reference in self._clients.keyrefs():
                 if (client := reference()) is not None:
-                    stack.callback(client.close)
+                    stack.push(client)
 
     @property
     def failure(self) -> VoterFailedError | None:
@@ -96,6 +98,20 @@ class BlockingVoter:
         """As :func:`trex_paxos.connect_blocking`, with the credentials of this voter."""
         return self._own(connect_blocking(*self._voter.access, **options))
 
+    @overload
+    def connect_service(self, **options: Unpack[ClientOptions]) -> Any: ...  # noqa: ANN401
+
+    @overload
+    def connect_service(
+        self, service: type[T], **options: Unpack[ClientOptions]
+    ) -> AbstractContextManager[T]: ...
+
+    def connect_service(self, service: type | None = None, **options: Unpack[ClientOptions]) -> Any:
+        """As :func:`trex_paxos.connect_service_blocking`, with the credentials of this voter, and
+        by default for its class. Name the class if a type checker is to know the proxy."""
+        service = service or self._voter.service_class()
+        return self._own(connect_service_blocking(service, *self._voter.access, **options))
+
     def open_driver(self, **options: Unpack[DriverOptions]) -> BlockingDriver:
         """As :func:`trex_paxos.open_driver_blocking`, with the credentials of this voter."""
         return self._own(open_driver_blocking(*self._voter.access, **options))
@@ -111,12 +127,14 @@ def open_voter_blocking(
     directory: Path | str | None = None,
     machine: Machine | None = None,
     *,
+    service: type | None = None,
     credentials: Path | str | None = None,
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
 ) -> BlockingVoter:
     """As :func:`open_voter`, for programs with threads. It returns once the voter takes part in
-    the cluster, without waiting for a leader. The voter's thread calls ``machine``.
+    the cluster, without waiting for a leader. The voter's thread calls ``machine``, and makes
+    and calls the instance of ``service``.
 
     Use it in a ``with`` statement, call ``close()``, or let it run until the program exits.
     """
@@ -127,6 +145,7 @@ def open_voter_blocking(
             voter_id,
             directory,
             machine,
+            service=service,
             credentials=credentials,
             journal_directory=journal_directory,
             web=web,

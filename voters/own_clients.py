@@ -9,13 +9,17 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.machine import Machine
+from trex_paxos.service.machine import ServiceMachine
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
     from trex_paxos.voters.driver.driver import Driver
+
+T = TypeVar("T")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -36,15 +40,46 @@ class OwnClients:
     """The part of a voter that opens clients. They have the rights of a writer while the voter has
     a seat."""
 
-    def __init__(self, cluster: ClusterConfig, credentials: Path) -> None:
+    def __init__(
+        self, cluster: ClusterConfig, credentials: Path, machine: Machine | None = None
+    ) -> None:
         self.access = (cluster, credentials)
         """The first two arguments of ``connect`` and its like."""
+        self._service = machine.service.cls if isinstance(machine, ServiceMachine) else None
+
+    def service_class(self) -> type:
+        """The class that this voter replicates. Raises ``TypeError`` if it has no service."""
+        if self._service is None:
+            raise TypeError(
+                "this voter runs no service. Open it with service=YourClass, or use connect() for "
+                "the metadata and open_driver() for a Machine"
+            )
+        return self._service
 
     def connect(self, **options: Unpack[ClientOptions]) -> AbstractAsyncContextManager[Client]:
         """As :func:`trex_paxos.connect`, with the credentials of this voter."""
         from trex_paxos.voters.client.api import connect
 
         return connect(*self.access, **options)
+
+    @overload
+    def connect_service(
+        self, **options: Unpack[ClientOptions]
+    ) -> AbstractAsyncContextManager[Any]: ...
+
+    @overload
+    def connect_service(
+        self, service: type[T], **options: Unpack[ClientOptions]
+    ) -> AbstractAsyncContextManager[type[T]]: ...
+
+    def connect_service(
+        self, service: type | None = None, **options: Unpack[ClientOptions]
+    ) -> AbstractAsyncContextManager[Any]:
+        """As :func:`trex_paxos.connect_service`, with the credentials of this voter, and by default
+        for its class. Name the class if a type checker is to know the proxy."""
+        from trex_paxos.voters.client.proxies import connect_service
+
+        return connect_service(service or self.service_class(), *self.access, **options)
 
     def open_driver(self, **options: Unpack[DriverOptions]) -> AbstractAsyncContextManager[Driver]:
         """As :func:`trex_paxos.open_driver`, with the credentials of this voter."""
