@@ -40,9 +40,7 @@ class OwnClients:
     """The part of a voter that opens clients. They have the rights of a writer while the voter has
     a seat."""
 
-    def __init__(
-        self, cluster: ClusterConfig, credentials: Path, machine: Machine | None = None
-    ) -> None:
+    def __init__(self, cluster: ClusterConfig, credentials: Path, machine: Machine) -> None:
         self.access = (cluster, credentials)
         """The first two arguments of ``connect`` and its like."""
         self._service = machine.service.cls if isinstance(machine, ServiceMachine) else None

@@ -31,8 +31,8 @@ from trex_paxos.core.cluster import (
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, make_authority
 from trex_paxos.dashboard.admin.ports import PORTS_A_VOTER, PortBlock
-from trex_paxos.voters.config import voter_paths
-from trex_paxos.voters.recovery.restore import LIFE_FILE, Life, format_files
+from trex_paxos.voters.config import LIFE_FILE, voter_paths
+from trex_paxos.voters.recovery.restore import Life, format_files
 from trex_paxos.voters.storage.snapshots import write_whole
 
 BASE_PORT: Final = 7400

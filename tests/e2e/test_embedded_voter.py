@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import socket
+import sqlite3
 import sys
 import threading
 from contextlib import ExitStack, suppress
@@ -27,7 +28,16 @@ from trex_paxos import (
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.runtime.http.binding import HttpOptions
 from trex_paxos.runtime.logs import event_of
-from trex_paxos.voters import JournalError, Unauthorized, Unavailable, Voter, VoterFailedError
+from trex_paxos.service import command, query
+from trex_paxos.voters import (
+    ConfigError,
+    JournalError,
+    Unauthorized,
+    Unavailable,
+    Voter,
+    VoterFailedError,
+    format_voter,
+)
 
 pytestmark = pytest.mark.e2e
 SOON_S = 60
@@ -50,6 +60,24 @@ class Counter:
 
     def restore(self, data):
         self.total = int(data)
+
+
+class Notes:
+    """SQLite refuses any thread but the one that made the connection."""
+
+    db: sqlite3.Connection
+
+    def __init__(self) -> None:
+        self.db = sqlite3.connect(":memory:")
+        self.db.execute("CREATE TABLE notes (text)")
+
+    @command
+    def add(self, text: str) -> None:
+        self.db.execute("INSERT INTO notes VALUES (?)", (text,))
+
+    @query
+    def count(self) -> int:
+        return self.db.execute("SELECT count(*) FROM notes").fetchone()[0]
 
 
 @pytest.fixture(autouse=True)
@@ -93,6 +121,20 @@ def test_a_blocking_form_has_all_arguments(blocking, original):
     assert list(inspect.signature(blocking).parameters.values()) == public
 
 
+def test_only_format_voter_makes_a_journal(one):
+    shutil.rmtree(one.parent / "voter-1")
+    with pytest.raises(JournalError):
+        open_voter_blocking(one, 1)
+    (one.parent / "life.seed").touch()
+    with pytest.raises(ConfigError, match="--seed"):
+        format_voter(one, 1)
+    (one.parent / "life.seed").unlink()
+    format_voter(one, 1)
+    open_voter_blocking(one, 1).close()
+    with pytest.raises(JournalError):
+        format_voter(str(one), 1)
+
+
 # --- clients --------------------------------------------------------------------------------
 
 
@@ -105,6 +147,29 @@ async def test_an_asynchronous_voter_gives_clients(one):
             assert await driver.settled_slot() >= done.slot
         with pytest.raises(Unauthorized, match="needs the role admin"):
             await client.put("trex/revoked", "[]")
+        with pytest.raises(TypeError, match="runs no service"):
+            voter.connect_service()
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
+def test_a_voter_of_either_form_gives_a_proxy_of_its_service(one):
+    with open_voter_blocking(one, 1, service=Notes) as voter:
+        notes = voter.connect_service(deadline_s=SOON_S)
+        notes.add("first")
+        voter.connect(deadline_s=SOON_S).put("colour", "green")
+    with pytest.raises(Unavailable, match="closed"):
+        notes.count()
+
+    async def again():
+        async with (
+            open_voter(one, 1, service=Notes) as voter,
+            voter.connect_service(deadline_s=SOON_S) as notes,
+        ):
+            await notes.add("second")
+            return await notes.count()
+
+    assert anyio.run(again) == 2
 
 
 def test_a_machine_is_replicated_from_threads_and_survives_a_restart(one):

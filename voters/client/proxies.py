@@ -162,7 +162,7 @@ def _proxy(
         )
 
     members: dict[str, object] = {
-        "__slots__": (),
+        "__slots__": ("__weakref__",),
         "__getattr__": missing,
         "__trex_proxy__": (service.methods, resolve),
     }

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -44,9 +43,6 @@ from trex_paxos.voters.recovery.seed_file import read_seed_file
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.snapshots import Snapshots
-
-LIFE_FILE: Final = "life.seed"
-"""The seed file that `trex init --seed` writes beside the cluster file."""
 
 
 class Life(msgspec.Struct, frozen=True):

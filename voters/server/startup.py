@@ -20,7 +20,7 @@ import msgspec
 
 from trex_paxos.core.access import voter_name, why_not_voter
 from trex_paxos.core.addresses import with_port
-from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, State, first_state
@@ -29,7 +29,7 @@ from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, r
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import HttpOptions, bound
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.voters.config import ArchiveSetup, StartError, VoterPaths, voter_paths
+from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.peers import check_sockets
 from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
@@ -85,16 +85,28 @@ def directories(directory: Path, journal_directory: Path | None = None) -> Voter
 
 
 def format_voter(
-    cluster: ClusterConfig,
+    cluster: ClusterSource,
     voter_id: int,
-    directory: Path,
+    directory: Path | str | None = None,
     *,
-    journal_directory: Path | None = None,
+    journal_directory: Path | str | None = None,
 ) -> int:
-    """Create the journal of a new voter and return its incarnation. Call it only once for each
-    voter. Raises ``JournalError`` if a journal exists, and ``ConfigError`` for an unknown voter."""
-    cluster.voter(voter_id)
-    paths = directories(directory, journal_directory)
+    """Create the journal of a new voter and return its incarnation. The arguments are those of
+    :func:`open_voter`. Call it once for each voter, and never at every start: a voter that has lost
+    its disk is not new. Raises ``JournalError`` if a journal exists, and ``ConfigError``."""
+    base = Path()
+    if not isinstance(cluster, ClusterConfig):
+        cluster, base = read_cluster(cluster)
+        if (base / LIFE_FILE).exists():
+            raise ConfigError(
+                f"this cluster begins with the data of a backup. Format the voter with `trex-voter "
+                f"format --id {voter_id} --seed {base / LIFE_FILE}`"
+            )
+    paths = voter_paths(cluster, voter_id, base)
+    if directory is not None:
+        paths = directories(Path(directory), Path(journal_directory) if journal_directory else None)
+    elif journal_directory is not None:
+        raise ConfigError("journal_directory needs directory. Give both, or set it in the file")
     return format_journal(paths.journal, cluster.cluster_id_bytes, voter_id)
 
 

@@ -148,7 +148,7 @@ class Voter(OwnClients):
         snapshot_slot: int,
         credentials: Credentials,
     ) -> None:
-        super().__init__(cluster, credentials.folder)
+        super().__init__(cluster, credentials.folder, replica.machine)
         self._credentials = credentials
         self.cluster: Final = cluster
         self.config = config
