@@ -129,13 +129,9 @@ def init(
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
     from trex_paxos.dashboard.admin.cluster_init import format_voters, init_cluster
-<<<<<<< Updated upstream
-    from trex_paxos.voters.recovery.restore import LIFE_FILE, read_life
-    from trex_paxos.voters.recovery.user_code import machine_named
-=======
     from trex_paxos.voters.config import LIFE_FILE
     from trex_paxos.voters.recovery.restore import read_life
->>>>>>> Stashed changes
+    from trex_paxos.voters.recovery.user_code import machine_named
     from trex_paxos.voters.storage.segments import JournalError
 
     if not name.isprintable() or not name or any(each in name for each in '"\\'):
