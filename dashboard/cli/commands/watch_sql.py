@@ -86,6 +86,10 @@ def watch(
 
 
 async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
+    import logging
+
+    from trex_paxos.core.machine import OWN_MACHINE
+    from trex_paxos.core.monitoring.vitals import NO_METADATA
     from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
     from trex_paxos.listeners.listener import open_listener
     from trex_paxos.listeners.options import ListenerOptions
@@ -94,8 +98,12 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
     credentials = call.credentials_folder(base)
     options = ListenerOptions(helps=False)
     name = f"trex-watch-{os.getpid()}"
+    # The error below says it in words.
+    logging.getLogger("trex.listener").addFilter(lambda r: r.msg != "listener.metadata.absent")
     async with open_listener(cluster, credentials, name=name, options=options) as listener:
         await listener.wait_ready(call.deadline_s)
+        if listener.status.machine == OWN_MACHINE:
+            end(REFUSED, f"There is nothing to watch: {NO_METADATA}")
         say(f"following {cluster.name} from slot {listener.applied}")
         shown = 0
         async for delivery in listener.changes(since, kind=kind, prefix=prefix):

@@ -351,6 +351,7 @@ async def test_an_exception_of_a_machine_is_failed_also_in_a_query(tmp_path, lin
 
 PROGRAM = """
 from trex_paxos import connect_service, connect_service_blocking
+from trex_paxos import open_replica, open_replica_blocking
 from trex_paxos.service import command, query
 
 class Accounts:
@@ -374,6 +375,11 @@ async def main() -> None:
         blocking.deposit("ann", "5")  # arg-type
         blocking.balance()  # call-arg
         text = blocking.balance("ann")  # assignment
+    async with open_replica(Accounts) as replica:
+        total = replica.local.balance("ann")
+        replica.local.balance(5)  # arg-type
+    with open_replica_blocking(Accounts) as threaded:
+        text = threaded.local.balance("ann")  # assignment
 """
 
 
