@@ -32,7 +32,7 @@ class Notes:
 
 class ReadsTheClock(Notes):
     def text(self) -> str:
-        return str(time.time())
+        return f"{super().text()} {time.time()}"
 
 
 class DrawsRandom(Notes):

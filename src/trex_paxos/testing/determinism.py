@@ -26,8 +26,8 @@ PROCESSES_MAX: Final = 16
 """Two processes may toss a coin alike. So a service that uses chance or a clock gets this many."""
 
 _UNKNOWN_CAUSE: Final = (
-    "it depends on something outside its state and arguments, such as a global variable, the "
-    "environment, the local time zone or a file, or on something that a snapshot loses"
+    "it depends on something outside its state and arguments, such as a global variable, an "
+    "address in memory, the local time zone or a file, or on something that a snapshot loses"
 )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import ctypes
 import gc
+import linecache
 import os
 import random
 import sqlite3
@@ -101,7 +102,10 @@ class Surroundings:
             if module != __name__ and package == "trex_paxos":
                 return
             if module != __name__ and package not in sys.stdlib_module_names:
-                self._used[cause] = f" ({Path(frame.f_code.co_filename).name}:{frame.f_lineno})"
+                file, number = frame.f_code.co_filename, frame.f_lineno
+                line = linecache.getline(file, number)
+                if cause != SET_ORDER or "sorted(" not in line or "key=" in line:
+                    self._used[cause] = f" ({Path(file).name}:{number})"
                 return
             frame = frame.f_back
 
