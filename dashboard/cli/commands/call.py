@@ -39,8 +39,12 @@ class _CallCommand(Subcommand):
             else:
                 given = value if equals else next(words, None)
                 if given is None or (not equals and given in own):
-                    advice = "" if flag in own else ". If it is a value itself, put -- before it"
-                    ctx.fail(f"{flag} needs a value{advice}")
+                    if flag in own:
+                        ctx.fail(f"{flag} needs a value")
+                    ctx.fail(
+                        f"No such option: {flag}. If it names an argument, give its value after "
+                        "it. If it is a value, put -- before it"
+                    )
                 name = flag[2:].replace("-", "_")
                 options.append(f"{flag}={given}" if flag in own else f"--arg={name}={given}")
         return super().parse_args(ctx, [*options, "--", *values])

@@ -93,7 +93,7 @@ def test_arguments_are_read_by_their_annotations(words, out):
         ("deposit", 2, "(name: str, amount: int = 1) -> int: missing a required argument: 'name'"),
         ("deposit a --amont 5", 2, "'amont'"),
         ("deposit a --amount 1 --amount 2", 2, "given twice"),
-        ("deposit a --amount --json", 2, "--amount needs a value"),
+        ("deposit a --amount --json", 2, "No such option: --amount"),
         ("deposit a --config", 2, "--config needs a value"),
         ("deposit a --arg 5", 2, "NAME=VALUE"),
         ("--amount 5", 2, "name a method first"),
