@@ -140,9 +140,10 @@ async def raise_(
 async def _service_level(client: Client, deadline_s: float) -> int:
     """The level of the service at the voter that has just answered. It is 0 if there is no service,
     or if that voter has failed since: the levels were raised all the same."""
+    from trex_paxos.core.cluster import ConfigError
     from trex_paxos.voters.client import TrexError
 
     try:
         return (await client.driver.status(client.driver.leader, deadline_s)).service_level
-    except TrexError:
+    except (TrexError, ConfigError):
         return 0

@@ -1,5 +1,7 @@
 """The level of a service: raised on request, once all voters and read replicas know it."""
 
+from contextlib import suppress
+
 import pytest
 from msgspec.structs import replace
 
@@ -46,7 +48,7 @@ def second():
 
 
 def older_trex():
-    machine = second()
+    machine = first()
     machine.level_known = 1
     return machine
 
@@ -82,7 +84,9 @@ async def test_it_waits_for_all_voters_and_read_replicas(here):
     async with client_of(here) as client, opened as tally:
         assert await tally.add() == 1
         for leader in (3, 1):
-            await client.hand_over(leader)
+            while (await client.driver.find_leader()).voter != leader:
+                with suppress(Rejected):  # after a pause of this process
+                    await client.hand_over(leader)
             assert await refusal(client) == (
                 "Voter 3 runs an older version of the service's class, which would stop at level "
                 "2. Upgrade it first"
@@ -130,8 +134,7 @@ async def test_a_voter_that_does_not_answer_may_have_an_older_class(here, monkey
 async def test_both_levels_are_raised_or_neither(here):
     await here.start()
     async with client_of(here) as client:
-        await client.hand_over(1)
-        assert "would stop at feature level" in await refusal(client)
+        assert (await refusal(client)).startswith("Voter 3 runs an older version")
         voters = here.running.values()
         for known in (1, 2):
             await here.stop(3)
@@ -146,5 +149,6 @@ async def test_both_levels_are_raised_or_neither(here):
                 assert "of the service's class" in await refusal(client)
                 assert levels(here) == {(1, 1)}
         assert await raised(client) == LEVEL
-        leader = await client.driver.find_leader()
-        assert (leader.level, leader.service_level, leader.service_level_known) == (LEVEL, 2, 2)
+        await here.until(lambda: levels(here) == {(LEVEL, 2)})
+        status = await client.status(3)
+        assert (status.service_level, status.service_level_known) == (2, 2)
