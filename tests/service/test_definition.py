@@ -41,6 +41,7 @@ BAD = {
     "mark plain methods": "@command\n@staticmethod\ndef m() -> int: ...",
     "a level is a whole number": "@command(level=0)\ndef m(self) -> int: ...",
     "S.raises must be": "raises = ('KeyError',)" + GOOD,
+    "S.level_known must be": "level_known = 0" + GOOD,
     "S.service_name must be": "service_name = ''" + GOOD,
     "snapshot, but no restore": "def snapshot(self): ..." + GOOD,
 }

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, get_args, get_origin
 
 from trex_paxos.service.codec import Codec
-from trex_paxos.service.marks import MARK, ServiceError
+from trex_paxos.service.marks import LEVEL_MAX, MARK, ServiceError
 from trex_paxos.service.methods import Method, codec_for, hints_of
 
 NAME_CHARS_MAX: Final = 100
-_SETTINGS: Final = ("service_name", "raises")
+_SETTINGS: Final = ("service_name", "raises", "level_known")
 """The attributes by which a class describes itself. They are no part of its state."""
 
 
@@ -26,7 +26,7 @@ class Service:
         self.cls: Final[type[Any]] = cls
         self.name: Final = _name_of(cls)
         self.methods: Final = _methods_of(cls)
-        self.level_known: Final = max(method.level for method in self.methods.values())
+        self.level_known: Final = _level_of(cls, self.methods)
         self.raises: Final = _raises_of(cls)
         """The exceptions that callers get as they are, by name, besides the built-in ones."""
         own = [
@@ -91,6 +91,13 @@ def _name_of(cls: type) -> str:
             f"{cls.__name__}.service_name must be a text of 1 to {NAME_CHARS_MAX} characters"
         )
     return name
+
+
+def _level_of(cls: type, methods: dict[str, Method]) -> int:
+    stated = getattr(cls, "level_known", 1)
+    if type(stated) is not int or not 1 <= stated <= LEVEL_MAX:
+        raise ServiceError(f"{cls.__name__}.level_known must be a number from 1 to {LEVEL_MAX}")
+    return max(stated, *(method.level for method in methods.values()))
 
 
 def _methods_of(cls: type) -> dict[str, Method]:

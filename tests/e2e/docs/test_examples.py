@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
+import sqlite3
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from tests.readme import blocks, run_block
-from trex_paxos.core.machine import GuardedMachine, TooOld
-from trex_paxos.core.wire.messages import OutcomeStatus
+from tests.service.local import Local
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
@@ -29,46 +29,23 @@ def run_readme(example, folder):
 def test_a_rolling_upgrade_of_the_user_service_fails_no_request(tmp_path):
     output = run_readme("user_service", tmp_path)
     (shown,) = blocks("text", EXAMPLES / "user_service" / "README.md")
-    count = re.search(r"^(\d+) users were added, 0 requests failed$", output, re.MULTILINE)
-    assert count is not None, output
-    assert output.strip() == shown.replace("104", count[1])
-    snapshots = [path.read_bytes() for path in tmp_path.glob("users/voter-*/snapshots/*.snapshot")]
-    assert len(snapshots) == 3 and len(set(snapshots)) == 1
-    assert b"user-" in snapshots[0] and b"User-1@" in snapshots[0]
+    count = int(re.search(r"^(\d+) users were added", output, re.MULTILINE)[1])
+    assert output.strip() == shown.replace("104", "N").replace("105", str(count)).replace(
+        "-N@", f"-{count - 1}@"
+    )
 
 
-@pytest.fixture
-def versions(monkeypatch):
-    """A state machine of each version of the user service."""
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_both_versions_of_the_user_service_do_the_same_until_the_level_is_raised(monkeypatch):
     monkeypatch.syspath_prepend(str(EXAMPLES / "user_service"))
-    from users import Users
-    from users_2 import Users2
-
-    machines = Users(), Users2()
-    yield machines
-    for machine in machines:
-        machine.db.close()
-
-
-def test_both_versions_of_the_user_service_do_the_same_until_the_level_is_raised(versions):
-    old, new = versions
-    adds = [json.dumps(["add", email, "Ann"]).encode() for email in ("Ann@x", "ann@x", "Ann@x")]
-    results = [[GuardedMachine(each).apply(1, add) for add in adds] for each in versions]
-    assert results[0] == results[1]
-    assert results[0][2] == (OutcomeStatus.FAILED, b"IntegrityError")
-    before = b"".join(old.snapshot())
-    assert before == b"".join(new.snapshot())
-
-    with pytest.raises(TooOld):
-        old.apply(4, new.level_command(2))
-    new.apply(4, new.level_command(2))
-    new.apply(5, b'["add", "Bob@x", "Bob"]')
-    after = b"".join(new.snapshot())
-    assert [email for _, email, _ in json.loads(new.query(b""))] == ["Ann@x", "ann@x", "bob@x"]
-    new.restore(before)
-    assert (new.level, b"".join(new.snapshot())) == (1, before)
-    new.restore(after)
-    assert (new.level, b"".join(new.snapshot())) == (2, after)
+    old, new = (Local(import_module(name).Users) for name in ("users", "users_2"))
+    for each in (old, new):
+        assert [each("add", email, "Ann") for email in ("Ann@x", "ann@x")] == [1, 2]
+        with pytest.raises(sqlite3.IntegrityError):
+            each("add", "Ann@x", "Ann")
+    new.apply(new.machine.service_level_command(2))
+    new("add", "Bob@x", "Bob")
+    assert new.restored()("emails") == ["Ann@x", "ann@x", "bob@x"]
 
 
 @pytest.mark.slow

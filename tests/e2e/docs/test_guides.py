@@ -1,4 +1,4 @@
-"""Two guides show a whole program, and it does what they say."""
+"""Each guide shows a whole program, and it does what they say."""
 
 from __future__ import annotations
 
@@ -18,7 +18,12 @@ from trex_paxos.dashboard.local import Child
 
 ROOT = README.parent
 COORDINATION, RING = (ROOT / "docs" / "guides" / f"{name}.md" for name in ("coordination", "ring"))
-PROGRAMS = {COORDINATION: "examples/coordination.py", RING: "examples/ring_store.py"}
+SERVICE = RING.with_name("service.md")
+PROGRAMS = {
+    SERVICE: "examples/accounts.py",
+    COORDINATION: "examples/coordination.py",
+    RING: "examples/ring_store.py",
+}
 PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin"
 SOON_S = 120
 
@@ -58,8 +63,17 @@ def first_to_print(children, pattern):
 def test_a_guide_shows_its_whole_program_and_its_links_lead_somewhere(page):
     assert blocks("python", page) == [(ROOT / PROGRAMS[page]).read_text().strip()]
     for target, anchor in re.findall(r"\]\(([^)#]+)#?([^)]*)\)", page.read_text()):
-        text = (page.parent / target).read_text()
-        assert not anchor or anchor in anchors(text), f"{target}#{anchor}"
+        linked = page.parent / target
+        assert linked.exists() and (not anchor or anchor in anchors(linked.read_text())), target
+
+
+@pytest.mark.slow
+def test_a_service_is_called_read_saved_and_restored(tmp_path):
+    shutil.copy(ROOT / PROGRAMS[SERVICE], tmp_path)
+    typed = "\n".join(blocks("sh", SERVICE))
+    kept = re.sub(r"^(trex call|python) .*", r"\g<0> >>said", typed, flags=re.MULTILINE)
+    run_block(kept, tmp_path, PATH=PATH)
+    assert (tmp_path / "said").read_text() == blocks("text", SERVICE)[0] + "\n15\n"
 
 
 @pytest.mark.slow

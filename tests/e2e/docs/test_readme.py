@@ -24,13 +24,25 @@ PROGRAMS = blocks("python", API)
 
 def test_no_block_is_left_out():
     assert len(shell_blocks()) == 4
-    assert len(blocks("python")) == 1
+    assert len(blocks("python")) == 2
+
+
+@pytest.mark.slow
+def test_the_service_of_the_first_screen(tmp_path):
+    program, (session,) = blocks("python")[0], blocks("console")
+    assert len(program.splitlines()) <= 15
+    (tmp_path / "accounts.py").write_text(program)
+    dev, call, shown = (line.removeprefix("$ ") for line in session.splitlines())
+    wait = "timeout 120 sh -c 'until [ -e bank/cluster.toml ]; do sleep 0.05; done'"
+    block = f"{dev}\n{wait}\n{call} --deadline 60 >said\nkill $!; wait"
+    run_block(block, tmp_path, PATH=f"{VENV / 'bin'}:/usr/bin:/bin")
+    assert (tmp_path / "said").read_text().strip() == shown
 
 
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     """Typed in the order of the README."""
     (tmp_path / ".venv").symlink_to(VENV)
-    (tmp_path / "engine.py").write_text(blocks("python")[0])
+    (tmp_path / "engine.py").write_text(blocks("python")[1])
     output = run_block("\n".join(shell_blocks()[2:]), tmp_path)
     assert output.count("colour") >= 3
     assert output.count("green") >= 3
@@ -48,7 +60,8 @@ def cluster(tmp_path_factory):
 
 
 def test_the_api_has_a_program_for_each_use():
-    used = {name for name in trex_paxos.__all__ for text in PROGRAMS if f"{name}(" in text}
+    texts = (*PROGRAMS, (API.parent / "services.md").read_text())
+    used = {name for name in trex_paxos.__all__ for text in texts if re.search(f"{name}[(`]", text)}
     assert used == set(trex_paxos.__all__) - {"read_cluster"}
 
 

@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of the comparison of replicas, and of the alarm for a failed snapshot."""
 
 from tests.mutants.tree import one
