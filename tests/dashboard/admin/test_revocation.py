@@ -170,9 +170,9 @@ def test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor(tmp
         assert f"Voter 2 has not confirmed: {in_the_way} cannot be written" in ran.err
         assert "2 of 3 voters have confirmed" in ran.err
         ran = cluster.trex("doctor", "--seconds", "1.2", "--json")
-        (found,) = [each for each in json.loads(ran.out) if "still accepts" in each["words"]]
-        assert (found["subject"], found["level"]) == ("voter 2", "bad")
-        assert f"trex cert revoke {serial}" in found["advice"]
+        found = [each for each in json.loads(ran.out) if "still accepts" in each["words"]]
+        assert [(each["subject"], each["level"]) for each in found] == [("voter 2", "bad")]
+        assert f"trex cert revoke {serial}" in found[0]["advice"]
         in_the_way.rmdir()
         wait_for_file(cluster, 2)
         assert refuses(cluster, 2)
