@@ -88,6 +88,7 @@ KNOWN = {
     "trex_core/cluster.py": "cluster.",
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
+    "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
     "voters/config.py": "voters.decode_setup",
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes

@@ -86,6 +86,14 @@ class Right:
     def forget(self) -> None:
         self.db.execute("DELETE FROM log WHERE id = 1")
 
+    @command
+    def take_back(self) -> None:
+        self.db.execute("INSERT INTO log(what) VALUES (zeroblob(30000))")
+        self.db.execute("DELETE FROM log WHERE length(what) > 100")
+        self.db.commit()
+        self.db.execute("INSERT INTO log(what) VALUES (printf('%.30000c', 'x'))")
+        self.db.rollback()
+
     @command(level=2)
     def draw(self) -> float:
         assert current.level == 2

@@ -149,6 +149,7 @@ def test_right_classes_pass():
             right.draw()
             right.refuse()
             right.forget()
+            right.take_back()
             right.logged()
             right.user("bob")
 

@@ -21,6 +21,7 @@ from trex_paxos.service.codec import Codec, encode_unsorted, ranked
 from trex_paxos.service.context import with_room
 from trex_paxos.service.definition import Service
 from trex_paxos.service.marks import ServiceError
+from trex_paxos.service.sqlite_pages import scrubbed
 
 PIECE_ITEMS: Final = 1000
 """Maximum number of an attribute's items in one piece."""
@@ -169,11 +170,11 @@ def _checked(service: Service, parts: dict[str, list[bytes]]) -> Iterator[bytes]
     for name, encoded in parts.items():
         codec = service.attributes[name]
         try:
-            for part in _sorted(codec, encoded) if codec else encoded:
+            for part in _sorted(codec, encoded) if codec else map(scrubbed, encoded):
                 yield piece_of(encode_unsorted((name, part)))
         except Exception as error:
-            assert codec is not None, "an image is only copied"
-            raise _unwritable(service, name, f"is not a {codec.name}", error) from error
+            fault = f"is not a {codec.name}" if codec else "is damaged"
+            raise _unwritable(service, name, fault, error) from error
 
 
 def _sorted(codec: Codec, encoded: list[bytes]) -> Iterator[bytes]:

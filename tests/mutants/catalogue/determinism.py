@@ -1,4 +1,4 @@
-"""Mutants of ``check_deterministic``: each would let a faulty class pass."""
+"""Mutants of ``check_deterministic``, and of what it must find."""
 
 from tests.mutants.tree import one
 
@@ -56,5 +56,13 @@ MUTANTS = (
         "used, is_command=is_command)",
         "used, is_command=True)",
         f"{TESTS}::test_a_query_that_changes_the_state_is_found[SQLite]",
+    ),
+    one(
+        "determinism-sees-old-data-in-sqlite",
+        "the unused bytes of a database are not in its snapshot",
+        "src/trex_paxos/service/state.py",
+        "map(scrubbed, encoded)",
+        "encoded",
+        f"{TESTS}::test_right_classes_pass",
     ),
 )

@@ -111,8 +111,8 @@ _ROWS = (
         "snapshot-is-not-checked",
         "a snapshot is decoded before the journal is cut",
         "state.py",
-        "_sorted(codec, encoded) if codec else encoded",
-        "encoded",
+        "_sorted(codec, encoded) if codec",
+        "encoded if codec",
         _UNLOADABLE,
     ),
     (
