@@ -18,7 +18,7 @@ STACK_ROOM: Final = 1000
 _T = TypeVar("_T")
 
 
-class Moment:
+class CommandMoment:
     """The place of one command in the log."""
 
     def __init__(self, slot: int, level: int, time_ms: int) -> None:
@@ -32,7 +32,7 @@ class Moment:
         return Random(f"{self.slot} {self.time_ms}")  # noqa: S311 - no source of secrets
 
 
-MOMENT: Final[ContextVar[Moment]] = ContextVar("trex_moment")
+MOMENT: Final[ContextVar[CommandMoment]] = ContextVar("trex_moment")
 
 
 class Current:
@@ -67,7 +67,7 @@ class Current:
 current: Final = Current()
 
 
-def _moment(name: str) -> Moment:
+def _moment(name: str) -> CommandMoment:
     try:
         return MOMENT.get()
     except LookupError:
@@ -80,7 +80,7 @@ def _moment(name: str) -> Moment:
 @contextmanager
 def running(slot: int, level: int, time_ms: int) -> Iterator[None]:
     """Give :data:`current` these values inside the block."""
-    token = MOMENT.set(Moment(slot, level, time_ms))
+    token = MOMENT.set(CommandMoment(slot, level, time_ms))
     try:
         yield
     finally:

@@ -30,7 +30,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import state
 from trex_paxos.service.codec import encode_unsorted
-from trex_paxos.service.context import MOMENT, Moment, with_room
+from trex_paxos.service.context import MOMENT, CommandMoment, with_room
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import raised_of
@@ -117,7 +117,7 @@ class ServiceMachine(MetadataMachine):
         except TypeError as error:  # the leader's class took it, so to go on would be to differ
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
         self._time_ms = max(self._time_ms, self.slot_time_ms())
-        token = MOMENT.set(Moment(slot, self.service_level, self._time_ms))
+        token = MOMENT.set(CommandMoment(slot, self.service_level, self._time_ms))
         try:
             return encode_call_result(with_room(lambda: self._run(slot, method, args, kwargs)))
         finally:
