@@ -3,6 +3,7 @@
 import logging
 import os
 import sys
+from pathlib import Path
 
 import anyio
 import pytest
@@ -129,6 +130,26 @@ async def test_on_a_machine_of_the_users_it_follows_the_log_and_says_that_it_has
         assert "has no keys" in dict(checks(vitals, vitals.at_s))["state"]
         with pytest.raises(NoCaptureError, match="a Machine of its user's"):
             listener.capture()
+
+
+@pytest.mark.slow
+async def test_trex_watch_shows_the_keys_beside_a_service_and_refuses_a_machine_of_the_users():
+    def watch(cluster):
+        options = ("--since", "0", "--count", "1", "--config", str(cluster.config_path))
+        return anyio.run_process(
+            [Path(sys.executable).with_name("trex"), "watch", *options], check=False
+        )
+
+    async with real_voters(Accounts) as cluster:
+        client = await cluster.client(deadline_s=SOON_S)
+        await client.driver.submit(call(Accounts, "deposit", "ann", 5))
+        await client.put("k", "v")
+        assert b"config k: - -> 'v'" in (await watch(cluster)).stdout
+    async with open_cluster(machine=Echo) as cluster:
+        with anyio.fail_after(SOON_S):
+            refused = await watch(cluster)
+    assert refused.returncode == 1
+    assert refused.stderr.startswith(b"trex: There is nothing to watch")
 
 
 @pytest.mark.slow
