@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX
+from collections.abc import Iterable
+
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld
+from trex_paxos.core.metadata.commands import CommandError, decode_command, decode_question
 from trex_paxos.core.wire.messages import Status
 
 
@@ -10,6 +13,13 @@ def machine_of(status: Status) -> str:
     """The machine that a voter runs; "" if it is not known. An older voter gives no name, but the
     built-in machine has had several feature levels since voters report them."""
     return status.machine or (OWN_MACHINE if status.level_known == 1 else "")
+
+
+def machine_of_cluster(statuses: Iterable[Status]) -> str:
+    """The machine of the cluster whose voters gave ``statuses``: that of the leader, or else of the
+    voter with the most slots. Without any hint it is the built-in one; "" without a status."""
+    ranked = sorted(statuses, key=lambda each: (each.role != "leader", -each.fixed))
+    return next(filter(None, map(machine_of, ranked)), METADATA if ranked else "")
 
 
 def is_named(name: str, wanted: str) -> bool:
@@ -31,6 +41,24 @@ def why_not_for(name: str, wanted: str) -> str:
     return f"this cluster runs {runs}, not {in_words(wanted)}: check the cluster file that you use"
 
 
+def is_command_of_metadata(command: bytes) -> bool:
+    """Whether ``command`` is, to its last byte, a command of the built-in machine."""
+    try:
+        decode_command(command)
+    except (CommandError, TooOld):
+        return False
+    return True
+
+
+def is_query_of_metadata(query: bytes) -> bool:
+    """The same for a query."""
+    try:
+        decode_question(query)
+    except CommandError:
+        return False
+    return True
+
+
 def in_words(name: str) -> str:
     """The machine ``name``, for a sentence."""
     if name.startswith(SERVICE_PREFIX):
@@ -49,4 +77,7 @@ def how_to_start(name: str, voter: int | str) -> str:
         return f"`trex-voter run --id {voter} --service MODULE:{named}`"
     if name == OWN_MACHINE:
         return f"your program, which calls `open_voter(voter_id={voter}, machine=...)`"
-    return "the command or program that runs this cluster's voters"
+    return (
+        f"`trex-voter run --id {voter}` (add `--service` if the cluster runs a service), or with "
+        "your program if that has a state machine of its own"
+    )

@@ -31,7 +31,7 @@ from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Dialer
 from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
-from trex_paxos.voters.driver.topology import Topology
+from trex_paxos.voters.driver.topology import Mismatch, Topology
 
 REST_S_MIN: Final = 0.5
 """First pause after finding no leader, while the leader is needed only for the connection's state.
@@ -141,7 +141,7 @@ class Dispatcher:
                         pause_s, rest_s = pacing.pause_s_min, REST_S_MIN
                         self.leader = voter
                         if wanted:
-                            hint = await self._serve(link, place, topology.why_unfit(status))
+                            hint = await self._serve(link, place, topology.mismatch(status))
                     else:
                         hint = status.leader
                         contact.trouble = f"voter {voter} ({status.role}) knows no leader"
@@ -164,14 +164,14 @@ class Dispatcher:
                         await self._woken()
                 rest_s = min(rest_s_max, rest_s * 1.5)
 
-    async def _serve(self, link: _Link, place: VoterEntry, unfit: str) -> int:
+    async def _serve(self, link: _Link, place: VoterEntry, mismatch: Mismatch | None) -> int:
         """Work with the leader until it stops leading or is lost. Returns the next leader, if it
         names one. If this is cancelled, :meth:`close` ends what is in flight."""
         contact = self._contact
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
         pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
         connection = self._connection = LeaderConnection(
-            link, place.id, self._pipeline, self._queue, self._topology, contact, pacing, unfit
+            link, place.id, self._pipeline, self._queue, self._topology, contact, pacing, mismatch
         )
         self.schedule_send = connection.schedule_send
         contact.has_leader = True

@@ -145,7 +145,7 @@ class Driver:
     ``deadline_s`` (seconds; by default the driver's) and raises a :class:`TrexError` when it ends.
 
     ``machine`` names the state machine that the caller needs (``voters.machines.why_not_for``). On
-    a cluster with another one, commands, queries, watches and renewals raise :class:`Rejected`
+    a cluster with another one, its commands, queries, watches and renewals raise :class:`Rejected`
     without being sent. The administrative requests work on any cluster.
     """
 
@@ -178,7 +178,7 @@ class Driver:
             self._pipeline, topology, contact, identity, pacing, self._end_waits
         )
         self._local = LocalReads(
-            self._readers, self._dispatcher.greet, silence_s, topology.why_unfit
+            self._readers, self._dispatcher.greet, silence_s, topology.mismatch
         )
         self._admin = Admin(topology, contact, identity, pacing, self._ask)
         self._in_flight_max = in_flight_max
@@ -472,8 +472,8 @@ class Driver:
             async with self._level_lock:
                 if self._topology.level < level:
                     leader = await self.find_leader(deadline_s)
-                    if why := self._topology.why_unfit(leader):
-                        raise Rejected("refused", why)
+                    if mismatch := self._topology.mismatch(leader):
+                        raise _refused(mismatch.refusal)
         if scope.cancelled_caught:
             raise self._contact.not_done(since)
         if self._topology.level < level:

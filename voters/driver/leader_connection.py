@@ -16,15 +16,12 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from trex_paxos.core.wire.messages import (
-    Await,
     AwaitEnd,
     ClientReply,
     ClientRequest,
     Outcome,
-    Query,
     Refusal,
     RefusalReason,
-    Renew,
     Status,
     StatusRequest,
 )
@@ -33,7 +30,7 @@ from trex_paxos.voters.driver.connection import _Link, _LinkLost
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing
 from trex_paxos.voters.driver.pipeline import FINAL, Pipeline
-from trex_paxos.voters.driver.topology import Topology
+from trex_paxos.voters.driver.topology import Mismatch, Topology
 
 LOG: Final = logging.getLogger("trex.client")
 BATCH_BYTES: Final = 256 << 10
@@ -67,9 +64,6 @@ class LeaderConnection:
 
     Call :meth:`run` once, and :meth:`end` after it has returned or lost the link. Meanwhile, call
     :meth:`schedule_send` whenever there is something new to send.
-
-    ``unfit`` says why the voter's state machine is not the one that the driver is for. If so,
-    whatever is meant for the machine is refused here, and only the other requests are sent.
     """
 
     def __init__(
@@ -81,9 +75,9 @@ class LeaderConnection:
         topology: Topology,
         contact: Contact,
         pacing: Pacing,
-        unfit: str,
+        mismatch: Mismatch | None,
     ) -> None:
-        self._unfit = Refusal(0, RefusalReason.MALFORMED, 0, unfit) if unfit else None
+        self._mismatch = mismatch
         self._link = link
         self._voter = voter
         self._pipeline = pipeline
@@ -225,19 +219,17 @@ class LeaderConnection:
                 continue
             request.id = self._pipeline.new_id()
             message = request.make(request.id)
-            if self._unfit is not None and isinstance(message, Query | Await | Renew):
-                request.reply = self._unfit
+            if self._mismatch is not None and self._mismatch.bars(message):
+                request.reply = self._mismatch.refusal
                 request.done.set()
             else:
                 (self._watches if request.is_watch else self._requests)[request.id] = request
                 batch.append(message)
         while self._ended_watches:
             batch.append(AwaitEnd(self._ended_watches.pop()))
-        if self._unfit is None:
-            submits = self._pipeline.outgoing(BATCH_BYTES)
-        else:  # what an earlier leader was sent may be applied: it waits for another leader
-            self._pipeline.refuse_queued(self._unfit)
-            submits = []
+        if self._mismatch is not None:
+            self._pipeline.refuse_queued(self._mismatch.refusal, self._mismatch.bars_command)
+        submits = self._pipeline.outgoing(BATCH_BYTES)
         if LOG.isEnabledFor(logging.DEBUG):
             for each in submits:
                 name = command_id(each.session, each.sequence)

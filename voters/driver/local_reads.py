@@ -28,6 +28,7 @@ from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _Tur
 from trex_paxos.voters.driver.dialer import Dialer, Greet
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.driver.pipeline import FINAL
+from trex_paxos.voters.driver.topology import Mismatch
 
 KEEP_S: Final = 30.0
 """The connection is closed after this many seconds without a read."""
@@ -45,16 +46,17 @@ class _LocalRead:
 class LocalReads:
     """The local reads of one driver. ``places`` returns the voters' addresses, in the order to try.
     A voter counts as lost if an answer is due and it sends nothing for ``silence_s``, or for longer
-    if it is far away. ``why_unfit`` is as in ``Topology``."""
+    if it is far away. ``mismatch_of`` is ``Topology.mismatch``."""
 
     def __init__(
         self,
         places: Callable[[], list[VoterEntry]],
         greet: Greet,
         silence_s: float,
-        why_unfit: Callable[[Status], str],
+        mismatch_of: Callable[[Status], Mismatch | None],
     ) -> None:
-        self._why_unfit = why_unfit
+        self._mismatch_of = mismatch_of
+        self._mismatch: Mismatch | None = None
         self._places = places
         self._greet = greet
         self._silence_s = silence_s
@@ -75,7 +77,7 @@ class LocalReads:
             with anyio.move_on_after(deadline_s):
                 if self._link is None:
                     self._wake.set()
-                else:
+                elif not self._is_barred(read):
                     with suppress(_LinkLost):  # then it goes to the next voter
                         await self._link.send([read.query])
                 await read.done.wait()
@@ -115,10 +117,9 @@ class LocalReads:
                     with attempt as (link, status):
                         if status.role == "learner":
                             raise _LinkLost("it does not vote")
-                        if why := self._why_unfit(status):
-                            if status.leader:  # it follows one, so its machine is the cluster's
-                                self._take(Refusal(0, RefusalReason.MALFORMED, 0, why))
-                            raise _LinkLost(why)
+                        self._mismatch = self._mismatch_of(status)
+                        if self._mismatch and not status.leader:  # it may be the one that is wrong
+                            raise _LinkLost(self._mismatch.refusal.detail)
                         dialer.cancel()
                         await self._serve(link)
                 except _TurnedAway as refusal:
@@ -133,7 +134,9 @@ class LocalReads:
     async def _serve(self, link: _Link) -> None:
         """Receive answers until there has been no read for KEEP_S."""
         self._link = link
-        waiting: list[ClientRequest] = [read.query for read in self._reads.values()]
+        waiting: list[ClientRequest] = [
+            read.query for read in self._reads.values() if not self._is_barred(read)
+        ]
         if waiting:
             await link.send(waiting)
         self._answer_due, idle_s = bool(waiting), 0.0
@@ -149,6 +152,14 @@ class LocalReads:
                 raise _LinkLost(f"it has sent nothing for {silence_s:.1f} s")
             else:
                 idle_s += silence_s
+
+    def _is_barred(self, read: _LocalRead) -> bool:
+        """End ``read`` if it is not for this voter's machine, and return whether it was so."""
+        if self._mismatch is None or not self._mismatch.bars(read.query):
+            return False
+        read.reply = self._mismatch.refusal
+        read.done.set()
+        return True
 
     def _take(self, reply: ClientReply) -> None:
         if isinstance(reply, Refusal) and reply.reason not in FINAL:

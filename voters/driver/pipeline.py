@@ -127,12 +127,14 @@ class Pipeline:
         self._fill(call)
         return True
 
-    def refuse_queued(self, refusal: Refusal) -> None:
-        """End the commands that have no sequence yet, and so surely were not proposed."""
-        for waiting in self._queue:
-            if not waiting.given_up:
+    def refuse_queued(self, refusal: Refusal, which: Callable[[bytes], bool]) -> None:
+        """End ``which`` of the commands that have no sequence yet, and so were not proposed."""
+        queue, self._queue = self._queue, deque()
+        for waiting in queue:
+            if not which(waiting.command):
+                self._queue.append(waiting)
+            elif not waiting.given_up:
                 self._end(waiting, refusal)
-        self._queue.clear()
 
     @property
     def busy(self) -> bool:
@@ -200,7 +202,7 @@ class Pipeline:
             self._open_id = 0
             if isinstance(reply, Refusal):
                 if reply.reason in FINAL:  # no session, so no command: none has a sequence yet
-                    self.refuse_queued(reply)
+                    self.refuse_queued(reply, lambda _command: True)
                     return True
                 self._limit = 1
                 return False

@@ -8,9 +8,45 @@ from __future__ import annotations
 
 from itertools import chain
 
+import msgspec
+
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
-from trex_paxos.core.wire.messages import Eras, Seat, Status
-from trex_paxos.voters.machines import machine_of, why_not_for
+from trex_paxos.core.machine import METADATA
+from trex_paxos.core.wire.messages import (
+    Await,
+    ClientRequest,
+    Eras,
+    Query,
+    Refusal,
+    RefusalReason,
+    Renew,
+    Seat,
+    Status,
+)
+from trex_paxos.voters.machines import (
+    is_command_of_metadata,
+    is_query_of_metadata,
+    machine_of,
+    why_not_for,
+)
+
+
+class Mismatch(msgspec.Struct, frozen=True):
+    """A voter does not run the machine ``wanted``. What is meant for that machine is not sent, but
+    ends with ``refusal``. Other bytes may still go through the driver of a metadata client."""
+
+    refusal: Refusal
+    wanted: str
+
+    def bars_command(self, command: bytes) -> bool:
+        """Whether ``command`` must not be sent."""
+        return self.wanted != METADATA or is_command_of_metadata(command)
+
+    def bars(self, request: ClientRequest) -> bool:
+        """The same for another request."""
+        if isinstance(request, Query):
+            return self.wanted != METADATA or is_query_of_metadata(request.query)
+        return isinstance(request, Await | Renew)
 
 
 class Topology:
@@ -63,9 +99,10 @@ class Topology:
             places.setdefault((entry.id, entry.host, entry.client_port), entry)
         self.places = tuple(places.values())
 
-    def why_unfit(self, status: Status) -> str:
-        """Why the machine of the voter with ``status`` is of no use to this client; "" if it is."""
-        return why_not_for(machine_of(status), self._wanted)
+    def mismatch(self, status: Status) -> Mismatch | None:
+        """None if the voter with ``status`` runs the machine that this client needs."""
+        why = why_not_for(machine_of(status), self._wanted)
+        return Mismatch(Refusal(0, RefusalReason.MALFORMED, 0, why), self._wanted) if why else None
 
     def places_of(self, voter: int) -> list[VoterEntry]:
         """The addresses of ``voter``, the most likely first."""
