@@ -17,6 +17,7 @@ from trex_paxos.core.addresses import PORT_MAX, why_no_host
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.wire.keys import KEY_BYTES
 from trex_paxos.core.wire.messages import Era, Eras, Seat
+from trex_paxos.voters.net.machine_check import MachineCheck
 
 Place = tuple[str, int, int, int]
 """A voter's address: host, peer port, client port and catch-up port."""
@@ -46,10 +47,17 @@ def why_no_seat(seat: Seat) -> str:
 
 class AddressBook:
     """The voters of the current and the coming era, and their addresses. ``me`` is this voter's own
-    seat."""
+    seat. ``machine`` compares their state machines."""
 
-    def __init__(self, cluster: ClusterConfig, me: Seat, eras: Eras | None) -> None:
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        me: Seat,
+        eras: Eras | None,
+        machine: MachineCheck | None = None,
+    ) -> None:
         self.me: Final = me
+        self.machine: Final = machine or MachineCheck(me.id)
         self._file: Final = {entry.id: seat_of(entry) for entry in cluster.voters}
         self._eras: tuple[Era, ...] = ()
         self._announced: dict[tuple[int, int], tuple[Seat, Seat]] = {}
@@ -71,6 +79,7 @@ class AddressBook:
             disk: announced for disk, announced in self._announced.items() if self.has(*disk)
         }
         self._forwarded = {disk: seat for disk, seat in self._forwarded.items() if self.has(*disk)}
+        self.machine.use(eras.now.voters if eras else self._file, is_formed=eras is not None)
 
     def has(self, voter: int, incarnation: int) -> bool:
         """Whether this disk of another voter has a seat in the current or the coming era."""

@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.cluster import ConfigError
@@ -32,11 +32,14 @@ from trex_paxos.runtime.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.storage.machine_file import machine_of_log, machine_of_state
 from trex_paxos.voters.storage.snapshots import Download, Snapshots
 
 ANSWER_S_MAX: Final = 5.0
 """Seconds to wait for an archive's answer."""
 WARN_AGAIN_S: Final = 30.0
+
+_T = TypeVar("_T")
 
 
 async def _ask(link: CatchupLink, request: CatchupMessage) -> CatchupMessage:
@@ -109,6 +112,8 @@ class VoterCatchup:
             answer = await _ask(link, CatchupRequest(f"voter {self._identity.sender}", first))
             match answer:
                 case CatchupEntries():
+                    if answer.values:
+                        await self._check_machine(answer.machine, machine_of_log, answer.values)
                     self._learn(
                         Learn(
                             voter,
@@ -119,7 +124,10 @@ class VoterCatchup:
                         )
                     )
                 case SnapshotOffer():
+                    if answer.machine:
+                        self._require_machine(answer.machine)
                     snapshot = await self._fetch(link, answer)
+                    await self._check_machine(answer.machine, machine_of_state, snapshot)
                     self._install(snapshot)
                 case AskOther(reason=reason):
                     raise SnapshotError(f"its archive cannot help: {reason}")
@@ -129,6 +137,18 @@ class VoterCatchup:
             self._hang_up()
             self._warn(voter, first, tls_trouble(error) or str(error) or type(error).__name__)
             self._learn(CatchupFailed(voter))
+
+    async def _check_machine(self, name: str, judge: Callable[[_T], str], data: _T) -> None:
+        """As :meth:`_require_machine`. An older archive gives no ``name``: then ``judge`` finds
+        it in the ``data``."""
+        if not name and not self._seats.machine.is_settled:
+            name = await asyncio.to_thread(judge, data)
+        self._require_machine(name)
+
+    def _require_machine(self, name: str) -> None:
+        """Raise ``ConfigError`` unless this voter may copy data of the machine ``name``."""
+        if not self._seats.machine.take_data(name, "the data of its cluster"):
+            raise ConfigError("its data belongs to another state machine")
 
     def _warn(self, voter: int, first: int, why: str) -> None:
         """Log a failure; the same one at most once in WARN_AGAIN_S seconds."""

@@ -19,6 +19,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from trex_paxos.core.access import Holder, Names, why_denied
 from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
@@ -30,10 +31,13 @@ from trex_paxos.core.wire.messages import (
     RefusalReason,
     Renew,
     RevokeRequest,
+    StatusRequest,
     Submit,
 )
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.machines import is_command_of_metadata, why_not_for
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
+from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.write_batching import WriteBatcher
 
 CONNECTIONS_MAX: Final = 2048
@@ -165,6 +169,8 @@ class ClientConnection(FrameConnection):
         super().__init__(server)
         self._replies: list[bytes] = []
         self.is_dirty = False
+        self.compares_machines = False
+        """Whether the client has said that it sends no command to the wrong machine."""
         self.held_by: Inbox[Any] | None = None
         """The full inbox that paused reading from this client; None if reading is not paused."""
 
@@ -281,6 +287,8 @@ class ClientServer(FrameServer):
         """Called with each client whose connection has ended."""
         self.voters: Callable[[], tuple[int, ...]] = tuple
         """Returns the voters that have a seat now. Their certificates may write."""
+        self.machine = MachineCheck()
+        """The voter's check of its state machine."""
         self._revoked_before: frozenset[str] = frozenset()
 
     @classmethod
@@ -338,12 +346,15 @@ class ClientServer(FrameServer):
             return
         grant, commands = client.holder.grant, 0
         voters = self.voters() if grant.role == "voter" else ()
+        may_stray = self.machine.name == OWN_MACHINE and not client.compares_machines
         for request in requests:
             if why := why_denied(grant, request, self._names, voters):
                 self.count("client.unauthorized")
                 client.reply(Refusal(request.id, RefusalReason.UNAUTHORIZED, 0, why))
                 continue
             client.known = True
+            if (may_stray or type(request) is not Submit) and self._is_misdirected(client, request):
+                continue
             if type(request) is not Submit:
                 is_queued = self.others.add(client, request, bytes_of(request))
             elif (size := len(request.command)) <= COMMAND_BYTES_MAX:
@@ -364,6 +375,24 @@ class ClientServer(FrameServer):
             self.on_alone()
         elif commands < len(requests) or not self._batch_is_open():
             self._on_input()
+
+    def _is_misdirected(self, client: ClientConnection, request: ClientRequest) -> bool:
+        """Refuse a request that must not reach this voter's machine, and return whether it was one.
+        An older client of the metadata does not know that the machine is a user's."""
+        match request:
+            case StatusRequest(compares=True):
+                client.compares_machines = True
+            case Query(linearizable=False) if not self.machine.may_answer:
+                why = "it has not joined its cluster yet"
+                client.reply(Refusal(request.id, RefusalReason.NO_QUORUM, 0, why))
+                return True
+            case Submit(command=command) if not client.compares_machines and (
+                is_command_of_metadata(command)
+            ):
+                why = why_not_for(OWN_MACHINE, METADATA)
+                client.reply(Refusal(request.id, RefusalReason.MALFORMED, 0, why))
+                return True
+        return False
 
     def _batch_is_open(self) -> bool:
         """Whether the queued commands should wait for more. If so, schedule a turn for the end of

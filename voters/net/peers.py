@@ -17,7 +17,7 @@ start, so datagrams recorded earlier are useless. A message that cannot be sent 
 counted; the algorithm resends it.
 
 The set of peers changes at run time (``address_book``). Messages from a disk without a seat are
-dropped.
+dropped, and so are those of a voter with another state machine (``machine_check``).
 """
 
 from __future__ import annotations
@@ -170,8 +170,10 @@ class Transport:
             count,
             greeting=self._greeting,
             on_frame=self._on_frame,
-            on_ended=on_ended,
+            on_ended=self._ended,
         )
+        self._on_ended = on_ended
+        seats.machine.on_settled = self._tls.greet
         self._links = self._tls.outgoing
         self._stream = StreamSockets(identity, cluster, keys.stream, count, self._on_repairs)
         self.publish: Final = self._stream.publish
@@ -221,6 +223,10 @@ class Transport:
         """See :meth:`StreamSockets.use_pair`."""
         self._stream.use_pair(pair)
 
+    def _ended(self, voter: int) -> None:
+        self._seats.machine.forget(voter)
+        self._on_ended(voter)
+
     def _on_udp(self) -> None:
         self._udp_ready = True
         self._on_messages()
@@ -236,7 +242,7 @@ class Transport:
     # --- keys -------------------------------------------------------------------------------
 
     def _greeting(self, holder: Holder) -> bytes:
-        """The first frame on each link: this voter's secret, seat and feature level."""
+        """The first frame on each link: this voter's secret, seat, machine and feature level."""
         self._secret_sent_to.add(holder.serial)
         me, level = self._seats.me, self._seats.levels.get(self._me.id, 0)
         told = SealTold(
@@ -246,6 +252,8 @@ class Transport:
             me,
             level,
             self._seats.others,
+            machine=self._seats.machine.name,
+            is_settled=self._seats.machine.is_settled,
             revoked=self._shared_revoked,
             service_level_known=self._seats.service_levels.get(self._me.id, 0),
         )
@@ -357,7 +365,13 @@ class Transport:
         if it is not a peer's message."""
         if not self._seats.has(whole.sender, whole.incarnation):
             raise FrameError("sender")
-        message = decode_link(whole.body)
+        message, machine = decode_link(whole.body), self._seats.machine
+        if isinstance(message, SealTold):
+            machine.hear(whole.sender, whole.incarnation, message)
+        if machine.ignores(whole.sender, whole.incarnation):
+            # Without its secret, its datagrams are dropped too. A closed link would only reconnect.
+            self._count("peer.other_machine")
+            return False
         if isinstance(message, SealTold):
             who = Identity(self._identity.cluster_id, whole.sender, whole.incarnation, whole.boot)
             try:

@@ -42,6 +42,7 @@ from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import format_journal
+from trex_paxos.voters.storage.machine_file import write_machine
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 
@@ -178,4 +179,7 @@ def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | 
             snapshots.save(life.snapshot.slot, [life.data])
 
     after = (life.snapshot.slot, life.snapshot.chain) if life is not None else None
-    return format_journal(paths.journal, cluster_id, voter, after=after, prepare=begin)
+    incarnation = format_journal(paths.journal, cluster_id, voter, after=after, prepare=begin)
+    if life is not None:
+        write_machine(paths.directory, life.machine, incarnation)
+    return incarnation

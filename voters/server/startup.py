@@ -10,8 +10,9 @@ import logging
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +25,8 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Config, State, first_state
+from trex_paxos.core.replica import Leveled, name_of
+from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
@@ -31,11 +34,18 @@ from trex_paxos.runtime.http.binding import HttpOptions, bound
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
+from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import check_sockets
 from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.voter import HaltedError, Voter
 from trex_paxos.voters.storage.journal import Journal, format_journal
+from trex_paxos.voters.storage.machine_file import (
+    machine_of_log,
+    machine_of_state,
+    read_machine,
+    write_machine,
+)
 from trex_paxos.voters.storage.segments import JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
@@ -46,16 +56,19 @@ RECOVERY_PAUSE_S: Final = 0.05
 
 
 async def recover(
-    journal: Journal, snapshots: Snapshots, machine: Machine, cluster_id: bytes
+    journal: Journal, snapshots: Snapshots, machine: Machine, check: MachineCheck
 ) -> tuple[State, Replica, int]:
     """Load the newest intact snapshot and replay the journal on it. Returns the recovered state,
-    the replica, and the snapshot's slot (0: none). Raises :class:`JournalError`, or whatever the
-    state machine raises."""
-    state = first_state(cluster_id)
+    the replica, and the snapshot's slot (0: none). Raises :class:`JournalError`, ``StartError`` if
+    the data belongs to another machine, or whatever the state machine raises."""
+    state = first_state(journal.identity.cluster_id)
     replica = Replica(machine, state.chain)
     snapshot, damaged = snapshots.newest()
     for text in damaged:
         log(logging.ERROR, "voter.snapshot.damaged", why=text)
+    if not check.is_settled:
+        found = await anyio.to_thread.run_sync(_machine_of_data, journal, state, snapshot)
+        _require_machine(check, found, snapshots.directory.parent)
     if snapshot is not None:
         replica.restore(snapshot)
         state = msgspec.structs.replace(
@@ -75,6 +88,52 @@ async def recover(
             await asyncio.sleep(0)
             pause_s = time.monotonic() + RECOVERY_PAUSE_S
     return state, replica, snapshot.slot if snapshot is not None else 0
+
+
+def _machine_of_data(journal: Journal, state: State, snapshot: Snapshot | None) -> str | None:
+    """The machine that a voter's data belongs to; "" if it does not show that, None if there is no
+    data yet. ``state`` is the one before the first slot."""
+    if snapshot is not None:
+        return machine_of_state(snapshot)
+
+    def values() -> Iterator[bytes]:
+        nonlocal state
+        for recovered, runs in journal.replay(state):
+            state = recovered
+            for run in runs:
+                yield from run.values
+        for accepted in state.accepted:  # a crash loses the newest records of fixed slots
+            yield from accepted.values
+
+    found = machine_of_log(values())
+    return None if state.genesis is None else found
+
+
+def _machine_check(
+    machine: Machine, directory: Path, journal: Journal, stop: Callable[[], None]
+) -> MachineCheck:
+    """The check of a voter that is started with ``machine``. Raises ``StartError`` if the file in
+    ``directory`` names another one."""
+    name, who = name_of(machine), journal.identity
+    kept = read_machine(directory, who.incarnation)
+    check = MachineCheck(
+        who.sender,
+        name,
+        has_levels=isinstance(machine, Leveled),
+        is_settled=kept == name,
+        keep=partial(write_machine, directory, name, who.incarnation),
+        stop=stop,
+    )
+    _require_machine(check, kept or None, directory)
+    return check
+
+
+def _require_machine(check: MachineCheck, found: str | None, directory: Path) -> None:
+    """Raise the error of ``check`` if it refuses data of the machine ``found``."""
+    if found is not None:
+        check.take_data(found, f"its data in {directory}")
+    if check.error is not None:
+        raise check.error
 
 
 def directories(directory: Path, journal_directory: Path | None = None) -> VoterPaths:
@@ -166,7 +225,8 @@ async def open_voter(
 
     The voter replicates the metadata, and beside it the class ``service`` if one is given (see
     ``trex_paxos.service``). Or it replicates only ``machine``, a deterministic state machine on
-    bytes (see ``trex_core.machine``).
+    bytes (see ``trex_core.machine``). It must be the cluster's, or ``StartError`` says which one is
+    needed: on entry, or, for a new disk, as soon as the other voters have named theirs.
 
     ``credentials`` is the folder with this voter's certificate and keys; the default is the folder
     named by TREX_CREDENTIALS, or else ``credentials/voter-N`` beside the cluster file. ``web``
@@ -211,6 +271,7 @@ async def open_voter(
     voter: Voter | None = None
     scope, sockets = anyio.CancelScope(), ExitStack()
     try:
+        check = _machine_check(machine, paths.directory, journal, scope.cancel)
         if journal.survey.cut is not None:
             log(logging.WARNING, "voter.journal.cut", voter=voter_id, cut=str(journal.survey.cut))
         # Check the ports before writing to the journal. Otherwise each failed attempt to start
@@ -220,9 +281,7 @@ async def open_voter(
         site = sockets.enter_context(bound(asked, cluster, held.folder))
         await check_sockets(cluster, voter_id)
         snapshots = Snapshots(paths.snapshots)
-        state, replica, snapshot_slot = await recover(
-            journal, snapshots, machine, cluster.cluster_id_bytes
-        )
+        state, replica, snapshot_slot = await recover(journal, snapshots, machine, check)
         identity = journal.start(state)
         timing = cluster.timing
         config = Config(
@@ -235,7 +294,9 @@ async def open_voter(
             election_ticks_min=timing.election_ticks_min,
             election_ticks_max=timing.election_ticks_max,
         )
-        voter = Voter(cluster, config, state, journal, replica, snapshots, snapshot_slot, held)
+        voter = Voter(
+            cluster, config, state, journal, replica, snapshots, snapshot_slot, held, check
+        )
         await voter.bind()
         setup = ArchiveSetup(
             cluster,
@@ -273,4 +334,6 @@ async def open_voter(
         if isinstance(cause, HaltedError):
             fence(paths.directory, str(voter.failure))
         raise voter.failure
+    if check.error is not None:
+        raise check.error
     log(logging.INFO, "voter.stopped", voter=voter_id, fixed=voter.state.fixed)

@@ -58,7 +58,6 @@ from trex_paxos.core.paxos.state import (
     Tick,
     voters_now,
 )
-from trex_paxos.core.replica import name_of
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.crypto import Signer
@@ -86,6 +85,7 @@ from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer
+from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.own_clients import OwnClients
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
@@ -147,6 +147,7 @@ class Voter(OwnClients):
         snapshots: Snapshots,
         snapshot_slot: int,
         credentials: Credentials,
+        machine: MachineCheck,
     ) -> None:
         super().__init__(cluster, credentials.folder, replica.machine)
         self._credentials = credentials
@@ -159,7 +160,7 @@ class Voter(OwnClients):
             credentials.keys.signing, cluster.cluster_id_bytes, config.voter, address_mark(cluster)
         )
         me = seat_of(cluster.voter(config.voter), config.incarnation, self._signer.public)
-        self._seats = AddressBook(cluster, me, state.eras)
+        self._seats = AddressBook(cluster, me, state.eras, machine)
         self._report = StatusReporter(
             cluster, config, state, journal, replica, credentials, self._seats, snapshot_slot
         )
@@ -291,6 +292,7 @@ class Voter(OwnClients):
         )
         self._clients.on_alone = self._on_alone
         self._clients.on_gone = self._forget
+        self._clients.machine = self._seats.machine
         self._clients.voters = lambda: voters_now(self.config, self.state)
         self._requests = RequestDispatcher(
             self._clients,
@@ -959,7 +961,7 @@ class Voter(OwnClients):
 
     def _update_archive(self) -> None:
         """Give the archive process the other archives' addresses, and the machine's name."""
-        self._archive.name_machine(name_of(self.replica.machine))
+        self._archive.name_machine(self._seats.machine.name_of_data)
         where = self._seats.where
         self._archive.use_archives(
             {

@@ -1,0 +1,161 @@
+"""Comparing a voter's state machine with that of its cluster.
+
+A voter is *settled* once it knows that the machine it runs is the cluster's. Only then does it
+write the name to its disk, so a start with the wrong machine leaves no trace. The rules:
+
+M1  A voter settles if its own data shows its machine, if a settled voter has the same one, or if it
+    takes part in the first election. That needs every voter, so by M2 all have the same machine.
+M2  A voter ignores each peer with another machine, and copies no data of another machine.
+M3  A voter that is not settled stops if a settled voter has another machine, or a majority of the
+    voters has the same other one. A settled voter stops only for a settled majority.
+M4  A voter answers no query until it is settled, or holds data that does not speak against it.
+
+Older voters give no name. The feature levels that they know, and their data, stand in for it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX
+from trex_paxos.core.wire.messages import SealTold
+from trex_paxos.voters.config import StartError, VoterFailedError
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.machines import how_to_start, in_words, is_named
+
+
+def _nothing() -> None:
+    """The callback of a check that has no owner."""
+
+
+@dataclass(slots=True, eq=False)
+class MachineCheck:
+    """The check of voter ``voter``, which runs the machine ``name``. ``keep`` writes that name to
+    the disk. If the voter must stop, :attr:`error` is set and ``stop`` is called."""
+
+    voter: int = 0
+    name: str = METADATA
+    has_levels: bool = True
+    """Whether the machine has feature levels."""
+    is_settled: bool = True
+    keep: Callable[[], None] = _nothing
+    stop: Callable[[], None] = _nothing
+    on_settled: Callable[[], None] = _nothing
+    error: Exception | None = None
+    _voters: Collection[int] = ()
+    _is_formed: bool = False
+    """Whether the voter holds the cluster's first slot."""
+    _has_old_data: bool = False
+    """Whether it holds data that shows no machine."""
+    _others: dict[tuple[int, int], tuple[str, bool]] = field(default_factory=dict)
+    """By voter and incarnation: each other machine that a peer runs, and whether it is settled."""
+
+    @property
+    def name_of_data(self) -> str:
+        """The machine that the voter's archive names with its data; "" if that is not known."""
+        return self.name if self.is_settled or not self._has_old_data else ""
+
+    @property
+    def may_answer(self) -> bool:
+        """M4."""
+        return self.error is None and (self.is_settled or self._is_formed)
+
+    def use(self, voters: Collection[int], *, is_formed: bool) -> None:
+        """Take the current voters. Call it before the first slot is written to the journal."""
+        self._voters, self._is_formed = voters, is_formed
+        if is_formed and not self._has_old_data:
+            self._settle()
+
+    def take_data(self, name: str, whose: str) -> bool:
+        """Whether the voter may use data of the machine ``name`` ("": of an older version, and it
+        does not show which). ``whose`` names that data in the error."""
+        if self.error is not None:
+            return False
+        if self.is_settled:
+            return not name or is_named(self.name, name)
+        if not name and not self.name.startswith(SERVICE_PREFIX):
+            self._has_old_data = True
+        elif not name:
+            self._refuse(f"{whose} is of an older version of TRex, without services", "")
+        elif is_named(self.name, name):
+            self._settle()
+        else:
+            self._refuse(f"{whose} belongs to {in_words(name)}", name)
+        return self.error is None
+
+    def hear(self, peer: int, incarnation: int, told: SealTold) -> None:
+        """Take the greeting of a peer."""
+        name = told.machine or self._name_of_older(told.level_known)
+        if name in ("", self.name):
+            self._others.pop((peer, incarnation), None)
+            if told.is_settled:
+                self._settle()
+        elif self._others.get((peer, incarnation)) != (name, told.is_settled):
+            self._others[peer, incarnation] = name, told.is_settled
+            self._judge(peer, name, told.is_settled)
+
+    def ignores(self, peer: int, incarnation: int) -> bool:
+        """Whether to drop the messages of that peer (M2)."""
+        return self.error is not None or (peer, incarnation) in self._others
+
+    def forget(self, peer: int) -> None:
+        """The process of ``peer`` has ended. It may come back with another machine."""
+        self._others = {disk: each for disk, each in self._others.items() if disk[0] != peer}
+
+    def _name_of_older(self, level_known: int) -> str:
+        """The machine of an older voter, as far as that matters here; "" if it may be this one."""
+        if level_known == 1:
+            return OWN_MACHINE
+        if self.name.startswith(SERVICE_PREFIX) or (level_known and not self.has_levels):
+            return METADATA
+        return ""
+
+    def _judge(self, peer: int, name: str, is_settled: bool) -> None:
+        """M3, after ``peer`` has named another machine."""
+        alike = {
+            voter
+            for (voter, _), (its, settled) in self._others.items()
+            if its == name and voter in self._voters and (settled or not self.is_settled)
+        }
+        is_majority = 2 * len(alike) > len(self._voters)
+        found = f"voter {peer} runs {in_words(name)}"
+        if is_settled and not self.is_settled:
+            self._refuse(f"its cluster runs {in_words(name)}", name)
+        elif is_majority and self.is_settled:
+            self.error = VoterFailedError(
+                f"The data of voter {self.voter} belongs to {in_words(self.name)}, but most voters "
+                f"run {in_words(name)}. Format a new disk, start it with "
+                f"{how_to_start(name, self.voter)}, and run `trex voters replace {self.voter}`"
+            )
+            self.stop()
+        elif is_majority:
+            self._refuse(f"most voters run {in_words(name)}", name)
+        else:
+            why = (
+                f"Voter {self.voter} runs {in_words(self.name)}, but {found}, so they ignore each "
+                "other. Start all voters with the same state machine"
+            )
+            log(logging.ERROR, "voter.machine.differs", voter=self.voter, peer=peer, why=why)
+
+    def _refuse(self, found: str, needed: str) -> None:
+        if self.error is None:
+            start = how_to_start(needed, self.voter) if needed else "the machine that it had before"
+            self.error = StartError(
+                f"Voter {self.voter} was started with {in_words(self.name)}, but {found}. Start it "
+                f"with {start}"
+            )
+            self.stop()
+
+    def _settle(self) -> None:
+        if self.is_settled or self.error is not None:
+            return
+        try:
+            self.keep()
+        except OSError as error:
+            self.error = VoterFailedError(f"cannot store the name of the state machine: {error}")
+            self.stop()
+            return
+        self.is_settled = True
+        self.on_settled()

@@ -1,0 +1,79 @@
+"""The state machine that a voter's data belongs to: the file that names it, and what the data shows
+if there is no such file.
+
+The file has the name (``core.machine``) on its first line. A second line, if there is one, has the
+incarnation of the journal, so that the file does not outlast a new format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld, service_machine
+from trex_paxos.core.metadata.calls import is_service, split_state
+from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.snapshot import Snapshot
+from trex_paxos.core.wire.messages import Kind, decode_value
+from trex_paxos.voters.machines import is_command_of_metadata
+from trex_paxos.voters.storage.snapshots import write_whole
+
+MACHINE_FILE: Final = "MACHINE"
+STRAY_SHARE: Final = 0.1
+"""Older clients sent commands to any machine. If no more than this share of the commands in a log
+is not for the metadata, those may be such mistakes."""
+
+
+def read_machine(directory: Path, incarnation: int | None = None) -> str:
+    """The name in the file of ``directory``; "" if it has none, or one for another journal than
+    that of ``incarnation``. Raises ``OSError``."""
+    try:
+        text = (directory / MACHINE_FILE).read_text("utf-8", errors="replace")
+    except FileNotFoundError:
+        return ""
+    name, _, rest = text.partition("\n")
+    is_name = name in (METADATA, OWN_MACHINE) or name.startswith(SERVICE_PREFIX)
+    is_current = incarnation is None or rest.strip() in ("", f"{incarnation:016x}")
+    return name if is_name and is_current else ""
+
+
+def write_machine(directory: Path, name: str, incarnation: int) -> None:
+    """Write the file durably. Raises ``OSError``."""
+    write_whole(directory / MACHINE_FILE, [f"{name}\n{incarnation:016x}\n".encode()])
+
+
+def machine_of_state(snapshot: Snapshot) -> str:
+    """The machine that wrote ``snapshot``; "" if a newer version may have. It decodes the whole
+    state, because the bytes of a user's machine may begin like any other's."""
+    try:
+        head, metadata, _ = split_state(snapshot.machine)
+        if head is not None:
+            return service_machine(head.name)
+        state_from(metadata)
+    except StateError:
+        return OWN_MACHINE
+    except TooOld:
+        return ""
+    return METADATA
+
+
+def machine_of_log(values: Iterable[bytes]) -> str:
+    """The machine that the commands in ``values`` are for; SERVICE_PREFIX for some service, and ""
+    if they do not show it. The leader's own commands are proof: any cluster of the built-in machine
+    that began with feature levels has one."""
+    is_built_in = has_calls = False
+    commands = foreign = 0
+    for value in map(decode_value, values):
+        if value.kind in (Kind.COMMAND, Kind.ENGINE):
+            is_known = is_command_of_metadata(value.command)
+            is_built_in |= is_known and value.kind == Kind.ENGINE
+            has_calls |= is_service(value.command)
+            commands += 1
+            foreign += not is_known
+    if is_built_in:
+        return SERVICE_PREFIX if has_calls else METADATA
+    if foreign:
+        return OWN_MACHINE if foreign > STRAY_SHARE * commands else ""
+    return METADATA if commands else ""
