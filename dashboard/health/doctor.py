@@ -24,6 +24,7 @@ from trex_paxos.dashboard.health import advice, feature_levels, rules, status_re
 from trex_paxos.dashboard.health.rules import Health, listed
 from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Facts, Finding, Level
 from trex_paxos.dashboard.health.view import View
+from trex_paxos.voters.machines import how_to_start, machine_of_cluster
 from trex_paxos.voters.server.snapshot_writer import SKIPPED_MAX
 
 if TYPE_CHECKING:
@@ -117,6 +118,8 @@ class Evidence(msgspec.Struct, frozen=True):
     """The voters whose certificates were revoked."""
     missed_revocations: Mapping[int, frozenset[str]] = {}
     """The serials that a voter still accepts, although other voters have revoked them."""
+    machine: str = ""
+    """The state machine that a voter's directory on this machine names."""
     unicast: str = ""
     """The route by which ``view`` arrived, if not multicast: "unicast through voter 2"."""
     multicast: frozenset[int] = frozenset()
@@ -283,14 +286,15 @@ def _answer(voters: Collection[int]) -> str:
 
 
 START: Final = (
-    "Check that its machine is up. `trex-voter run --id {}` starts the voter. The end of its log "
-    "says why it stopped."
+    "Check that its machine is up, and start the voter with {}. The end of its log says why it "
+    "stopped."
 )
 
 
 def _start(evidence: Evidence, voter: int) -> str:
     """What to do about a voter that does not run."""
-    return START.format(voter) + evidence.health.if_lost(voter)
+    machine = machine_of_cluster(evidence.statuses.values()) or evidence.machine
+    return START.format(how_to_start(machine, voter)) + evidence.health.if_lost(voter)
 
 
 def _open(evidence: Evidence, reply: Reply) -> str:

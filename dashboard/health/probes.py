@@ -63,6 +63,7 @@ from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import TrexError
+from trex_paxos.voters.storage.machine_file import read_machine
 
 NAME: Final = "doctor"
 STATUS_S: Final = 1.5
@@ -197,6 +198,7 @@ async def gather(
         certificate_until_s=held.holder.not_after_s,
         revoked=await revoked_voters(today, credentials, answers),
         missed_revocations=await missed_revocations(today, credentials, answers),
+        machine=await _apart(lambda: _machine_here(today, base), ""),
         unicast=best.way if best.is_unicast and best.heard else "",
         multicast=receivers[0].heard,
         has_copy=any(each.counters[COPY_FOUND] for each in receivers),
@@ -204,6 +206,17 @@ async def gather(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
     )
+
+
+def _machine_here(cluster: ClusterConfig, base: Path) -> str:
+    """The state machine that a voter's directory on this machine names; "" if none does."""
+    for voter in cluster.voter_ids:
+        try:
+            if name := read_machine(voter_paths(cluster, voter, base).directory):
+                return name
+        except OSError:
+            continue
+    return ""
 
 
 async def _resolved(host: str) -> str | None:

@@ -10,12 +10,14 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.machine import METADATA
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
 from trex_paxos.dashboard.health import divergence, feature_levels, rules
 from trex_paxos.dashboard.health.rules import Cause, Health
 from trex_paxos.voters.driver.errors import Unavailable
+from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
 
 def judge(
@@ -105,6 +107,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     lines = [leads + writes]
     for voter, causes in _problems(found, judged).items():
         lines += [f"Voter {voter} {cause.words}. {cause.advice}" for cause in causes]
+    lines += _machine(found)
     lines += _differing_listeners(found)
     lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
     lines += coming(eras_of(found))
@@ -125,6 +128,22 @@ def coming(eras: Eras | None) -> Iterator[str]:
     if eras is not None and eras.coming is not None:
         voters = rules.listed(eras.coming.voters)
         yield f"The voters are being changed: from slot {eras.coming.first:,} on {voters} vote."
+
+
+def _machine(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    """Sentences on the cluster's state machine, unless it is the built-in one, and on each voter
+    that has to be started with it."""
+    name = machine_of_cluster(each for each in found.values() if isinstance(each, Status))
+    is_special = name not in ("", METADATA)
+    if is_special:
+        yield f"The cluster runs {in_words(name)}."
+    for voter, each in found.items():
+        start = how_to_start(name, voter)
+        if not isinstance(each, Status):
+            if is_special:
+                yield f"If voter {voter} is stopped, start it with {start}."
+        elif (its := machine_of(each)) not in ("", name):
+            yield f"Voter {voter} runs {in_words(its)} instead. Restart it with {start}."
 
 
 def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:

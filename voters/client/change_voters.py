@@ -16,9 +16,11 @@ import msgspec
 from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
+from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.wire.messages import Eras, Seat, Status
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
+from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
 CHANGE_S: Final = 30.0
 """Default for how long a change may go without any progress, in seconds."""
@@ -77,10 +79,19 @@ async def change_voters(
             f"Voter {leader.voter} leads and runs an older version, in which the voters cannot be "
             "changed. Upgrade all voters first"
         )
-    era = leader.eras.now
+    era, machine = leader.eras.now, machine_of_cluster([leader])
     new: dict[int, Status] = {}
     for place in places:
-        met = await _new_voter(driver, place, deadline_s, waits)
+        try:
+            met = await _new_voter(driver, place, deadline_s, waits)
+        except Unavailable as error:
+            start = how_to_start(machine, "N")
+            raise Unavailable(f"{error}. Start it with {start}") from None
+        if machine_of(leader) and not _runs(met, machine):
+            raise _refused(
+                f"Voter {met.voter} does not run {in_words(machine)}, as the cluster does. Stop "
+                f"it, and start it with {how_to_start(machine, met.voter)}"
+            )
         if met.voter in new:
             raise _refused(f"Two of the new voters are voter {met.voter}. Start one of them only")
         new[met.voter] = met
@@ -114,6 +125,12 @@ async def change_voters(
 
 def _refused(why: str) -> Rejected:
     return Rejected("refused", why)
+
+
+def _runs(new: Status, machine: str) -> bool:
+    """Whether a new voter may be running ``machine``. One that gives no name has no service."""
+    name = machine_of(new)
+    return name == machine if name else not machine.startswith(SERVICE_PREFIX)
 
 
 def _seat(status: Status) -> Seat:
