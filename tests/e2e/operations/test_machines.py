@@ -1,0 +1,146 @@
+"""The programs on clusters of a service or a user's ``Machine``, also beside the last release."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import anyio
+import pytest
+from typer.testing import CliRunner
+
+from tests.releases import ROOT, SECOND, check_out, environment_of
+from trex_paxos import open_driver
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.voters.__main__ import app
+from trex_paxos.voters.storage.machine_file import read_machine
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+DEADLINE_S = 90
+OWN_PROGRAM = "your program, which calls `open_voter(voter_id={}, machine=...)`"
+SHOP = """
+from trex_paxos.service import command
+
+class Shop:
+    sold: int
+
+    def __init__(self) -> None:
+        self.sold = 0
+
+    @command
+    def sell(self) -> None:
+        self.sold += 1
+
+class Unmarked:
+    pass
+"""
+
+
+def run(cluster, module, *words, extra=None):
+    """The exit code of a program that runs in the cluster's folder, and its output in one line."""
+    ran = subprocess.run(
+        [sys.executable, "-P", "-m", module, *words],
+        env=cluster.environment | (extra or {}), cwd=cluster.directory, timeout=2 * DEADLINE_S,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+    )  # fmt: skip
+    return ran.returncode, " ".join(ran.stdout.split())
+
+
+def trex(cluster, *words):
+    return run(cluster, "trex_paxos.dashboard.cli", *words)
+
+
+def start_own(cluster, voter, release=None):
+    path = {"PYTHONPATH": f"{(release or {}).get('PYTHONPATH', ROOT / 'src')}:{ROOT}/tests/voters"}
+    child = cluster.start(f"voter-{voter}", "adder", str(voter), extra=path)
+    child.wait_for_line(r"voter\.ready", DEADLINE_S)
+
+
+def add(cluster, command):
+    """The total after ``command``, once voter 1 has it."""
+
+    async def submit():
+        async with open_driver(cluster.config_path, deadline_s=DEADLINE_S) as driver:
+            outcome = await driver.submit(command)
+            with anyio.fail_after(DEADLINE_S):
+                while (await driver.status(1)).fixed < outcome.slot:
+                    pass
+            return int(outcome.body)
+
+    return anyio.run(submit)
+
+
+def refuses_plain(cluster, voter, advice=OWN_PROGRAM):
+    """Check that the plain voter that was just started ends, and leaves no name on its disk."""
+    child = cluster.voter(voter)
+    child.wait_for_line(r"voter\.run\.ended", DEADLINE_S)
+    assert child.wait(DEADLINE_S) == 1 and advice.format(voter) in child.output
+    assert read_machine(cluster.directory / f"voter-{voter}") == ""
+
+
+def test_a_cluster_of_the_last_release_learns_its_machine_in_a_rolling_upgrade(tmp_path):
+    old = environment_of(check_out(SECOND, tmp_path / "release"))
+    with LocalCluster(tmp_path, voters=3) as cluster:
+        for voter in cluster.voter_ids:
+            start_own(cluster, voter, old)
+        assert add(cluster, b"one") == 3
+        code, said = trex(cluster, "config", "put", "a", "b", "--deadline", str(DEADLINE_S))
+        assert code == 1 and "runs a state machine of your own" in said
+        cluster.voter(3).terminate(DEADLINE_S)
+        cluster.format_voter(3)
+        cluster.start_voter(3)
+        refuses_plain(cluster, 3)
+        refuses_plain(cluster, cluster.add_voter())  # no voter greets it: by the log alone
+        cluster.voter(2).terminate(DEADLINE_S)
+        cluster.voter(1).terminate(DEADLINE_S)
+        cluster.start_voter(1)
+        refuses_plain(cluster, 1)  # by its own journal
+        start_own(cluster, 1)
+        start_own(cluster, 2, old)
+        assert add(cluster, b"two") == 6
+        assert read_machine(tmp_path / "voter-1") == OWN_MACHINE
+        cluster.voter(2).terminate(DEADLINE_S)
+        start_own(cluster, 2)
+        words = ("config", "put", "a", "b", "--deadline", str(DEADLINE_S))
+        code, said = run(cluster, "dashboard.cli", *words, extra=old)
+        assert code == 1 and "runs a state machine of your own" in said
+        assert add(cluster, b"") == 6
+        _, said = trex(cluster, "status", "--deadline", str(DEADLINE_S))
+        assert "runs a state machine of your own" in said and OWN_PROGRAM.format(3) in said
+        cluster.stop()
+        _, said = trex(cluster, "doctor", "--seconds", "1.2")
+        assert OWN_PROGRAM.format(1) in said and "trex-voter run" not in said
+
+
+def test_a_service_is_found_in_the_current_folder_and_no_plain_voter_joins_it(
+    tmp_path, monkeypatch
+):
+    (tmp_path / "shop.py").write_text(SHOP)
+    monkeypatch.chdir(tmp_path)
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        words = ("trex_paxos.voters", "run", "--id", "1")
+        cluster.start("voter-1", *words, extra={"TREX_SERVICE": "shop:Shop"})
+        assert trex(cluster, "config", "put", "a", "b", "--deadline", str(DEADLINE_S))[0] == 0
+        assert "runs the service Shop." in trex(cluster, "status", "--deadline", str(DEADLINE_S))[1]
+        advice = "`trex-voter run --id {} --service MODULE:Shop`"
+        refuses_plain(cluster, cluster.add_voter(), advice)
+
+
+@pytest.mark.parametrize(
+    ("service", "why"),
+    [
+        ("shop_here", "MODULE:CLASS"),
+        ("no_shop:Shop", "there is no module no_shop"),
+        ("shop_here:Store", "has no class Store"),
+        ("shop_here:Unmarked", "Unmarked has no method to call"),
+        ("shop_broken:Shop", "importing shop_broken raised ZeroDivisionError"),
+    ],
+)
+def test_a_service_that_cannot_be_loaded_is_refused(tmp_path, monkeypatch, service, why):
+    (tmp_path / "shop_here.py").write_text(SHOP)
+    (tmp_path / "shop_broken.py").write_text("1 / 0")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    ran = CliRunner().invoke(app, ["run", "--id", "1", "--service", service])
+    assert ran.exit_code == 1 and why in ran.output
