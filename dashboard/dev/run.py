@@ -208,7 +208,7 @@ def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) ->
     )
     trex = shlex.quote(beside or "trex")
     path = "config/colour" if service is None else "config"
-    sql = "key, value FROM config" if service is None else "* FROM commits"
+    sql = "key, value FROM config" if service is None else "slot, kind, key FROM commits"
     commands = (
         f"{trex} {'config put colour green' if service is None else _call(service)}",
         f"{trex} sql --read linearizable 'SELECT {sql}'",

@@ -147,6 +147,40 @@ def test_a_kept_cluster_works_once_its_file_is_there_and_goes_on_after_a_kill(de
     assert again.wait(SOON_S) == 1
 
 
+COUNTER = """
+from trex_paxos.service import command, query
+
+class Counter:
+    total: int = 0
+
+    @command(level=2)
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+    @query
+    def read(self) -> int:
+        return self.total
+"""
+
+
+@pytest.mark.slow
+@needs_curl
+def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, monkeypatch):
+    (place / "counter.py").write_text(COUNTER)
+    monkeypatch.chdir(place)
+    child = dev("--dir", "kept", "--service", "counter:Counter")
+    export, *commands = ready(child)
+    assert commands[0].endswith("trex call read")
+    output = run_block("\n".join([export, f"{TREX} call add 4711 --json", *commands]), place)
+    assert output.count("4711") >= 2, output
+    assert child.terminate(SOON_S) == 0
+
+    without = dev("--dir", "kept")
+    without.wait_for_line("--service", SOON_S)
+    assert without.wait(SOON_S) == 1
+
+
 def test_a_folder_with_other_files_is_refused_and_left_as_it_is(place):
     for names in (["notes.txt"], ["cluster.toml"], [MARK_FILE, "voter-1"]):
         folder = place / names[0]
