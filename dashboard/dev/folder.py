@@ -99,6 +99,17 @@ def kept_folder(folder: Path) -> Iterator[Path]:
         os.close(lock)
 
 
+def publish(file: Path) -> Path:
+    """Give the cluster file its final name, durably: a folder with a draft is erased at a start."""
+    file = file.rename(file.with_name(CLUSTER_FILE))
+    folder = os.open(file.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
+    return file
+
+
 def _prepare(folder: Path) -> None:
     names = {path.name for path in folder.iterdir()}
     if {MARK_FILE, CLUSTER_FILE} <= names:

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING, Final, Self
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.dev.folder import (
-    CLUSTER_FILE,
     DRAFT_FILE,
     LISTENER,
     kept_folder,
+    publish,
     temporary_folder,
 )
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalCluster
@@ -92,7 +92,7 @@ class DevCluster(LocalCluster):
         self.start(LISTENER, "trex_paxos.listeners", "run", *place)
         self._raise_levels()
         self._wait_for(self.children[LISTENER], "listener.started")
-        self.config_path = self.config_path.rename(self.directory / CLUSTER_FILE)
+        self.config_path = publish(self.config_path)
 
     def _raise_levels(self) -> None:
         """Wait until a leader works at the highest levels of TRex and of the service."""

@@ -153,7 +153,7 @@ from trex_paxos.service import command, query
 class Counter:
     total: int = 0
 
-    @command(level=2)
+    @command(level={level})
     def add(self, amount: int) -> int:
         self.total += amount
         return self.total
@@ -166,8 +166,9 @@ class Counter:
 
 @pytest.mark.slow
 @needs_curl
-def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, monkeypatch):
-    (place / "counter.py").write_text(COUNTER)
+@pytest.mark.parametrize("level", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, monkeypatch, level):
+    (place / "counter.py").write_text(COUNTER.format(level=level))
     monkeypatch.chdir(place)
     child = dev("--dir", "kept", "--service", "counter:Counter")
     export, *commands = ready(child)
@@ -177,7 +178,7 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
     assert child.terminate(SOON_S) == 0
 
     without = dev("--dir", "kept")
-    without.wait_for_line("--service", SOON_S)
+    without.wait_for_line("voter.run.ended .* why=", SOON_S)
     assert without.wait(SOON_S) == 1
 
 

@@ -275,7 +275,8 @@ def dev(
             "--service",
             envvar="TREX_SERVICE",
             metavar="MODULE:CLASS",
-            help="Replicate this class too, at its highest level.",
+            help="Replicate this class too, at its highest level. Raising the level above 1 adds "
+            "about 5 s to the start.",
         ),
     ] = None,
 ) -> None:
