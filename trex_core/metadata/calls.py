@@ -126,7 +126,7 @@ def encode_request(request: ServiceRequest) -> bytes:
 
 def decode_request(data: bytes) -> ServiceRequest:
     """Decode what :func:`is_service` accepts. Raises ``CommandError``."""
-    request: ServiceRequest = _decoded(_request, memoryview(data)[2:])
+    request: ServiceRequest = _decoded(_request, data[2:])
     return request
 
 

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cache, cached_property
 from random import Random
 from typing import Final, TypeVar
 
@@ -92,17 +92,22 @@ _limit_locks: Final = [threading.RLock()]
 os.register_at_fork(after_in_child=lambda: _limit_locks.__setitem__(0, threading.RLock()))
 
 
-def with_room(work: Callable[[], _T]) -> _T:
-    """Call ``work`` with STACK_ROOM, however deep the caller is and whatever limit the program has
-    set. Otherwise one replica could get ``RecursionError`` where another does not."""
+@cache
+def _depth_in(message: str) -> int:
+    return int(message.partition("depth ")[2].partition(":")[0])
+
+
+def with_room(work: Callable[..., _T], *args: object) -> _T:
+    """Call ``work(*args)`` with STACK_ROOM, however deep the caller is and whatever limit the
+    program has set. Otherwise one replica could get ``RecursionError`` where another does not."""
     with _limit_locks[0]:
         limit, depth = sys.getrecursionlimit(), 0
         try:
             sys.setrecursionlimit(1)  # always refused, and the only way to learn the exact depth
         except RecursionError as error:
-            depth = int(error.args[0].partition("depth ")[2].partition(":")[0])
+            depth = _depth_in(error.args[0])
         try:
             sys.setrecursionlimit(depth + STACK_ROOM)
-            return work()
+            return work(*args)
         finally:
             sys.setrecursionlimit(limit)

@@ -119,7 +119,7 @@ class ServiceMachine(MetadataMachine):
         self._time_ms = max(self._time_ms, self.slot_time_ms())
         token = MOMENT.set(CommandMoment(slot, self.service_level, self._time_ms))
         try:
-            return encode_call_result(with_room(lambda: self._run(slot, method, args, kwargs)))
+            return encode_call_result(with_room(self._run, slot, method, args, kwargs))
         finally:
             MOMENT.reset(token)
 
@@ -183,11 +183,11 @@ class ServiceMachine(MetadataMachine):
 
     def _method(self, call: ServiceCall, *, is_command: bool) -> Method:
         """The method that ``call`` may run now. Raises ``TypeError``."""
-        if why := self.why_not_reached(call.method, call.level):
-            raise TypeError(why)
-        method = self._named(call.method)
-        if why := self.why_not_reached(method.name, method.level):
-            raise TypeError(why)
+        if call.level > self.service_level:
+            raise TypeError(self.why_not_reached(call.method, call.level))
+        method = self.service.methods.get(call.method) or self._named(call.method)
+        if method.level > self.service_level:
+            raise TypeError(self.why_not_reached(method.name, method.level))
         if method.is_command != is_command:
             raise TypeError(f"{method.title} is a {'query' if is_command else 'command'} here")
         return method

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, get_type_hints
 
@@ -95,7 +95,7 @@ class Method:
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """The request for a call with these arguments. Raises ``TypeError`` for a bad one."""
         arguments = {}
-        for name, value in self._bound(args, kwargs).items():
+        for name, value in self._bound(args, kwargs):
             codec = self.parameters[name]
             try:
                 if not codec.is_flat:
@@ -109,7 +109,7 @@ class Method:
     def parse_call(self, texts: Sequence[str], named: Mapping[str, str]) -> bytes:
         """As :meth:`encode_call`, for the words of a command line."""
         values = {}
-        for name, text in self._bound(texts, named).items():
+        for name, text in self._bound(texts, named):
             try:
                 values[name] = _parsed(text, self.parameters[name].annotation)
             except Exception as error:
@@ -130,19 +130,19 @@ class Method:
                 raise
             except Exception as error:
                 raise self._bad(name, error) from error
-        if not self._required <= values.keys():
+        if len(values) < len(self.parameters) and not self._required <= values.keys():
             raise TypeError(f"{self.title} needs the argument {min(self._required - {*values})!r}")
-        return self._split(values)
+        return self._split(values) if self._unnamed else ([], values)
 
     def _split(self, values: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Take out of ``values`` those that cannot be passed by name."""
         return [values.pop(name) for name in self._unnamed if name in values], values
 
-    def _bound(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    def _bound(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
         if not kwargs and len(args) == len(self._positional) == len(self.parameters):
-            return dict(zip(self._positional, args, strict=True))  # ten times as fast as bind
+            return zip(self._positional, args)  # noqa: B905 - over ten times as fast as bind
         try:
-            return self._signature.bind(*args, **kwargs).arguments
+            return self._signature.bind(*args, **kwargs).arguments.items()
         except TypeError as error:
             raise TypeError(f"{self.title}{self.summary.signature}: {error}") from None
 
