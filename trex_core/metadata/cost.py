@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
 from trex_paxos.core.machine import TooOld
@@ -18,6 +20,9 @@ from trex_paxos.core.metadata.commands import (
     Txn,
     decode_command,
 )
+from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvRevoke, KvTxn, layers_of
+from trex_paxos.core.metadata.kv.keys import count_in
+from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
 
 QUICK_ROWS: Final = 256
@@ -26,7 +31,7 @@ QUICK_BYTES: Final = 16 << 10
 """A longer transaction is not decoded for an estimate, because that alone may take long."""
 _TAGS: Final = frozenset(
     bytes((tag,))
-    for kind in (Txn, LeaseRevoke, LeaseExpire, ClaimEnd)
+    for kind in (Txn, LeaseRevoke, LeaseExpire, ClaimEnd, KvTxn, KvDelete, KvRevoke)
     if isinstance(tag := kind.__struct_config__.tag, int)
 )
 """The fourth byte of each encoded command that can touch more than one row."""
@@ -42,8 +47,12 @@ def may_take_long(state: MetadataState, command: bytes) -> bool:
         decoded = decode_command(command)
     except (CommandError, TooOld):
         return False
-    is_txn = isinstance(decoded, Txn)
-    parts = (*decoded.compare, *decoded.then, *decoded.otherwise) if is_txn else (decoded,)  # type: ignore[union-attr]
+    parts: Iterable[object] = (decoded,)
+    if isinstance(decoded, Txn):
+        parts = (*decoded.compare, *decoded.then, *decoded.otherwise)
+    elif isinstance(decoded, KvTxn):
+        operations = [decoded, *chain.from_iterable(layers_of(decoded))]
+        parts = chain(operations, *(each.compare for each in operations if type(each) is KvTxn))
     rows = 0
     for part in parts:
         rows += 1 + _further_rows(state, part)
@@ -63,6 +72,10 @@ def _further_rows(state: MetadataState, part: object) -> int:
             claims = state.claims.on_lease.get(lease, ())
             rows = len(state.held.get(lease, ())) + len(state.leased.get(lease, ())) + len(claims)
             return rows if rows > QUICK_ROWS else rows + sum(_grants(state, id_) for id_ in claims)
+        case KvCompare() | KvDelete():
+            return count_in(state, part.key, part.end, QUICK_ROWS) if part.end else 0
+        case KvRevoke(lease=lease):
+            return _further_rows(state, LeaseRevoke(lease_named(state, lease)))
         case ClaimEnd(id=id_) if id_ in state.claims.rows:
             return _grants(state, id_)
         case _:

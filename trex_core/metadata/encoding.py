@@ -1,8 +1,8 @@
 """The encoding of a whole metadata state, as it is stored in snapshots.
 
 It is a series of chunks, each a 4-byte big-endian length and a MessagePack array. The first chunk
-is (feature level, slot). The others hold rows: leases by id, then configuration by key, then
-members and claims by id.
+is (feature level, slot). From level 4 on, the second is (revision, compacted, deleted). The others
+hold rows: leases by id, then configuration by key, then members and claims by id.
 """
 
 from __future__ import annotations
@@ -32,12 +32,15 @@ _ARRAY: Final = struct.Struct(">BI")
 _ARRAY_32: Final = 0xDD
 _encoder: Final = msgspec.msgpack.Encoder()
 _head: Final = msgspec.msgpack.Decoder(tuple[int, int])
+_revisions: Final = msgspec.msgpack.Decoder(tuple[int, int, tuple[str, ...]])
 
 
 def state_chunks(state: MetadataState) -> Iterator[bytes]:
     """Encode a state as chunks. Equal states give equal bytes. Each chunk takes under 1 ms to
     produce. A single row may be larger than CHUNK_BYTES."""
     yield piece_of(_encoder.encode((state.level, state.slot)))
+    if state.level >= 4:
+        yield piece_of(_encoder.encode((state.revision, state.compacted, state.deleted)))
     yield from _pieces(state.leases[name] for name in sorted(state.leases))
     yield from _pieces(map(state.config.__getitem__, chain.from_iterable(state.keys.chunks)))
     yield from _pieces(state.members[name] for name in state.ids)
@@ -73,7 +76,13 @@ def state_from(data: bytes) -> MetadataState:
             raise StateError(f"no metadata state has feature level {level}")
         if level > limits.LEVEL:
             raise TooOld(f"a state of feature level {level}, known are 1..{limits.LEVEL}")
-        return state_of(slot, (row for body in bodies for row in decode_rows(body)), level)
+        revision, compacted, deleted = (
+            _revisions.decode(next(bodies, b"")) if level >= 4 else (0, 0, ())
+        )
+        state = state_of(slot, (row for body in bodies for row in decode_rows(body)), level)
+        return msgspec.structs.replace(
+            state, revision=revision, compacted=compacted, deleted=deleted
+        )
     except StateError:
         raise
     except (ValueError, RecursionError, OverflowError) as error:

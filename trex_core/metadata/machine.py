@@ -13,6 +13,7 @@ from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
     Change,
     ConfigEntry,
+    CountedEntry,
     Done,
     Lease,
     LevelRaise,
@@ -32,6 +33,7 @@ WRITTEN_MAX: Final = 1024
 """Maximum number of buffered key writes. Merging that many takes a few milliseconds."""
 
 _encoder: Final = msgspec.msgpack.Encoder()
+_SPECIAL: Final = (SETTING_PREFIX, limits.BYTES_PREFIX)
 _Result = tuple[MetadataState, bytes, tuple[Change, ...]]
 
 
@@ -74,6 +76,8 @@ class MetadataMachine:
                 config=before.config.update(self._written),
                 keys=before.keys.merged(sorted(self._added)) if self._added else before.keys,
                 row_bytes=self._row_bytes,
+                revision=self._slot if before.level >= 4 else 0,
+                deleted=(),
             )
         return self._state
 
@@ -93,7 +97,7 @@ class MetadataMachine:
         the ring or a limit."""
         written, config = self._written, self._state.config
         grown = len(value) if value.isascii() else len(value.encode())
-        if grown > limits.CONFIG_VALUE_BYTES_MAX or key.startswith(SETTING_PREFIX):
+        if grown > limits.CONFIG_VALUE_BYTES_MAX or key.startswith(_SPECIAL):
             return False
         old = written.get(key) or config.get(key)
         if old is None:
@@ -102,7 +106,7 @@ class MetadataMachine:
             if is_full or not 0 < key_bytes <= limits.KEY_BYTES_MAX:
                 return False
             grown += limits.ROW_BYTES + key_bytes
-        elif type(old) is ConfigEntry:
+        elif type(old) is ConfigEntry or (type(old) is CountedEntry and not old.lease):
             key = old.key  # one copy of it in memory
             grown -= len(old.value) if old.value.isascii() else len(old.value.encode())
         else:
@@ -111,7 +115,11 @@ class MetadataMachine:
             return False
         if old is None:
             self._added.append(key)
-        written[key] = new = ConfigEntry(key, value, slot)
+        if old is None or self._state.level < 4:
+            new = ConfigEntry(key, value, slot)
+        else:
+            new = CountedEntry(key, value, slot, 0, old.created, old.version + 1)
+        written[key] = new
         self._slot = slot
         self._row_bytes += grown
         self.changes = (Change("config", key, old, new),)

@@ -54,6 +54,7 @@ from trex_paxos.core.metadata.commands import (
     encode_row,
 )
 from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.rows import merge_changes
 from trex_paxos.core.metadata.state import MetadataState
 
 CarryOut: TypeAlias = Callable[[MetadataState, Write], tuple[MetadataState, tuple[Change, ...]]]
@@ -189,11 +190,7 @@ class _Work:
     def _write(self, write: Write) -> int:
         """Apply one write and return the number of rows that it changed."""
         self.state, changes = self._carry_out(self.state, write)
-        for change in changes:
-            row = change.kind, change.key
-            old = self.changes.pop(row, change).old
-            if old is not None or change.new is not None:
-                self.changes[row] = Change(change.kind, change.key, old, change.new)
+        merge_changes(self.changes, changes)
         return len(changes)
 
     def _listed(self, rows: Iterator[_Read], limit: int) -> tuple[tuple[_Read, ...], bool]:

@@ -11,10 +11,9 @@ import msgspec
 
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
-from trex_paxos.core.metadata.claims import claimed, ended
+from trex_paxos.core.metadata.claims import claimed
 from trex_paxos.core.metadata.commands import (
     BytesCas,
-    BytesEntry,
     BytesPut,
     Change,
     Claim,
@@ -26,11 +25,9 @@ from trex_paxos.core.metadata.commands import (
     ConfigCas,
     ConfigDelete,
     ConfigDeleteRange,
-    ConfigEntry,
     ConfigPut,
     Done,
     KeyPut,
-    Lease,
     LeaseExpire,
     LeaseGrant,
     LeaseRevoke,
@@ -47,24 +44,32 @@ from trex_paxos.core.metadata.commands import (
     Write,
     decode_command,
     encode_result,
-    entry_of,
     level_of,
     row_bytes,
     text_bytes,
     text_or_bytes,
 )
-from trex_paxos.core.metadata.ordered import grouped, ungrouped
-from trex_paxos.core.metadata.quotas import tokens_of
+from trex_paxos.core.metadata.kv.commands import KvDone, Level4
+from trex_paxos.core.metadata.kv.transitions import apply_kv
 from trex_paxos.core.metadata.ring import (
     SETTING_PREFIX,
     TOKEN_MAX,
-    TOKENS_PER_WEIGHT_KEY,
     setting_fault,
+)
+from trex_paxos.core.metadata.rows import (
+    Applied,
+    bytes_after,
+    check_room_on_lease,
+    check_tokens,
+    with_key,
+    with_lease,
+    without_claims,
+    without_keys,
+    without_lease,
+    without_members,
 )
 from trex_paxos.core.metadata.state import MetadataState, token_counts
 from trex_paxos.core.metadata.transactions import between, transact
-
-_Applied = tuple[MetadataState, tuple[Change, ...]]
 
 
 def apply(
@@ -84,27 +89,34 @@ def apply(
         return before, encode_result(result), ()
     try:
         if command[1] > 1:
-            return _of_level_2(before, command[1], decoded)
-        after, changes = _apply_write(before, decoded)  # type: ignore[arg-type]
+            after, done, changes = _of_later_level(before, command[1], decoded)
+        else:
+            done, (after, changes) = Done(slot), _apply_write(before, decoded)  # type: ignore[arg-type]
     except Rejection as rejection:
         return before, encode_result(rejection.result), ()
-    return after, encode_result(Done(slot)), changes
+    if after.level >= 4 and (keys := [each for each in changes if each.kind == "config"]):
+        deleted = tuple([each.key for each in keys if each.new is None])
+        after = msgspec.structs.replace(after, revision=slot, deleted=deleted)
+    return after, encode_result(done), changes
 
 
-def _of_level_2(
+def _of_later_level(
     state: MetadataState, needed: int, command: Command
-) -> tuple[MetadataState, bytes, tuple[Change, ...]]:
+) -> tuple[MetadataState, Done | KvDone, tuple[Change, ...]]:
     """As :func:`apply`, for a command that needs a level above 1. Raises :class:`Rejection`."""
     result = Done(state.slot)
     if isinstance(command, LevelRaise):
-        after = msgspec.structs.replace(state, level=max(state.level, command.level))
-        return after, encode_result(result), ()
+        revision = state.slot if state.level < 4 <= command.level else state.revision
+        level = max(state.level, command.level)
+        return msgspec.structs.replace(state, level=level, revision=revision), result, ()
     if needed > state.level:
         raise Rejection(
             Reason.LEVEL,
             f"this command needs feature level {needed}, the cluster is at {state.level}; "
             "raise it with trex upgrade raise",
         )
+    if isinstance(command, Level4):
+        return apply_kv(state, command)
     match command:
         case Txn():
             after, result, changes = transact(state, command, _apply_write)
@@ -116,10 +128,10 @@ def _of_level_2(
             after, changes = _claim_end(state, command)
         case _:
             after, changes = _apply_write(state, command)
-    return after, encode_result(result), changes
+    return after, result, changes
 
 
-def _apply_write(state: MetadataState, command: Write) -> _Applied:
+def _apply_write(state: MetadataState, command: Write) -> Applied:
     """Apply one write, on its own or as part of a transaction."""
     match command:
         case ConfigPut(key=key, value=value):
@@ -128,7 +140,7 @@ def _apply_write(state: MetadataState, command: Write) -> _Applied:
             return _config_delete(state, key)
         case ConfigDeleteRange(start=start, end=end):
             keys = between(state.keys, start, end)
-            return _without_keys(state, tuple(state.config[key] for key in keys))
+            return without_keys(state, tuple(state.config[key] for key in keys))
         case ConfigCas() | BytesCas():
             return _config_cas(state, command)
         case MemberJoin():
@@ -140,7 +152,7 @@ def _apply_write(state: MetadataState, command: Write) -> _Applied:
         case LeaseGrant(ttl_ms=ttl_ms):
             return _lease_grant(state, ttl_ms)
         case LeaseRevoke(lease=lease) | LeaseExpire(lease=lease):
-            return _lease_end(state, lease)
+            return without_lease(state, lease)
         case BytesPut(key=key, value=data, lease=0):
             return _config_put(state, key, data)
         case KeyPut() | BytesPut():  # pragma: no branch - there is no other
@@ -150,18 +162,15 @@ def _apply_write(state: MetadataState, command: Write) -> _Applied:
 # --- configuration -----------------------------------------------------------------------------
 
 
-def _key_put(state: MetadataState, command: KeyPut | BytesPut) -> _Applied:
+def _key_put(state: MetadataState, command: KeyPut | BytesPut) -> Applied:
     if command.key.startswith(SETTING_PREFIX):  # a deletion by expiry cannot be rejected
         raise Rejection(Reason.INVALID, "key: a setting of the ring cannot live on a lease")
     _check_lease(state, command.lease)
-    old = state.config.get(command.key)
-    on_it = state.leased.get(command.lease, ())
-    if len(on_it) >= limits.LEASE_KEYS_MAX and (old is None or old.lease != command.lease):
-        raise Rejection(Reason.QUOTA, f"over {limits.LEASE_KEYS_MAX} keys on one lease")
+    check_room_on_lease(state, command.lease, command.key)
     return _config_put(state, command.key, command.value, command.lease)
 
 
-def _config_put(state: MetadataState, key: str, given: str | bytes, lease: int = 0) -> _Applied:
+def _config_put(state: MetadataState, key: str, given: str | bytes, lease: int = 0) -> Applied:
     _check_text("key", key, limits.KEY_BYTES_MAX)
     value = text_or_bytes(given)
     size = text_bytes(value)
@@ -177,57 +186,21 @@ def _config_put(state: MetadataState, key: str, given: str | bytes, lease: int =
         fault = setting_fault(key, value)
         if fault:
             raise Rejection(Reason.INVALID, f"{key}: {fault}")
-    old = state.config.get(key)
-    new = entry_of(key, value, state.slot, lease)
-    keys, leased = state.keys, state.leased
-    if old is None:
-        grown = row_bytes(new)
-        if len(state.config) >= limits.CONFIG_KEYS_MAX:
-            raise Rejection(Reason.QUOTA, f"over {limits.CONFIG_KEYS_MAX} configuration keys")
-        keys = keys.edited((), (key,))
-    else:  # same key, so only the size of the value differs
-        grown = size - text_bytes(old.raw if isinstance(old, BytesEntry) else old.value)
-        if old.lease:
-            leased = ungrouped(leased, old.lease, (key,))
-    if lease:
-        leased = grouped(leased, lease, key)
-    after = msgspec.structs.replace(
-        state,
-        config=state.config.set(key, new),
-        keys=keys,
-        leased=leased,
-        row_bytes=_bytes_after(state, grown),
-    )
-    if key == TOKENS_PER_WEIGHT_KEY:
-        _check_tokens(state, after)
-    return after, (Change("config", key, old, new),)
+    if state.level >= 4 and key.startswith(limits.BYTES_PREFIX):
+        raise Rejection(
+            Reason.INVALID, f"key: only etcd's clients write the keys in {limits.BYTES_PREFIX}"
+        )
+    return with_key(state, key, value, lease)
 
 
-def _config_delete(state: MetadataState, key: str) -> _Applied:
+def _config_delete(state: MetadataState, key: str) -> Applied:
     old = state.config.get(key)
     if old is None:
         raise Rejection(Reason.NOT_FOUND, "no such key")
-    return _without_keys(state, (old,))
+    return without_keys(state, (old,))
 
 
-def _without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> _Applied:
-    config, leased, bytes_ = state.config, state.leased, state.row_bytes
-    for old in gone:
-        config = config.delete(old.key)
-        if old.lease:
-            leased = ungrouped(leased, old.lease, (old.key,))
-        bytes_ -= row_bytes(old)
-    names = [old.key for old in gone]
-    keys = state.keys.edited(names, ())
-    after = msgspec.structs.replace(
-        state, config=config, keys=keys, leased=leased, row_bytes=bytes_
-    )
-    if TOKENS_PER_WEIGHT_KEY in names:
-        _check_tokens(state, after)
-    return after, tuple([Change("config", old.key, old, None) for old in gone])
-
-
-def _config_cas(state: MetadataState, command: ConfigCas | BytesCas) -> _Applied:
+def _config_cas(state: MetadataState, command: ConfigCas | BytesCas) -> Applied:
     entry = state.config.get(command.key)
     found = entry.slot if entry is not None else 0
     if found != command.expected_slot:
@@ -240,7 +213,7 @@ def _config_cas(state: MetadataState, command: ConfigCas | BytesCas) -> _Applied
 # --- members -----------------------------------------------------------------------------------
 
 
-def _member_join(state: MetadataState, command: MemberJoin) -> _Applied:
+def _member_join(state: MetadataState, command: MemberJoin) -> Applied:
     _check_text("id", command.id, limits.NAME_BYTES_MAX)
     old = state.members.get(command.id)
     if old is not None:
@@ -266,7 +239,7 @@ def _member_join(state: MetadataState, command: MemberJoin) -> _Applied:
     return _member_written(state, None, new)
 
 
-def _member_update(state: MetadataState, command: MemberUpdate) -> _Applied:
+def _member_update(state: MetadataState, command: MemberUpdate) -> Applied:
     old = state.members.get(command.id)
     if old is None:
         raise Rejection(Reason.NOT_FOUND, "no such member")
@@ -298,7 +271,7 @@ def _member_update(state: MetadataState, command: MemberUpdate) -> _Applied:
     return _member_written(state, old, new)
 
 
-def _member_written(state: MetadataState, old: Member | None, new: Member) -> _Applied:
+def _member_written(state: MetadataState, old: Member | None, new: Member) -> Applied:
     if not 1 <= new.weight <= limits.WEIGHT_MAX:
         raise Rejection(Reason.INVALID, f"weight: must be 1 to {limits.WEIGHT_MAX}")
     if new.state not in limits.MEMBER_STATES:
@@ -322,45 +295,21 @@ def _member_written(state: MetadataState, old: Member | None, new: Member) -> _A
         members=state.members.set(new.id, new),
         held=held,
         ids=state.ids if old is not None else state.ids.edited((), (new.id,)),
-        row_bytes=_bytes_after(state, _grown(old, new)),
+        row_bytes=bytes_after(state, _grown(old, new)),
         weights=state.weights + weights - old_weights,
         given_tokens=state.given_tokens + given - old_given,
     )
-    _check_tokens(state, after)
+    check_tokens(state, after)
     return after, (Change("member", new.id, old, new),)
 
 
-def _member_leave(state: MetadataState, name: str) -> _Applied:
+def _member_leave(state: MetadataState, name: str) -> Applied:
     old = state.members.get(name)
     if old is None:
         raise Rejection(Reason.NOT_FOUND, "no such member")
-    after = _without_members(state, (old,))
+    after = without_members(state, (old,))
     after = msgspec.structs.replace(after, held=_detached(state.held, old.lease, name))
     return after, (Change("member", name, old, None),)
-
-
-def _without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataState:
-    """``state`` without these members; ``held`` is left to the caller."""
-    members, bytes_, weights, given = (
-        state.members,
-        state.row_bytes,
-        state.weights,
-        state.given_tokens,
-    )
-    for member in gone:
-        members = members.delete(member.id)
-        bytes_ -= row_bytes(member)
-        member_weights, member_given = token_counts(member)
-        weights -= member_weights
-        given -= member_given
-    return msgspec.structs.replace(
-        state,
-        members=members,
-        ids=state.ids.edited([member.id for member in gone], ()),
-        row_bytes=bytes_,
-        weights=weights,
-        given_tokens=given,
-    )
 
 
 def _detached(held: Map[int, tuple[str, ...]], lease: int, name: str) -> Map[int, tuple[str, ...]]:
@@ -373,45 +322,13 @@ def _detached(held: Map[int, tuple[str, ...]], lease: int, name: str) -> Map[int
 # --- leases ------------------------------------------------------------------------------------
 
 
-def _lease_grant(state: MetadataState, ttl_ms: int) -> _Applied:
+def _lease_grant(state: MetadataState, ttl_ms: int) -> Applied:
     if not limits.LEASE_TTL_MS_MIN <= ttl_ms <= limits.LEASE_TTL_MS_MAX:
         raise Rejection(
             Reason.INVALID,
             f"ttl_ms: must be {limits.LEASE_TTL_MS_MIN} to {limits.LEASE_TTL_MS_MAX}",
         )
-    if len(state.leases) >= limits.LEASES_MAX:
-        raise Rejection(Reason.QUOTA, f"over {limits.LEASES_MAX} leases")
-    new = Lease(ttl_ms, state.slot)
-    after = msgspec.structs.replace(
-        state,
-        leases=state.leases.set(new.id, new),
-        row_bytes=_bytes_after(state, row_bytes(new)),
-    )
-    return after, (Change("lease", str(new.id), None, new),)
-
-
-def _lease_end(state: MetadataState, lease: int) -> _Applied:
-    old = state.leases.get(lease)
-    if old is None:
-        raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")
-    gone = tuple(state.members[name] for name in state.held.get(lease, ()))
-    after = _without_members(state, gone)
-    after = msgspec.structs.replace(
-        after,
-        leases=state.leases.delete(lease),
-        held=state.held.delete(lease) if gone else state.held,
-        row_bytes=after.row_bytes - row_bytes(old),
-    )
-    changes = [Change("member", member.id, member, None) for member in gone]
-    if lease in state.leased:
-        after, keys = _without_keys(after, tuple(state.config[key] for key in state.leased[lease]))
-        changes += keys
-    if lease in state.claims.on_lease:
-        after, claims = _without_claims(
-            after, [state.claims.rows[id_] for id_ in state.claims.on_lease[lease]]
-        )
-        changes += claims
-    return after, (*changes, Change("lease", str(lease), old, None))
+    return with_lease(state, ttl_ms)
 
 
 # --- claims ------------------------------------------------------------------------------------
@@ -430,21 +347,15 @@ def _claim_put(state: MetadataState, command: ClaimPut) -> tuple[MetadataState, 
         )
     _check_lease(state, command.lease)
     claims, claim = claimed(state.claims, state.slot, command)
-    bytes_ = _bytes_after(state, row_bytes(claim))
+    bytes_ = bytes_after(state, row_bytes(claim))
     return msgspec.structs.replace(state, claims=claims, row_bytes=bytes_), claim
 
 
-def _claim_end(state: MetadataState, command: ClaimEnd) -> _Applied:
+def _claim_end(state: MetadataState, command: ClaimEnd) -> Applied:
     claim = state.claims.rows.get(command.id)
     if claim is None or claim.name != command.name:
         raise Rejection(Reason.NOT_FOUND, "no such claim")
-    return _without_claims(state, [claim])
-
-
-def _without_claims(state: MetadataState, gone: list[Claim]) -> _Applied:
-    claims, changes = ended(state.claims, state.slot, gone)
-    bytes_ = state.row_bytes - sum(map(row_bytes, gone))
-    return msgspec.structs.replace(state, claims=claims, row_bytes=bytes_), tuple(changes)
+    return without_claims(state, [claim])
 
 
 # --- checks ------------------------------------------------------------------------------------
@@ -484,19 +395,6 @@ def _checked_tokens(tokens: tuple[int, ...]) -> tuple[int, ...]:
     return ascending
 
 
-def _check_tokens(before: MetadataState, after: MetadataState) -> None:
-    count = tokens_of(after)
-    if count > limits.TOKENS_MAX and count > tokens_of(before):
-        raise Rejection(Reason.QUOTA, f"over {limits.TOKENS_MAX} tokens of all members")
-
-
 def _grown(old: Row | None, new: Row) -> int:
     """How many bytes more ``new`` has than ``old``, which it replaces."""
     return row_bytes(new) - (row_bytes(old) if old is not None else 0)
-
-
-def _bytes_after(state: MetadataState, grown: int) -> int:
-    """The size of all rows after growing by ``grown`` bytes. Shrinking never exceeds the quota."""
-    if grown > 0 and state.row_bytes + grown > limits.STATE_BYTES_MAX:
-        raise Rejection(Reason.QUOTA, f"over {limits.STATE_BYTES_MAX} bytes of state")
-    return state.row_bytes + grown

@@ -1,0 +1,109 @@
+"""The configuration keys as etcd's clients see them: bytes, in the order of bytes.
+
+A key that is UTF-8 is the configuration key of that text. Any other is BYTES_PREFIX and its bytes
+in hexadecimal. Both keep the order of bytes, so a range is two runs of the state's keys, merged.
+The cluster's own keys do not exist for etcd's clients.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_left
+from collections.abc import Iterator
+from typing import Final
+
+from trex_paxos.core.metadata.commands import BYTES_PREFIX, ConfigEntry, prefix_end
+from trex_paxos.core.metadata.kv.commands import TO_LAST
+from trex_paxos.core.metadata.state import MetadataState
+
+HIDDEN: Final = ("ring-fetched/", "ring-plans/", "ring/", "trex/")
+"""The prefixes of the cluster's own keys, ascending. This list is a part of level 4."""
+_HIDDEN_BYTES: Final = tuple(prefix.encode() for prefix in HIDDEN)
+_CODE_POINTS: Final = range(0x110000)
+
+
+def config_key(key: bytes) -> str | None:
+    """The configuration key that holds etcd's ``key``; None if that is hidden."""
+    if key.startswith(_HIDDEN_BYTES):
+        return None
+    try:
+        return key.decode()
+    except UnicodeDecodeError:
+        return BYTES_PREFIX + key.hex()
+
+
+def etcd_key(name: str) -> bytes | None:
+    """The inverse of :func:`config_key`; None for a key that etcd's clients do not see."""
+    if not name.startswith(HIDDEN):
+        return name.encode()
+    try:
+        key = bytes.fromhex(name.removeprefix(BYTES_PREFIX))
+    except ValueError:
+        return None
+    return key if config_key(key) == name else None
+
+
+def is_within(key: bytes, start: bytes, end: bytes) -> bool:
+    """Whether ``key`` is in the range of ``start`` and ``end``."""
+    return key == start if not end else start <= key and (end == TO_LAST or key < end)
+
+
+def entries_in(state: MetadataState, key: bytes, end: bytes) -> Iterator[tuple[bytes, ConfigEntry]]:
+    """The keys of a range with their entries, ascending."""
+    if not end:
+        name = config_key(key)
+        entry = None if name is None else state.config.get(name)
+        return iter(() if entry is None else ((key, entry),))
+    binary, *texts = _spans(key, end)
+    found = _entries(state, texts)
+    if not state.keys.count(*binary, 0):
+        return found
+    return heapq.merge(found, _entries(state, [binary]))
+
+
+def count_in(state: MetadataState, key: bytes, end: bytes, enough: int = 1 << 62) -> int:
+    """The number of keys in a range, without visiting each. It may stop above ``enough``."""
+    if not end:
+        return sum(1 for _ in entries_in(state, key, end))
+    return sum(state.keys.count(low, high, enough) for low, high in _spans(key, end))
+
+
+def _entries(
+    state: MetadataState, spans: list[tuple[str, str | None]]
+) -> Iterator[tuple[bytes, ConfigEntry]]:
+    config = state.config
+    for low, high in spans:
+        for name in state.keys.since(low):
+            if high is not None and name >= high:
+                break
+            if (key := etcd_key(name)) is not None:
+                yield key, config[name]
+
+
+def _spans(key: bytes, end: bytes) -> list[tuple[str, str | None]]:
+    """The runs of configuration keys that make up a range: that of the keys that are not UTF-8,
+    then the others, ascending. Each excludes its end; None: it has none."""
+    is_open = end == TO_LAST
+    spans: list[tuple[str, str | None]] = [
+        (BYTES_PREFIX + key.hex(), BYTES_PREFIX + ("g" if is_open else end.hex()))
+    ]
+    low, high = _text_from(key), None if is_open else _text_from(end)
+    if low is None:
+        return spans
+    for prefix in HIDDEN:
+        if low < prefix:
+            spans.append((low, prefix if high is None else min(prefix, high)))
+        low = max(low, prefix_end(prefix))
+    return [*spans, (low, high)]
+
+
+def _text_from(bound: bytes) -> str | None:
+    """The lowest text whose UTF-8 is not below ``bound``; None if all texts are below it."""
+    try:
+        return bound.decode()
+    except UnicodeDecodeError as error:
+        text, rest = bound[: error.start].decode(), bound[error.start :]
+    code = bisect_left(
+        _CODE_POINTS, rest, key=lambda each: chr(each).encode(errors="surrogatepass")
+    )
+    return text + chr(code) if code in _CODE_POINTS else prefix_end(text) or None

@@ -1,0 +1,207 @@
+"""What the commands of level 4 do. The voters only compare and write.
+
+An endpoint works out what a transaction reads, by running :class:`KvWork` on its own state from
+before the slot. So a result is a few numbers, however much was read.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata import rows
+from trex_paxos.core.metadata.commands import Change, ConfigEntry, Reason, Rejection
+from trex_paxos.core.metadata.kv.commands import (
+    TTL_S_MAX,
+    TTL_S_MIN,
+    KvCompact,
+    KvCompare,
+    KvDelete,
+    KvDone,
+    KvGrant,
+    KvOperation,
+    KvPut,
+    KvRead,
+    KvRevoke,
+    KvTxn,
+    Level4,
+    layers_of,
+)
+from trex_paxos.core.metadata.kv.keys import config_key, entries_in, etcd_key
+from trex_paxos.core.metadata.state import MetadataState
+
+_RELATIONS: Final = {"=": operator.eq, ">": operator.gt, "<": operator.lt, "!=": operator.ne}
+
+
+def lease_named(state: MetadataState, etcd_id: int) -> int:
+    """The slot of the lease with this etcd id; 0 if there is none."""
+    lease = state.leases.get(state.aliases.get(etcd_id, etcd_id))
+    return lease.id if lease is not None and lease.etcd_id == etcd_id else 0
+
+
+def check_readable(state: MetadataState, revision: int) -> None:
+    """Raise :class:`Rejection` unless a client may read at ``revision`` (0 or less: now)."""
+    if revision > state.revision:
+        raise Rejection(Reason.FUTURE, f"the newest revision is {state.revision}")
+    if 0 < revision < state.compacted:
+        raise Rejection(Reason.COMPACTED, f"the oldest revision is {state.compacted}")
+
+
+def apply_kv(
+    state: MetadataState, command: Level4
+) -> tuple[MetadataState, KvDone, tuple[Change, ...]]:
+    """The state after ``command`` in ``state.slot``, its result and its changes. The caller sets
+    the state's revision. Raises :class:`Rejection`."""
+    work, lease = KvWork(state), 0
+    match command:
+        case KvGrant():
+            after, changes = _grant(state, command)
+            lease = after.leases[state.slot].etcd_id
+        case KvRevoke():
+            after, changes = _revoke(state, command)
+        case KvCompact(revision=revision):
+            if revision <= state.compacted:
+                raise Rejection(Reason.COMPACTED, f"the oldest revision is {state.compacted}")
+            check_readable(state, revision)
+            after, changes = msgspec.structs.replace(state, compacted=revision), ()
+        case _:
+            for step in work.steps_of(command):
+                work.run(step)
+            after, changes = work.state, tuple(work.changes.values())
+    revision = state.slot if any(each.kind == "config" for each in changes) else state.revision
+    return after, KvDone(state.slot, revision, (*work.held,), (*work.deleted,), lease), changes
+
+
+class KvWork:
+    """A put, deletion or transaction in progress, in the slot ``state.slot``. Its methods raise
+    :class:`Rejection`."""
+
+    def __init__(self, state: MetadataState) -> None:
+        self.state = state
+        self.changes: Final[dict[tuple[str, str], Change]] = {}
+        self.held: Final[list[bool]] = []
+        self.deleted: Final[list[int]] = []
+        self._rows = 0
+
+    def steps_of(self, operation: KvOperation) -> list[KvPut | KvDelete | KvRead]:
+        """Decide all comparisons, and return what is to run, in order. As in etcd, the puts are
+        checked first, then the reads."""
+        if isinstance(operation, KvTxn):
+            _check_size(operation)
+        steps = list(self._chosen(operation))
+        for step in steps:
+            if isinstance(step, KvPut):
+                self._put_of(step)
+        for step in steps:
+            if isinstance(step, KvRead):
+                check_readable(self.state, step.revision)
+        return steps
+
+    def run(self, step: KvPut | KvDelete | KvRead) -> tuple[Change, ...]:
+        """Run one step, and return its changes."""
+        changes: tuple[Change, ...] = ()
+        if isinstance(step, KvPut):
+            name, value, lease = self._put_of(step)
+            rows.check_room_on_lease(self.state, lease, name)
+            self.state, changes = rows.with_key(self.state, name, value, lease)
+        elif isinstance(step, KvDelete):
+            gone = tuple(self._entries(step.key, step.end))
+            self.state, changes = rows.without_keys(self.state, gone)
+            self.deleted.append(len(gone))
+        rows.merge_changes(self.changes, changes)
+        return changes
+
+    def _chosen(self, operation: KvOperation) -> Iterator[KvPut | KvDelete | KvRead]:
+        if not isinstance(operation, KvTxn):
+            yield operation
+            return
+        held = all(map(self._holds, operation.compare))
+        self.held.append(held)
+        for each in operation.then if held else operation.otherwise:
+            yield from self._chosen(each)
+
+    def _holds(self, compare: KvCompare) -> bool:
+        related, found = _RELATIONS[compare.relation], False
+        for entry in self._entries(compare.key, compare.end):
+            found = True
+            if compare.target == "value":
+                self._count(len(entry.value or entry.raw) >> 12)  # large values take their time
+                if not related(entry.raw, compare.value):
+                    return False
+            elif not related(self._number(entry, compare.target), compare.number):
+                return False
+        return found or (compare.target != "value" and related(0, compare.number))
+
+    def _number(self, entry: ConfigEntry, target: str) -> int:
+        if target == "lease":
+            return self.state.leases[entry.lease].etcd_id if entry.lease else 0
+        number: int = getattr(entry, target)
+        return number
+
+    def _put_of(self, put: KvPut) -> tuple[str, str | bytes, int]:
+        """The configuration key, the value and the lease's slot that ``put`` writes."""
+        if not 0 < len(put.key) <= limits.KEY_BYTES_MAX:
+            raise Rejection(Reason.INVALID, f"a key has 1 to {limits.KEY_BYTES_MAX} bytes")
+        if (name := config_key(put.key)) is None:
+            raise Rejection(Reason.DENIED, "this is one of the cluster's own keys")
+        old = self.state.config.get(name)
+        if old is None and (put.keeps_value or put.keeps_lease):
+            raise Rejection(Reason.NOT_FOUND, "no such key")
+        lease = _lease(self.state, put.lease) if put.lease else 0
+        value = limits.text_or_bytes(old.raw if old and put.keeps_value else put.value)
+        return name, value, old.lease if old and put.keeps_lease else lease
+
+    def _entries(self, key: bytes, end: bytes) -> Iterator[ConfigEntry]:
+        for _, entry in entries_in(self.state, key, end):
+            self._count(1)
+            yield entry
+
+    def _count(self, count: int) -> None:
+        self._rows += count
+        if self._rows > limits.TXN_ROWS_MAX:
+            raise Rejection(
+                Reason.INVALID,
+                f"one request deletes or compares at most {limits.TXN_ROWS_MAX} keys; do it in "
+                "several",
+            )
+
+
+def _check_size(txn: KvTxn) -> None:
+    most = limits.TXN_OPERATIONS_MAX
+    for branch in (txn.then, txn.otherwise):
+        operations = [each for layer in layers_of(KvTxn((), branch)) for each in layer]
+        compares = sum(len(each.compare) for each in (txn, *operations) if isinstance(each, KvTxn))
+        if max(len(operations), compares) > most:
+            raise Rejection(
+                Reason.INVALID,
+                f"a branch of a transaction has at most {most} operations and {most} comparisons",
+            )
+
+
+def _lease(state: MetadataState, etcd_id: int) -> int:
+    if lease := lease_named(state, etcd_id):
+        return lease
+    raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")
+
+
+def _grant(state: MetadataState, grant: KvGrant) -> rows.Applied:
+    if grant.ttl_s > TTL_S_MAX:
+        raise Rejection(Reason.INVALID, f"a lease lasts at most {TTL_S_MAX} seconds")
+    if lease_named(state, grant.lease):
+        raise Rejection(Reason.EXISTS, "a lease has this id")
+    return rows.with_lease(state, 1000 * max(grant.ttl_s, TTL_S_MIN), grant.lease)
+
+
+def _revoke(state: MetadataState, revoke: KvRevoke) -> rows.Applied:
+    lease = _lease(state, revoke.lease)
+    if revoke.prefixes:
+        prefixes = tuple(prefix.encode() for prefix in revoke.prefixes)
+        keys = map(etcd_key, state.leased.get(lease, ()))
+        holds_others = lease in state.held or lease in state.claims.on_lease
+        if holds_others or not all(key and key.startswith(prefixes) for key in keys):
+            raise Rejection(Reason.DENIED, "the lease holds something outside of these prefixes")
+    return rows.without_lease(state, lease)

@@ -1,0 +1,196 @@
+"""Adding and removing rows, with their indexes and quotas. The commands of all levels use these.
+
+Each function takes the state in the command's slot, and may raise ``Rejection`` for a quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import count
+from typing import TypeAlias
+
+import msgspec
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.claims import ended
+from trex_paxos.core.metadata.commands import (
+    AliasedLease,
+    BytesEntry,
+    Change,
+    Claim,
+    ConfigEntry,
+    Lease,
+    Member,
+    Reason,
+    Rejection,
+    entry_of,
+    row_bytes,
+    text_bytes,
+)
+from trex_paxos.core.metadata.kv.commands import SPARE_IDS
+from trex_paxos.core.metadata.ordered import grouped, ungrouped
+from trex_paxos.core.metadata.quotas import tokens_of
+from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_KEY
+from trex_paxos.core.metadata.state import MetadataState, token_counts
+
+Applied: TypeAlias = tuple[MetadataState, tuple[Change, ...]]
+
+
+def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> Applied:
+    """Write a key. From level 4 on, its version counts the slots that have written it."""
+    old = state.config.get(key)
+    if old is None or state.level < 4:
+        new = entry_of(key, value, state.slot, lease)
+    else:
+        version = old.version + (old.slot != state.slot)
+        new = entry_of(key, value, state.slot, lease, old.created, version)
+    keys, leased = state.keys, state.leased
+    if old is None:
+        grown = row_bytes(new)
+        if len(state.config) >= limits.CONFIG_KEYS_MAX:
+            raise Rejection(Reason.QUOTA, f"over {limits.CONFIG_KEYS_MAX} configuration keys")
+        keys = keys.edited((), (key,))
+    else:  # same key, so only the size of the value differs
+        grown = text_bytes(value) - text_bytes(
+            old.raw if isinstance(old, BytesEntry) else old.value
+        )
+        if old.lease:
+            leased = ungrouped(leased, old.lease, (key,))
+    if lease:
+        leased = grouped(leased, lease, key)
+    after = msgspec.structs.replace(
+        state,
+        config=state.config.set(key, new),
+        keys=keys,
+        leased=leased,
+        row_bytes=bytes_after(state, grown),
+    )
+    if key == TOKENS_PER_WEIGHT_KEY:
+        check_tokens(state, after)
+    return after, (Change("config", key, old, new),)
+
+
+def check_room_on_lease(state: MetadataState, lease: int, key: str) -> None:
+    """Reject a further key on a full lease."""
+    old = state.config.get(key)
+    on_it = state.leased.get(lease, ())
+    if len(on_it) >= limits.LEASE_KEYS_MAX and (old is None or old.lease != lease):
+        raise Rejection(Reason.QUOTA, f"over {limits.LEASE_KEYS_MAX} keys on one lease")
+
+
+def with_lease(state: MetadataState, ttl_ms: int, alias: int = 0) -> Applied:
+    """Grant a lease. ``alias`` is a free etcd id for it (0: any)."""
+    if len(state.leases) >= limits.LEASES_MAX:
+        raise Rejection(Reason.QUOTA, f"over {limits.LEASES_MAX} leases")
+    slot, aliases = state.slot, state.aliases
+    if not alias and slot in aliases:
+        alias = next(
+            each for each in count(SPARE_IDS + slot) if each not in aliases
+        )  # pragma: no branch
+    new = AliasedLease(ttl_ms, slot, alias) if alias else Lease(ttl_ms, slot)
+    after = msgspec.structs.replace(
+        state,
+        leases=state.leases.set(slot, new),
+        aliases=aliases.set(alias, slot) if alias else aliases,
+        row_bytes=bytes_after(state, row_bytes(new)),
+    )
+    return after, (Change("lease", str(slot), None, new),)
+
+
+def merge_changes(merged: dict[tuple[str, str], Change], changes: Iterable[Change]) -> None:
+    """Add ``changes`` to the earlier ones of their slot. Each row keeps one change, in the order of
+    the last writes."""
+    for change in changes:
+        row = change.kind, change.key
+        old = merged.pop(row, change).old
+        if old is not None or change.new is not None:
+            merged[row] = Change(change.kind, change.key, old, change.new)
+
+
+def without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> Applied:
+    """Delete keys."""
+    config, leased, bytes_ = state.config, state.leased, state.row_bytes
+    for old in gone:
+        config = config.delete(old.key)
+        if old.lease:
+            leased = ungrouped(leased, old.lease, (old.key,))
+        bytes_ -= row_bytes(old)
+    names = [old.key for old in gone]
+    keys = state.keys.edited(names, ())
+    after = msgspec.structs.replace(
+        state, config=config, keys=keys, leased=leased, row_bytes=bytes_
+    )
+    if TOKENS_PER_WEIGHT_KEY in names:
+        check_tokens(state, after)
+    return after, tuple([Change("config", old.key, old, None) for old in gone])
+
+
+def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataState:
+    """``state`` without these members; ``held`` is left to the caller."""
+    members, bytes_, weights, given = (
+        state.members,
+        state.row_bytes,
+        state.weights,
+        state.given_tokens,
+    )
+    for member in gone:
+        members = members.delete(member.id)
+        bytes_ -= row_bytes(member)
+        member_weights, member_given = token_counts(member)
+        weights -= member_weights
+        given -= member_given
+    return msgspec.structs.replace(
+        state,
+        members=members,
+        ids=state.ids.edited([member.id for member in gone], ()),
+        row_bytes=bytes_,
+        weights=weights,
+        given_tokens=given,
+    )
+
+
+def without_lease(state: MetadataState, lease: int) -> Applied:
+    """End a lease, with its members, keys and claims."""
+    old = state.leases.get(lease)
+    if old is None:
+        raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")
+    gone = tuple(state.members[name] for name in state.held.get(lease, ()))
+    after = without_members(state, gone)
+    after = msgspec.structs.replace(
+        after,
+        leases=state.leases.delete(lease),
+        aliases=state.aliases.delete(old.alias) if old.alias else state.aliases,
+        held=state.held.delete(lease) if gone else state.held,
+        row_bytes=after.row_bytes - row_bytes(old),
+    )
+    changes = [Change("member", member.id, member, None) for member in gone]
+    if lease in state.leased:
+        after, keys = without_keys(after, tuple(state.config[key] for key in state.leased[lease]))
+        changes += keys
+    if lease in state.claims.on_lease:
+        after, claims = without_claims(
+            after, [state.claims.rows[id_] for id_ in state.claims.on_lease[lease]]
+        )
+        changes += claims
+    return after, (*changes, Change("lease", str(lease), old, None))
+
+
+def without_claims(state: MetadataState, gone: list[Claim]) -> Applied:
+    """End claims, and grant those that waited for them."""
+    claims, changes = ended(state.claims, state.slot, gone)
+    bytes_ = state.row_bytes - sum(map(row_bytes, gone))
+    return msgspec.structs.replace(state, claims=claims, row_bytes=bytes_), tuple(changes)
+
+
+def check_tokens(before: MetadataState, after: MetadataState) -> None:
+    """Reject a change that leads to too many tokens."""
+    count = tokens_of(after)
+    if count > limits.TOKENS_MAX and count > tokens_of(before):
+        raise Rejection(Reason.QUOTA, f"over {limits.TOKENS_MAX} tokens of all members")
+
+
+def bytes_after(state: MetadataState, grown: int) -> int:
+    """The size of all rows after growing by ``grown`` bytes. Shrinking never exceeds the quota."""
+    if grown > 0 and state.row_bytes + grown > limits.STATE_BYTES_MAX:
+        raise Rejection(Reason.QUOTA, f"over {limits.STATE_BYTES_MAX} bytes of state")
+    return state.row_bytes + grown
