@@ -122,6 +122,8 @@ def done(outcome: Outcome) -> Done:
             return result
         case rows.RejectedResult(reason=reason, detail=detail, slot=slot):
             raise Rejected(reason, detail, slot)
+        case other:  # of a command of etcd's, which a client never sends
+            return Done(other.slot)
 
 
 class Client:

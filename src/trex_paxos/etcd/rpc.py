@@ -1,0 +1,79 @@
+"""What the transports (gRPC, JSON) and the services of the endpoint know of each other."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple, Protocol, TypeAlias
+
+from trex_paxos.core.access import Grant
+
+Proto: TypeAlias = Any
+"""A protobuf message. Its class is built at import, so a type checker knows none of its fields."""
+
+
+class Code(enum.IntEnum):
+    """The status codes of gRPC that the endpoint uses."""
+
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
+
+
+class RpcError(Exception):
+    """Ends a call with a status. ``text`` is sent as it is: clients compare whole strings."""
+
+    def __init__(self, code: Code, text: str) -> None:
+        super().__init__(code, text)
+        self.code = code
+        self.text = text
+
+
+def etcd_error(code: Code, text: str) -> RpcError:
+    """An error with the prefix that etcd gives to its own."""
+    return RpcError(code, f"etcdserver: {text}")
+
+
+class RpcCaller(NamedTuple):
+    """Who makes a call. ``grant`` is that of the client's certificate; None for a local caller
+    without one. ``url`` is this endpoint as the caller has addressed it."""
+
+    grant: Grant | None
+    url: str
+
+
+class RpcStream(Protocol):
+    """One call that streams in either direction."""
+
+    async def receive(self) -> Proto | None:
+        """The next request; None once the client has closed its half."""
+
+    def send(self, response: bytes) -> None:
+        """Queue an encoded response. It never waits, so send no more while :attr:`blocked`."""
+
+    @property
+    def blocked(self) -> bool:
+        """Whether the client has not read enough of what was sent."""
+
+    async def unblocked(self) -> None:
+        """Wait until :attr:`blocked` is false."""
+
+
+Unary: TypeAlias = Callable[[Proto, RpcCaller], Awaitable[bytes]]
+"""Answers a request with an encoded response, or raises :class:`RpcError`."""
+Streaming: TypeAlias = Callable[[RpcStream, RpcCaller], Awaitable[None]]
+"""Serves a stream, which ends when it returns or raises. The transport cancels a handler of either
+kind when its client has gone, has cancelled, or has passed its deadline."""
+Handlers: TypeAlias = dict[str, Unary | Streaming]
+"""Handlers by gRPC path, such as "/etcdserverpb.KV/Range"."""
