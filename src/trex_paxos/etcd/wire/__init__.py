@@ -1,0 +1,1 @@
+"""The bytes of the endpoint: messages, gRPC, the JSON gateway, and the port that serves both."""
