@@ -24,6 +24,8 @@ class Reports:
         self._reporter = Reporter(self._started_ms)
         self._reported = False
         """Whether a report has been sent."""
+        self.etcd = 0
+        """The state of the listener's etcd endpoint; 0: it has none."""
         self._timer: asyncio.TimerHandle | None = None
         if replica.reports:
             self._schedule()
@@ -89,6 +91,7 @@ class Reports:
                 lacks_keys=replica.lacks_keys,
                 differs_since=replica.differences.since,
                 service_level_known=replica.service.service.level_known if replica.service else 0,
+                etcd=self.etcd,
             )
         )
         self._reported = True

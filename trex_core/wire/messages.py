@@ -563,6 +563,8 @@ class ListenerReport(
     service_level_known: Number = 0
     differs_since: Number = 0
     """The slot at which it first differed from a majority of the voters; 0: it does not."""
+    etcd: Number = 0
+    """The state of its etcd endpoint (``monitoring.vitals.EtcdState``); 0: it has none."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
