@@ -228,6 +228,9 @@ class ListenerReplica:
     ) -> None:
         self._name = name
         self._directory = directory
+        self.cluster_id: Final = cluster.cluster_id_bytes
+        self.led_s = -math.inf
+        """When the cluster was last known to have a leader, by ``time.monotonic``."""
         self.counters: Final[Counter[str]] = Counter()
         """Event counts since the start, by name."""
         self.reports: Final = options.reports
@@ -267,6 +270,9 @@ class ListenerReplica:
         self.state = replica.machine.state
         """The metadata after the newest applied slot. Unlike the machine's own ``state``, any
         thread may read this one."""
+        self.revisions_from = self.state.revision, self.state.deleted
+        """The state's ``revision`` and ``deleted`` at the start, the last snapshot or the raise to
+        level 4, whichever is latest. The changes alone do not show them."""
         self._learned = first_state(cluster.cluster_id_bytes, replica.applied, replica.chain)
         self.kept: Final = ChangeLog(
             self._learned.slot, options.changes_kept_max, options.changes_bytes_max
@@ -457,6 +463,9 @@ class ListenerReplica:
         digest = message.digest
         if message.leading:
             self._listeners_at_leader = digest.listeners.known
+            self.led_s = time.monotonic()
+        elif digest.role == "follower" and digest.quorum_age_ms >= 0:
+            self.led_s = max(self.led_s, time.monotonic() - digest.quorum_age_ms / 1000)
         if message.leading or (digest.machine and message.tip_slot):  # others may be on a new disk
             self._on_machine(digest.machine)
         self._on_stream(sender, message)
@@ -515,6 +524,8 @@ class ListenerReplica:
                             self._plans_changed = True
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
+                elif not self.revisions_from[0] and machine.level >= 4:
+                    self.revisions_from = slot, ()
                 if storage is not None:
                     storage.add(replica, len(data), changes)
                 if traced and replica.value.sequence:
@@ -575,6 +586,7 @@ class ListenerReplica:
             self._replica.resume(slot, chain, snapshot.genesis, snapshot.sessions, snapshot.eras)
             self.differences.use(self._replica)
             self.state = machine.state
+            self.revisions_from = jump.state.revision, jump.state.deleted
             self._read_revoked(jump.state)
             self._use_eras()
             self.source.begin(slot, chain)

@@ -27,6 +27,7 @@ from typing import Any, Final
 import anyio
 import msgspec
 
+from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
@@ -129,6 +130,11 @@ def _checked_ids(numbers: Iterable[int], what: str) -> tuple[int, ...]:
     return found
 
 
+def grant_held_by(driver: Driver) -> Grant:
+    """What the certificate of ``driver`` allows."""
+    return driver._identity.grant  # noqa: SLF001 - not part of the public class
+
+
 def _seconds(deadline_s: object) -> float:
     """Validate a deadline. Raises ``TypeError`` or ``ValueError`` if it is not a number."""
     if type(deadline_s) is not float and not isinstance(deadline_s, Real):  # the first is quicker
@@ -165,6 +171,7 @@ class Driver:
         if in_flight_max < 1:
             raise ValueError(f"in_flight_max is {in_flight_max}. It must be at least 1")
         identity = Credentials(credentials, cluster.cluster_id_bytes)
+        self._identity = identity
         self.deadline_s = deadline_s
         """The deadline of calls that are given none, in seconds."""
         self.slot = 0
