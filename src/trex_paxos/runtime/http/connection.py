@@ -46,12 +46,17 @@ class Connection(H11Protocol):
         self._late: asyncio.TimerHandle | None = None
         self._stuck: asyncio.TimerHandle | None = None
 
+    @property
+    def connections_max(self) -> int:
+        """Maximum number of connections. May be overridden."""
+        return CONNECTIONS_MAX
+
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Start the idle timer, and evict an idle connection if there are too many."""
         super().connection_made(transport)
         transport.set_write_buffer_limits(high=1, low=0)  # resume only when the buffer is empty
         self._wait()
-        if len(self.connections) > CONNECTIONS_MAX:
+        if len(self.connections) > self.connections_max:
             idle = {
                 each.idle_since_s: each
                 for each in self.connections

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from email.utils import formatdate
-from typing import Final
+from typing import Final, NamedTuple
 
 import anyio
 from starlette.types import ASGIApp
@@ -28,12 +28,29 @@ STOP_S: Final = 1.0
 LOG: Final = logging.getLogger("trex.http")
 
 
+class SharedPort(NamedTuple):
+    """How HTTP/1 shares its socket with another protocol."""
+
+    protocol: Callable[[Config, ServerState], asyncio.Protocol]
+    """Makes the first protocol of a connection, which may hand it to a :class:`Connection`."""
+    alpn: tuple[str, ...]
+    """The protocols that TLS offers, the preferred one first."""
+
+
 class _RenewedAcceptor(Acceptor):
     """An acceptor whose certificate can be replaced."""
+
+    alpn: tuple[str, ...] = ()
 
     def refresh(self, tls: Tls) -> None:
         """Load renewed certificates for new connections. Raises :class:`ConfigError`."""
         tls.refresh()
+        self.use(tls)
+
+    def use(self, tls: Tls) -> None:
+        """Give new connections the present context of ``tls``."""
+        if self.alpn:
+            tls.context.set_alpn_protocols(self.alpn)
         self._context = tls.context
 
 
@@ -50,7 +67,9 @@ async def _refresh(state: ServerState, acceptor: _RenewedAcceptor, tls: Tls | No
 
 
 @asynccontextmanager
-async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> AsyncIterator[None]:
+async def serving(
+    app: ASGIApp, sock: socket.socket, tls: Tls | None = None, shared: SharedPort | None = None
+) -> AsyncIterator[None]:
     """Serve ``app`` on ``sock`` until the block ends."""
     config = Config(
         app,
@@ -67,7 +86,11 @@ async def serving(app: ASGIApp, sock: socket.socket, tls: Tls | None = None) -> 
     config.load()
     state = ServerState()
     context = tls.context if tls is not None else None
-    acceptor = _RenewedAcceptor(sock, lambda: Connection(config, state, {}), context)
+    protocol, alpn = shared or SharedPort(lambda config, state: Connection(config, state, {}), ())
+    acceptor = _RenewedAcceptor(sock, lambda: protocol(config, state), context)
+    acceptor.alpn = alpn
+    if tls is not None:
+        acceptor.use(tls)
     refreshing = asyncio.create_task(_refresh(state, acceptor, tls))
     try:
         yield
