@@ -248,6 +248,18 @@ def test_it_starts_no_process_uses_loopback_only_and_leaves_nothing(tmp_path, mo
     assert not started and not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
+def test_the_threads_of_its_listeners_end_with_it():
+    before = set(threading.enumerate())
+    with open_cluster_blocking() as cluster:
+        cluster.listener()
+        threads = {each.name: each for each in set(threading.enumerate()) - before}
+    assert not threads["trex-listener"].is_alive() and not threads["trex-listener-end"].is_alive()
+    for thread in threads.values():  # those of its pools have only been told to end
+        thread.join(SOON_S)
+        assert not thread.is_alive()
+
+
 async def test_a_cancelled_test_and_a_failed_start_leave_no_task_or_file(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     tasks, machines = asyncio.all_tasks(), [Tally(), Tally()]
