@@ -14,13 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.credentials import folder
 from tests.dashboard.cli.test_cli import Ran
-from tests.dashboard.one_voter import one_voter
 from tests.voters.here import SOON_S
 from trex_paxos.dashboard.cli import common
 from trex_paxos.dashboard.cli.wrapper.job import LOST
-from trex_paxos.voters import connect_blocking
 
 TREX = (str(Path(sys.executable).with_name("trex")),)
 LOCK = (*TREX, "lock", "l")
@@ -38,13 +35,9 @@ STUBBORN = "setsid sh -c 'trap \"echo term\" TERM; echo $$; for n in $(seq 999);
 
 
 @pytest.fixture
-def client(tmp_path, monkeypatch):
+def client(trex_cluster):
     """A client of the cluster that ``trex`` uses."""
-    with (
-        one_voter(tmp_path, monkeypatch) as cluster,
-        connect_blocking(cluster, folder(cluster), deadline_s=SOON_S) as opened,
-    ):
-        yield opened
+    return trex_cluster.client(deadline_s=SOON_S)
 
 
 def until(condition):
@@ -297,11 +290,9 @@ def test_trex_stops_and_continues_with_the_command(start, whom):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("client")
-def test_the_command_inherits_the_global_options(monkeypatch):
-    config, credentials = os.environ["TREX_CONFIG"], os.environ["TREX_CREDENTIALS"]
+def test_the_command_inherits_the_global_options(trex_cluster, monkeypatch):
+    config, credentials = str(trex_cluster.config_path), str(trex_cluster.credentials())
     monkeypatch.delenv("TREX_CONFIG")
-    monkeypatch.delenv("TREX_CREDENTIALS")
     shell = ("sh", "-c", 'echo "$TREX_CONFIG $TREX_CREDENTIALS"')
     ran = run(*TREX, "--config", config, "lock", "l", "--credentials", credentials, "--", *shell)
     assert ran.stdout.split() == [config, credentials], ran.stderr

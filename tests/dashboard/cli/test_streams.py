@@ -13,7 +13,6 @@ import pytest
 
 from tests.dashboard.cli import test_cli
 from tests.dashboard.cli.test_cli import Ran, trex
-from tests.dashboard.one_voter import one_voter
 from trex_paxos.core.seed import decode_seed
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli.common import BROKEN, CRASHED, REFUSED, USAGE
@@ -91,18 +90,18 @@ def test_a_recording_is_read_from_a_pipe(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("trex_cluster")
 def test_an_exit_code_that_is_an_answer_means_nothing_else(tmp_path, monkeypatch, left):
     def txn(exists, *more, **how):
         asked = {"compare": [{"config": "a", "exists": exists}], "then": [{"list": {}}]}
         return trex("txn", "-", *more, input=json.dumps(asked).encode(), **how).returncode
 
     monkeypatch.setenv("TREX_DEADLINE", "60")
-    with one_voter(tmp_path, monkeypatch):
-        assert txn(False, "--config", str(tmp_path / "none")) == USAGE
-        assert txn(True, stdout=left) == 1
-        assert txn(False, stdout=left, env={"COLUMNS": "30"}) == 0
-        tried = trex("config", "apply", "-", "--dry-run", input=b"a = 1", stdout=left)
-        assert tried.returncode == 1
+    assert txn(False, "--config", str(tmp_path / "none")) == USAGE
+    assert txn(True, stdout=left) == 1
+    assert txn(False, stdout=left, env={"COLUMNS": "30"}) == 0
+    tried = trex("config", "apply", "-", "--dry-run", input=b"a = 1", stdout=left)
+    assert tried.returncode == 1
 
 
 def test_a_bug_has_an_exit_code_of_its_own(monkeypatch):
@@ -126,11 +125,11 @@ def test_a_version_that_cannot_be_printed_is_one_line(program, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_command_of_a_lock_gets_the_cluster_file(tmp_path, monkeypatch):
-    with one_voter(tmp_path, monkeypatch):
-        words = ("lock", "a", "--config", "cluster.toml", "--", "printenv", "TREX_CONFIG")
-        ran = trex(*words, cwd=tmp_path, stdout=subprocess.PIPE, env={"TREX_CONFIG": "other"})
-    assert ran.stdout.decode() == f"{tmp_path / 'cluster.toml'}\n", ran.stderr
+def test_the_command_of_a_lock_gets_the_cluster_file(trex_cluster):
+    folder = trex_cluster.config_path.parent.resolve()
+    words = ("lock", "a", "--config", "cluster.toml", "--", "printenv", "TREX_CONFIG")
+    ran = trex(*words, cwd=folder, stdout=subprocess.PIPE, env={"TREX_CONFIG": "other"})
+    assert ran.stdout.decode() == f"{folder / 'cluster.toml'}\n", ran.stderr
 
 
 @pytest.mark.slow

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from tests.dashboard.cli.test_cli import Ran
-from tests.dashboard.one_voter import one_voter
 from trex_paxos.core.metadata.commands import GRANTED
 from trex_paxos.dashboard.keyfiles.txnfile import FileError, read_txn
 from trex_paxos.voters import do, when
@@ -105,10 +104,9 @@ def test_a_mistake_is_named_with_its_place(text, why):
 
 
 @pytest.fixture
-def run(tmp_path, monkeypatch):
+def run(trex_cluster):  # noqa: ARG001 - `trex` finds it by TREX_CONFIG
     """Run ``trex txn`` on what is given, in a cluster of one real voter."""
-    with one_voter(tmp_path, monkeypatch):
-        yield lambda asked, *more: Ran("txn", "-", *more, stdin=json.dumps(asked).encode())
+    return lambda asked, *more: Ran("txn", "-", *more, stdin=json.dumps(asked).encode())
 
 
 def test_all_or_nothing_and_what_became_of_each_part(run):

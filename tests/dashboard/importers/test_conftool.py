@@ -12,8 +12,8 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
-from tests.voters.here import SOON_S, Here, some_cluster
-from tests.voters.server.test_voter import no_archive
+from tests.voters.here import SOON_S
+from trex_paxos import read_cluster
 from trex_paxos.core.metadata.commands import (
     BytesPut,
     ConfigDelete,
@@ -28,7 +28,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import RefusalReason
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
 from trex_paxos.dashboard.importers.conftool import examine, import_history
-from trex_paxos.voters.server import voter
+from trex_paxos.testing import open_cluster
 
 pytestmark = pytest.mark.anyio
 
@@ -259,22 +259,19 @@ async def test_what_the_cluster_cannot_hold_is_named(tmp_path):
 @pytest.mark.slow
 async def test_a_cluster_of_level_1_must_be_raised(tmp_path, monkeypatch):
     """A real voter, whose cluster was not raised because it knows no higher level."""
-    monkeypatch.setattr(voter.ArchiveChild, "run", no_archive)
     monkeypatch.setattr(MetadataMachine, "level_known", 1)
-    with some_cluster(1) as cluster:
-        async with Here(cluster, tmp_path) as here:
-            await here.start()
-            history = examine(saved(tmp_path / "x", EVENTS))
-            why = r"refused commit c1: .*`trex upgrade raise`\. No commit is imported\. When the"
-            with pytest.raises(ImportRefusedError, match=why):
-                await import_history(
-                    cluster,
-                    folder(cluster),
-                    history,
-                    in_flight_max=2,
-                    deadline_s=SOON_S,
-                    told=lambda *_: None,
-                )
+    async with open_cluster() as cluster:
+        history = examine(saved(tmp_path / "x", EVENTS))
+        why = r"refused commit c1: .*`trex upgrade raise`\. No commit is imported\. When the"
+        with pytest.raises(ImportRefusedError, match=why):
+            await import_history(
+                read_cluster(cluster.config_path)[0],
+                cluster.credentials(),
+                history,
+                in_flight_max=2,
+                deadline_s=SOON_S,
+                told=lambda *_: None,
+            )
 
 
 @pytest.mark.slow

@@ -7,33 +7,29 @@ from functools import partial
 
 import pytest
 
-from tests.credentials import folder
-from tests.voters.here import SOON_S, Here, some_cluster
-from trex_paxos.voters.client import api, connect
+from tests.voters.here import SOON_S
+from trex_paxos.testing import open_cluster
+from trex_paxos.voters.client import api
 
 pytestmark = pytest.mark.anyio
 TTL_MS = 600_000
 
 
 @pytest.mark.slow
-async def test_each_list_has_all_its_rows_once_and_in_order(tmp_path, monkeypatch):
+async def test_each_list_has_all_its_rows_once_and_in_order(monkeypatch):
     for question in ("ConfigList", "MemberList", "LeaseList", "ClaimList"):
         monkeypatch.setattr(api, question, partial(getattr(api, question), limit=2))
     names = list("abcde")
-    with some_cluster(1) as cluster:
-        async with Here(cluster, tmp_path) as here, AsyncExitStack() as stack:
-            await here.start()
-            client = await stack.enter_async_context(
-                connect(cluster, folder(cluster), deadline_s=SOON_S)
-            )
-            for name in names:
-                await client.put(f"k/{name}", "v")
-                await client.join(name)
-                await stack.enter_async_context(client.read_lock("same", ttl_ms=TTL_MS))
-            last = await client.put("other", "v")
-            entries, claims = await client.list("k/"), await client.locks()
-            assert [each.key for each in entries] == [f"k/{name}" for name in names]
-            assert entries.slot >= last.slot
-            assert [each.id for each in await client.members()] == names
-            assert [each.name for each in claims] == ["same"] * len(names)
-            assert [each.id for each in await client.leases()] == [each.lease for each in claims]
+    async with open_cluster() as cluster, AsyncExitStack() as stack:
+        client = await cluster.client(deadline_s=SOON_S)
+        for name in names:
+            await client.put(f"k/{name}", "v")
+            await client.join(name)
+            await stack.enter_async_context(client.read_lock("same", ttl_ms=TTL_MS))
+        last = await client.put("other", "v")
+        entries, claims = await client.list("k/"), await client.locks()
+        assert [each.key for each in entries] == [f"k/{name}" for name in names]
+        assert entries.slot >= last.slot
+        assert [each.id for each in await client.members()] == names
+        assert [each.name for each in claims] == ["same"] * len(names)
+        assert [each.id for each in await client.leases()] == [each.lease for each in claims]
