@@ -12,7 +12,16 @@ from trex_paxos.core.paxos.state import CatchupFailed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot
 from trex_paxos.core.wire.frames import encode_body
-from trex_paxos.core.wire.messages import SealTold, SnapshotOffer
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    CatchupEntries,
+    Kind,
+    SealTold,
+    SignedTip,
+    SnapshotOffer,
+    Value,
+    encode_value,
+)
 from trex_paxos.voters.config import StartError, VoterFailedError
 from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.machine_check import MachineCheck
@@ -122,16 +131,30 @@ def test_a_voter_that_cannot_store_the_name_stops():
     assert done == ["stop"] and not check.is_settled and "No space left" in str(check.error)
 
 
-@pytest.mark.anyio
-@pytest.mark.parametrize("named", [OWN_MACHINE, ""])
-async def test_a_snapshot_of_another_machine_is_not_installed(named):
+async def refused_catchup(answer):
+    """Check that a new plain voter takes nothing of ``answer``. Returns whether it downloaded."""
     check, done = check_of(METADATA)
     results = []
     seats, identity = Mock(machine=check), Mock(sender=1)
     catchup = VoterCatchup(seats, identity, Mock(), Mock(), results.append, results.append)
-    offer = encode_body(SnapshotOffer(9, bytes(32), 2, b"", machine=named))
-    catchup._connect = AsyncMock(return_value=Mock(ask=AsyncMock(return_value=Mock(body=offer))))
+    body = encode_body(answer)
+    catchup._connect = AsyncMock(return_value=Mock(ask=AsyncMock(return_value=Mock(body=body))))
     catchup._fetch = AsyncMock(return_value=Snapshot(9, bytes(32), NOT_FORMED, NO_SESSIONS, b"42"))
     await catchup._request(2, 1)
     assert (results, done) == ([CatchupFailed(2)], ["stop"])
-    assert catchup._fetch.called == (not named), "only an older archive's is downloaded first"
+    return catchup._fetch.called
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("named", [OWN_MACHINE, ""])
+async def test_a_snapshot_of_another_machine_is_not_installed(named):
+    downloaded = await refused_catchup(SnapshotOffer(9, bytes(32), 2, b"", machine=named))
+    assert downloaded == (not named), "only an older archive's is downloaded first"
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("named", "kind"), [(OWN_MACHINE, Kind.NOOP), ("", Kind.COMMAND)])
+async def test_a_log_of_another_machine_is_not_learned(named, kind):
+    values = (encode_value(Value(kind, NO_BALLOT, command=b"42")),)
+    tip = SignedTip(1, bytes(32), NO_BALLOT, 2, b"")
+    await refused_catchup(CatchupEntries(1, bytes(32), values, tip, tip, named))

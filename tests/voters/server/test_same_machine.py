@@ -78,11 +78,11 @@ class Mixed(Here):
     def admin(self):
         return folder(self.cluster, "admin")
 
-    async def refuses(self, voter, wrong):
+    async def refuses(self, voter, wrong, *, has_data=True):
         """Check that ``voter`` stops with the machine ``wrong``, and names the right one."""
-        with anyio.fail_after(SOON_S), pytest.raises(StartError, match=ADVICE[self.name]):
+        with pytest.raises(StartError, match=ADVICE[self.name]):
             async with self._open(voter, wrong):
-                await anyio.sleep_forever()
+                await anyio.sleep(0 if has_data else SOON_S)
 
     async def write(self):
         async with open_driver(self.cluster, self.admin, deadline_s=SOON_S) as driver:
@@ -145,7 +145,7 @@ async def test_a_cluster_does_not_form_with_a_wrong_voter_and_does_once_it_is_ri
         await here.start(1, 2)
         with pytest.raises(NoQuorum, match="has not joined"):
             await here.ask(1, Query(1, b"", linearizable=False))
-        await here.refuses(3, METADATA)
+        await here.refuses(3, METADATA, has_data=False)
         assert [read_machine(here.path(voter)) for voter in (1, 2, 3)] == [""] * 3
         await here.start(3)
         await here.write()
@@ -158,7 +158,7 @@ async def test_two_voters_with_different_machines_ignore_each_other(tmp_path):
             both = (here.running[1], wrong)
             await here.until(lambda: all(each.counters.get("peer.other_machine") for each in both))
             tick = wrong.state.tick + 2 * wrong.config.election_ticks_max
-            await here.until(lambda: wrong.state.tick > tick)
+            await wrong.until(lambda: wrong.state.tick > tick, SOON_S)
             assert [each.status().peers[0].heard_ms for each in both] == [-1, -1]
         await here.start(2)
         await here.write()
@@ -171,7 +171,7 @@ async def test_a_new_disk_with_the_wrong_machine_stops_and_joins_with_the_right_
         await here.stop(3)
         shutil.rmtree(here.path(3) / "journal")
         format_voter(here.cluster, 3, here.path(3))
-        await here.refuses(3, SEATS)
+        await here.refuses(3, SEATS, has_data=False)
         await here.start(3)
         async with connect(here.cluster, here.admin, deadline_s=SOON_S) as client:
             entry = here.cluster.voter(3)
@@ -191,7 +191,7 @@ async def test_a_change_of_voters_names_the_command_and_takes_no_older_voter(tmp
     with pytest.raises(Unavailable, match="`trex-voter run --id N --service MODULE:Tickets`"):
         await change_voters(driver, place, deadline_s=0.1)
     with pytest.raises(Rejected, match="Voter 2 does not run the service Tickets"):
-        await change_voters(driver, place)
+        await change_voters(driver, place, [9])
 
 
 async def test_the_metadata_client_sends_nothing_to_a_machine_of_the_users(tmp_path):

@@ -1,0 +1,157 @@
+"""Mutants of the checks that voters and clients work with their cluster's state machine."""
+
+from tests.mutants.tree import one
+
+CHECK = "voters/net/machine_check.py"
+FILE = "voters/storage/machine_file.py"
+RULES = "voters/net/test_machine_check.py::test_"
+FILES = "voters/storage/test_machine_file.py::test_"
+LIVE = "voters/server/test_same_machine.py::test_"
+
+MUTANTS = (
+    one(
+        "machine-kept-too-early",
+        "a voter stores its machine only once that is the cluster's",
+        CHECK,
+        "            if told.is_settled:\n",
+        "            if True:\n",
+        RULES + "only_a_settled_peer_or_the_first_slot_settles_a_new_voter",
+    ),
+    one(
+        "machine-of-settled-peer-ignored",
+        "one settled voter stops a new one with another machine",
+        CHECK,
+        "        if is_settled and not self.is_settled:\n",
+        "        if False:\n",
+        RULES + "one_settled_peer_stops_a_new_voter_which_then_keeps_nothing",
+    ),
+    one(
+        "machine-of-new-voters-stops-settled",
+        "new voters with the wrong machine stop no settled one",
+        CHECK,
+        " and (settled or not self.is_settled)\n",
+        "\n",
+        RULES + "wrong_voters_stop_a_settled_one_only_if_most_hold_other_data",
+    ),
+    one(
+        "machine-of-half-decides",
+        "only a majority stops a voter before the cluster forms",
+        CHECK,
+        "2 * len(alike) > len",
+        "2 * len(alike) >= len",
+        RULES + "half_of_the_voters_are_no_majority",
+    ),
+    one(
+        "machine-settled-by-old-data",
+        "data that shows no machine settles nobody",
+        CHECK,
+        "        if is_formed and not self._has_old_data:\n",
+        "        if is_formed:\n",
+        RULES + "data_that_shows_no_machine_settles_nobody_and_is_no_services",
+    ),
+    one(
+        "machine-of-older-peer-unknown",
+        "an older voter without feature levels runs a machine of the user's",
+        CHECK,
+        "        if level_known == 1:\n",
+        "        if False:\n",
+        RULES + "an_older_peer_is_judged_by_the_levels_that_it_knows",
+    ),
+    one(
+        "machine-of-snapshot-unchecked",
+        "a snapshot of another machine is not installed",
+        "voters/net/catchup.py",
+        "await self._check_machine(answer.machine, machine_of_state, snapshot)",
+        "pass",
+        RULES + "a_snapshot_of_another_machine_is_not_installed",
+    ),
+    one(
+        "machine-of-log-unchecked",
+        "a new voter copies no log of another machine",
+        "voters/net/catchup.py",
+        "await self._check_machine(answer.machine, machine_of_log, answer.values)",
+        "pass",
+        RULES + "a_log_of_another_machine_is_not_learned",
+    ),
+    one(
+        "machine-of-peer-unchecked",
+        "voters with different machines ignore each other",
+        "voters/net/peers.py",
+        '            self._count("peer.other_machine")\n            return False\n',
+        '            self._count("peer.other_machine")\n',
+        LIVE + "two_voters_with_different_machines_ignore_each_other",
+    ),
+    one(
+        "machine-file-outlasts-format",
+        "the name on a disk counts only for its journal",
+        FILE,
+        "if is_name and is_current else",
+        "if is_name else",
+        FILES + "the_file_counts_only_for_its_own_journal",
+    ),
+    one(
+        "machine-by-stray-commands",
+        "the leader's own command proves the built-in machine",
+        FILE,
+        "    if is_built_in:\n",
+        "    if False:\n",
+        FILES + "a_log_shows_its_machine",
+    ),
+    one(
+        "machine-file-unread",
+        "a voter does not start with another machine than its file names",
+        "voters/server/startup.py",
+        "    _require_machine(check, kept or None, directory)\n",
+        "",
+        LIVE + "a_directory_from_a_seed_has_the_machine_of_the_seed",
+    ),
+    one(
+        "machine-of-old-data-unchecked",
+        "a voter does not start on old data of another machine",
+        "voters/server/startup.py",
+        "        _require_machine(check, found, snapshots.directory.parent)\n",
+        "",
+        LIVE + "without_the_file_the_data_shows_the_machine",
+    ),
+    one(
+        "machine-answers-before-joining",
+        "a voter answers no query before it knows its cluster's machine",
+        "voters/net/clients.py",
+        " if not self.machine.may_answer:\n",
+        " if False:\n",
+        LIVE + "a_cluster_does_not_form_with_a_wrong_voter_and_does_once_it_is_right",
+    ),
+    one(
+        "machine-gets-older-clients-put",
+        "an older client's command for the metadata never reaches a user's apply",
+        "voters/net/clients.py",
+        "may_stray = self.machine.name == OWN_MACHINE and not client.compares_machines",
+        "may_stray = False",
+        LIVE + "only_an_older_clients_metadata_command_is_kept_from_apply",
+    ),
+    one(
+        "machine-gets-clients-put",
+        "the metadata client sends no command to a user's machine",
+        "voters/driver/topology.py",
+        "return self.wanted != METADATA or is_command_of_metadata(command)",
+        "return self.wanted != METADATA",
+        LIVE + "the_metadata_client_sends_nothing_to_a_machine_of_the_users",
+    ),
+    one(
+        "machine-gets-clients-local-read",
+        "the metadata client sends no local read to a user's machine",
+        "voters/driver/local_reads.py",
+        "self._mismatch = self._mismatch_of(status)",
+        "self._mismatch = None",
+        LIVE + "the_metadata_client_sends_nothing_to_a_machine_of_the_users",
+        dies_of="TrexError",
+    ),
+    one(
+        "machine-of-added-voter-unchecked",
+        "an older voter is not added to the cluster of a service",
+        "voters/client/change_voters.py",
+        "return name == machine if name else not machine.startswith(SERVICE_PREFIX)",
+        "return name in (machine, '')",
+        LIVE + "a_change_of_voters_names_the_command_and_takes_no_older_voter",
+    ),
+)
