@@ -136,6 +136,7 @@ MUTANTS = (
         "return self.wanted != METADATA or is_command_of_metadata(command)",
         "return self.wanted != METADATA",
         LIVE + "the_metadata_client_sends_nothing_to_a_machine_of_the_users",
+        dies_of="TrexError",
     ),
     one(
         "machine-gets-clients-local-read",
