@@ -23,6 +23,7 @@ from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import METADATA, Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import State, first_state, replay
+from trex_paxos.core.replica import name_of
 from trex_paxos.core.seed import SeedTail, encode_seed, machine_of
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, encode_snapshot
@@ -32,6 +33,7 @@ from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import check_machine, replayed
 from trex_paxos.voters.server.startup import FENCED_FILE
 from trex_paxos.voters.storage.journal import verify
+from trex_paxos.voters.storage.machine_file import machine_of_log, machine_of_state, read_machine
 from trex_paxos.voters.storage.segments import JournalError, Survey, records_of, segment_name
 from trex_paxos.voters.storage.snapshots import (
     decode_named,
@@ -94,10 +96,10 @@ def salvage(
                 f"`trex init --seed` as it is. What came later cannot be salvaged here: {error}",
             ) from error
     base = snapshot or nothing
-    name = ""
+    name = read_machine(paths.directory, survey.identity.incarnation)
     accepted = [value for run in state.accepted for value in run.values]
-    judged = machine_of(base, fixed + accepted)
-    if machine is None and (name or judged) == METADATA:
+    judged = name or _machine_of_data(base, fixed + accepted)
+    if machine is None and judged == METADATA:
         machine = MetadataMachine()
     if machine is None:
         pieces = encode_snapshot(
@@ -114,11 +116,17 @@ def salvage(
         max(state.last_accepted, survey.last.last_slot),
         state.accepted,
         tuple(chains),
-        name,
+        name if machine is None else name_of(machine),
         tuple(fixed),
     )
     write_file(out, encode_seed(pieces, tail), write_whole)
     return Salvaged(state.fixed, len(accepted), damaged)
+
+
+def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:
+    """The machine of a voter that has not recorded it, judged as at its start where possible."""
+    found = machine_of_state(base) if base.slot else machine_of_log(values)
+    return found or machine_of(base, values)
 
 
 @contextmanager

@@ -20,10 +20,12 @@ from trex_paxos.core.snapshot import DIGEST_BYTES
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import command, current
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.voters.config import voter_paths
+from trex_paxos.voters.__main__ import app as trex_voter
+from trex_paxos.voters.config import StartError, voter_paths
 from trex_paxos.voters.driver.errors import Unauthorized
 from trex_paxos.voters.recovery.salvage import salvage
 from trex_paxos.voters.server.archive_process import ArchiveChild
+from trex_paxos.voters.storage.machine_file import MACHINE_FILE
 
 pytestmark = pytest.mark.slow
 PATIENT = ("--deadline", str(SOON_S))
@@ -85,6 +87,12 @@ def refusal(tmp_path, *options):
     return ran.err
 
 
+def refuses_other_machines(cluster, *machines):
+    for cluster.machine in machines:
+        with pytest.raises(StartError):
+            cluster.start(1)
+
+
 @pytest.mark.parametrize("machine", [Counter, Lookalike])
 def test_a_backup_of_a_machine_is_restored_without_being_understood(tmp_path, machine):
     backup = tmp_path / "backup"
@@ -96,6 +104,7 @@ def test_a_backup_of_a_machine_is_restored_without_being_understood(tmp_path, ma
     with running(tmp_path / "new", 1, machine, "--seed", str(backup), start=False) as new:
         assert "open_voter(" in new.printed and "trex-voter run" not in new.printed
         assert state_in(tmp_path / "new" / "life.seed") == state_in(backup)
+        refuses_other_machines(new, MetadataMachine, diary)
         new.machine = machine
         new.start(1)
         assert new.submit(b"1").startswith(before + b" 1@")
@@ -128,6 +137,7 @@ def test_a_backup_of_a_service_is_restored_without_the_class(tmp_path):
         assert f"run --config {new.config} --id N --service MODULE:Diary\n" in new.printed
         assert state_in(tmp_path / "new" / "life.seed") == state_in(backup)
         assert split_state(state_in(backup))[0].time_ms
+        refuses_other_machines(new, MetadataMachine, Counter, lambda: ServiceMachine(Other))
         new.machine = diary
         new.start(1)
         assert new.trex("config", "get", "colour", "--json", *PATIENT).rows[0]["value"] == "green"
@@ -139,7 +149,7 @@ def test_a_backup_of_a_service_is_restored_without_the_class(tmp_path):
     ("machine", "write", "option", "wrong"),
     [
         (Counter, b"7", ("--machine", COUNTER), ("--service", DIARY)),
-        (diary, NOTE, ("--service", DIARY), ("--machine", COUNTER)),
+        (diary, NOTE, ("--service", DIARY), ("--service", f"{__name__}:Other")),
     ],
     ids=["machine", "service"],
 )
@@ -156,7 +166,7 @@ def test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped(
     seed = salvaged(old)
     assert Ran("snapshot", "verify", seed).code == 0
     assert f"Add {option[0]} MODULE:CLASS" in refusal(tmp_path, "--seed", seed)
-    assert option[0] == "--service" or "the data is of" in refusal(tmp_path, "--seed", seed, *wrong)
+    assert "cannot be restored: the data is of" in refusal(tmp_path, "--seed", seed, *wrong)
     ran = Ran("init", str(tmp_path / "new"), "--voters", "1", "--seed", seed, *option)
     assert (ran.code, "no acknowledged write is lost" in ran.err) == (0, True), ran.err
     assert state_in(tmp_path / "new" / "life.seed") == state
@@ -164,6 +174,29 @@ def test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped(
     seed = salvaged(old, machine=machine())  # then the restore needs no class
     assert Ran("init", str(tmp_path / "second"), "--voters", "1", "--seed", seed).code == 0
     assert state_in(tmp_path / "second" / "life.seed") == state
+
+
+@pytest.mark.parametrize(("machine", "has_snapshot"), [(Counter, False), (Lookalike, True)])
+def test_the_command_salvages_a_voter_that_has_not_recorded_its_machine(
+    tmp_path, monkeypatch, machine, has_snapshot
+):
+    monkeypatch.setattr(ArchiveChild, "run", no_archive)
+    with running(tmp_path / "old", 1, machine) as old:
+        if has_snapshot:
+            old.submit(b"6")
+            assert old.trex("snapshot", *PATIENT).code == 0
+        last = old.submit(b"7")
+    (tmp_path / "old" / "voter-1" / MACHINE_FILE).unlink()
+    seed, option = str(tmp_path / "1.seed"), ("--machine", f"{__name__}:{machine.__name__}")
+    save = ("salvage", "--id", "1", "--config", str(old.config), "--out", seed)
+    assert Ran(*save, "--service", DIARY, app=trex_voter).code == 1
+    for name, early in (("first", ()), ("second", option)):
+        assert Ran(*save, *early, app=trex_voter).code == 0
+        if not early:
+            assert "--machine MODULE:CLASS" in refusal(tmp_path, "--seed", seed)
+        ran = Ran("init", str(tmp_path / name), "--seed", seed, *(() if early else option))
+        assert ran.code == 0, ran.err
+        assert state_in(tmp_path / name / "life.seed").endswith(last)
 
 
 def test_a_class_that_cannot_be_loaded_is_refused(tmp_path):
