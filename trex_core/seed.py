@@ -23,9 +23,9 @@ import msgspec
 
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, service_machine
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import is_service, split_state
-from trex_paxos.core.metadata.commands import level_of
+from trex_paxos.core.metadata.commands import CommandError, decode_command
 from trex_paxos.core.metadata.encoding import pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.paxos.state import Run
@@ -209,7 +209,12 @@ def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
     commands = commands_in(values)
     if any(map(is_service, commands)):
         return SERVICE_PREFIX
-    return METADATA if all(map(level_of, commands)) else OWN_MACHINE
+    try:
+        for command in commands:
+            decode_command(command)
+    except (CommandError, TooOld):
+        return OWN_MACHINE
+    return METADATA
 
 
 def merge(seeds: Sequence[Seed]) -> Merged:

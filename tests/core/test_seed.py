@@ -278,6 +278,7 @@ def test_before_the_first_snapshot_the_commands_tell_the_machine():
     put = encode_command(ConfigPut("a", "b"))
     assert judged() == judged(put) == "metadata"
     assert judged(b"42") == judged(put, b"42") == "machine"
+    assert judged(put[:-1]) == judged(b"\xc1\x09x") == "machine", "they only begin alike"
     assert judged(put, encode_request(ServiceRaise(2))) == "service:"
 
 

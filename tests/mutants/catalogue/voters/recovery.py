@@ -42,6 +42,14 @@ MUTANTS = (
         "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-True]",
     ),
     one(
+        "salvage-forgets-the-service",
+        "a seed names the machine that its voter recorded",
+        SALVAGE,
+        "read_machine(paths.directory, survey.identity.incarnation)",
+        "read_machine(paths.journal)",
+        "dashboard/admin/test_restore_machines.py::test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped[service-False]",
+    ),
+    one(
         "restore-takes-any-class",
         "a seed is applied only by its own machine",
         RESTORE,
