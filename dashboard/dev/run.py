@@ -13,7 +13,7 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
@@ -124,11 +124,11 @@ class DevCluster(LocalCluster):
                 f"{child.name} has not started in {START_S:g} s. Check the load of this machine"
             ) from None
 
-    def watch(self) -> None:
-        """Wait until the listener or a majority of the voters has ended, and raise
-        :class:`DevFailedError`. Users may kill a minority, to see what their programs do then."""
+    def watch(self, until: Callable[[], bool]) -> None:
+        """Wait for ``until()``. Raises :class:`DevFailedError` if the listener or a majority of the
+        voters ends. Users may kill a minority, to see what their programs do then."""
         running = list(self.children.values())
-        while True:
+        while not until():
             time.sleep(WATCH_S)
             for child in [each for each in running if not each.running]:
                 running.remove(child)
@@ -149,8 +149,7 @@ def _ended(child: Child) -> DevFailedError:
 def run_dev(directory: Path | None, voters: int | None, service: str | None) -> None:
     """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
     :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
-    with suppress(KeyboardInterrupt), ExitStack() as stack:
-        _interrupt_on_signals()
+    with _until_signal() as signals, ExitStack() as stack:
         definition = _load(service) if service else None
         if directory is None:
             folder, descriptor = stack.enter_context(temporary_folder())
@@ -162,15 +161,28 @@ def run_dev(directory: Path | None, voters: int | None, service: str | None) -> 
         stack.enter_context(_showing_warnings())
         cluster.bring_up(service)
         print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
-        cluster.watch()
+        cluster.watch(until=lambda: bool(signals))
 
 
-def _interrupt_on_signals() -> None:
-    """Make each signal that asks for a stop raise ``KeyboardInterrupt``."""
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+@contextmanager
+def _until_signal() -> Iterator[list[int]]:
+    """End the block quietly at Ctrl-C, SIGTERM or SIGHUP. Yields the signals that have come. The
+    block must check them too, because Python drops an exception that is raised in a finalizer."""
+    came: list[int] = []
+
+    def interrupt(number: int, _frame: object) -> None:
+        came.append(number)
+        raise KeyboardInterrupt
+
+    signal.signal(signal.SIGINT, interrupt)
+    signal.signal(signal.SIGTERM, interrupt)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
+        signal.signal(signal.SIGHUP, interrupt)
+    try:
+        yield came
+    except BaseException:  # an import may turn the interrupt into another exception
+        if not came:
+            raise
 
 
 def _load(service: str) -> Service:

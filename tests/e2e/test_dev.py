@@ -24,6 +24,7 @@ from trex_paxos.dashboard.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
 pytestmark = pytest.mark.e2e
 TREX = Path(sys.executable).with_name("trex")
 SOON_S = 120.0
+DETACHED = ("/usr/bin/env", "--default-signal=HUP", "setsid")
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 
 
@@ -42,9 +43,7 @@ def dev(place, tmp_path):
     def start(*arguments, **environment):
         mark = uuid.uuid4().hex
         environment |= {MARK: mark, "TMPDIR": str(place)}
-        child = Child(
-            "dev", ["/usr/bin/env", "setsid", TREX, "dev", *arguments], tmp_path / mark, environment
-        )
+        child = Child("dev", [*DETACHED, TREX, "dev", *arguments], tmp_path / mark, environment)
         child.mark = mark
         started.append(child)
         return child
@@ -102,14 +101,11 @@ def test_two_run_at_once_and_their_commands_work_as_printed(dev, place, tmp_path
 )
 def test_nothing_is_left_however_it_ends(dev, place, send, number, is_early):
     child = dev()
-    if is_early:
-        while not list(place.glob("*/logs/listener.log")):
-            assert child.running, child.output
-            time.sleep(0.005)
-    else:
+    if not is_early:
         ready(child)
-    running = marked_processes(child.mark)
-    assert len(running) >= 4 and list(place.iterdir())
+    while len(running := marked_processes(child.mark)) < 4 or not list(place.iterdir()):
+        assert child.running, child.output
+        time.sleep(0.005)
     send(child.pid, number)
     assert child.wait(SOON_S) == (-number if number == signal.SIGKILL else 0)
     assert wait_until_gone([*running, *marked_processes(child.mark)], SOON_S) == []

@@ -125,7 +125,8 @@ def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_pat
         start_nodes(two)
         assert typed(write).splitlines() == ['["node-1", "node-2"]'] * 6
         start_nodes(third)
-        assert [nodes["8003"].output.replace(ports["8003"], "8003")] == blocks("text", RING)
+        said = nodes["8003"].wait_for_line(".*on port.*", SOON_S)[0]
+        assert [said.replace(ports["8003"], "8003")] == blocks("text", RING)
         nodes["8001"].kill()
         assert typed(read).splitlines() == ['"ripe"'] * 6
         with connect_blocking(cluster["TREX_CONFIG"], deadline_s=SOON_S) as client:
