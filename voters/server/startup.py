@@ -210,10 +210,10 @@ async def open_voter(
     directory: Path | str | None = None,
     machine: Machine | None = None,
     *,
-    service: type | None = None,
     credentials: Path | str | None = None,
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
+    service: type | None = None,
     _archive: Callable[[ArchiveSetup], ArchiveChild] = ArchiveChild,  # for trex_paxos.testing
 ) -> AsyncIterator[Voter]:
     """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
