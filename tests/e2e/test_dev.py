@@ -174,7 +174,7 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
     assert child.terminate(SOON_S) == 0
 
     without = dev("--dir", "kept")
-    without.wait_for_line("voter.run.ended .* why=", SOON_S)
+    without.wait_for_line("--service", SOON_S)
     assert without.wait(SOON_S) == 1
 
 
