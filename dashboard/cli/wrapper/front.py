@@ -31,6 +31,7 @@ _UNDONE_BY: Final[dict[int, frozenset[int]]] = {
 """The signals that make the kernel forget a pending one."""
 _FROM_TERMINAL: Final = 0x80
 """SI_KERNEL, the ``si_code`` of a signal that a key has caused."""
+_KEYS: Final = processes.STOPS | {signal.SIGINT, signal.SIGQUIT}
 _MESSAGE_BYTES_MAX: Final = 1 << 16
 
 
@@ -123,7 +124,7 @@ class _JobFront:
             if number == signal.SIGCHLD:
                 code = self._read_reports()
             elif received.si_pid not in (self._keeper, os.getpid()):
-                self._pass_on(number)
+                self._pass_on(number, by_key=number in _KEYS and received.si_code == _FROM_TERMINAL)
             else:  # a signal to the group may have merged with it
                 self._witness.has_received(number)
         self._witness.close()
@@ -134,8 +135,9 @@ class _JobFront:
             signal.raise_signal(signal.SIGINT)
         return SIGNALLED - code if code < 0 else code
 
-    def _pass_on(self, number: int) -> None:
-        mark = TO_GROUP if self._witness.has_received(number) else 0
+    def _pass_on(self, number: int, *, by_key: bool) -> None:
+        """A terminal signals the whole group, whatever the witness still remembers of it."""
+        mark = TO_GROUP if self._witness.has_received(number) or by_key else 0
         with suppress(OSError):
             self._channel.send(bytes([number + mark]))
 

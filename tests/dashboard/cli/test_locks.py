@@ -56,6 +56,12 @@ def state(pid):
     return found.strip("ZX")
 
 
+def is_waiting_for_signals(pid):
+    """Whether it is in ``sigwaitinfo``, which unblocks the signals that it waits for."""
+    blocked = re.search(r"SigBlk:\s*(\w+)", Path(f"/proc/{pid}/status").read_text())[1]
+    return not int(blocked, 16) & 1 << (signal.SIGUSR1 - 1)
+
+
 def run(*command, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=SOON_S, **options)
 
@@ -348,6 +354,8 @@ def test_ctrl_z_stops_the_command_and_keeps_its_lock(terminal):
             assert ran.returncode == common.NO_QUORUM
         terminal.type(f"fg\nturn {turn}\n")
         terminal.expect(f"<turn {turn}>")
+        # A Ctrl-Z before trex has run again stops it twice, and bash then needs a second `fg`.
+        until(lambda: is_waiting_for_signals(os.getpgid(command)))
     terminal.type("\x04")
     terminal.expect("prompt> ")
     assert not state(command)

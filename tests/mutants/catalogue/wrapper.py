@@ -36,7 +36,7 @@ MUTANTS = (
         "wrapper-signals-twice",
         "a signal to the process group is not passed on",
         FRONT,
-        "mark = TO_GROUP if self._witness.has_received(number) else 0",
+        "mark = TO_GROUP if self._witness.has_received(number) or by_key else 0",
         "mark = 0 * TO_GROUP",
         f"{TESTS}::test_each_signal_arrives_once_whether_sent_to_trex_or_its_group",
     ),
