@@ -32,9 +32,9 @@ def test_the_service_of_the_first_screen(tmp_path):
     program, (session,) = blocks("python")[0], blocks("console")
     assert len(program.splitlines()) <= 15
     (tmp_path / "accounts.py").write_text(program)
-    dev, call, shown = (line.removeprefix("$ ") for line in session.splitlines())
+    dev, call, shown = (line.removeprefix("$ ").partition("#")[0] for line in session.splitlines())
     wait = "timeout 120 sh -c 'until [ -e bank/cluster.toml ]; do sleep 0.05; done'"
-    block = f"{dev}\n{wait}\n{call} --deadline 60 >said\nkill $!; wait"
+    block = f"{dev} &\n{wait}\n{call} --deadline 60 >said\nkill $!; wait"
     run_block(block, tmp_path, PATH=f"{VENV / 'bin'}:/usr/bin:/bin")
     assert (tmp_path / "said").read_text().strip() == shown
 
