@@ -1,0 +1,51 @@
+"""The endpoint: all handlers of etcd's API, on one listener and one driver."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from typing import NamedTuple
+
+from trex_paxos.etcd.api import kv
+from trex_paxos.etcd.rpc import Handlers
+from trex_paxos.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, History
+from trex_paxos.etcd.store.keyspace import REQUEST_S, Keyspace
+from trex_paxos.listeners.listener import Listener
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.voters.driver.driver import Driver
+
+
+class EndpointOptions(NamedTuple):
+    """The settings of an endpoint."""
+
+    name: str = ""
+    """Its name as a member; "": that of its listener."""
+    advertise: tuple[str, ...] = ()
+    """The URLs that ``MemberList`` gives; without any, the one that the caller has used."""
+    history_bytes: int = HISTORY_BYTES
+    history_events: int = HISTORY_EVENTS_MAX
+    request_s: float = REQUEST_S
+
+
+class EtcdEndpoint(NamedTuple):
+    """A running endpoint. A transport serves its ``handlers``."""
+
+    keyspace: Keyspace
+    handlers: Handlers
+
+
+@in_own_task
+async def open_endpoint(
+    listener: Listener, driver: Driver | None, options: EndpointOptions | None = None
+) -> AsyncIterator[EtcdEndpoint]:
+    """Run an endpoint while the block lasts. Without a ``driver`` it only reads. Its history begins
+    now, so open it before the listener has caught up."""
+    options = options or EndpointOptions()
+    name = options.name or listener.name
+    history = History(listener, options.history_bytes, options.history_events)
+    keyspace = Keyspace(listener, driver, history, name, options.request_s)
+    handlers = kv.handlers(keyspace)
+    async with AsyncExitStack() as stack:
+        stack.enter_context(history.following())
+
+        yield EtcdEndpoint(keyspace, handlers)
