@@ -59,7 +59,7 @@ class Visitor(NamedTuple):
 Admit: TypeAlias = Callable[[Visitor], Grant | None]
 """Returns the grant of a visitor's certificate (None: a local caller), or raises
 :class:`RpcError`. It is asked before each call, and every ``AGAIN_S`` while the call is open."""
-CallEnded: TypeAlias = Callable[[str, Code, float], None]
+CallEnded: TypeAlias = Callable[[str, RpcError, float], None]
 """Is told of each call that has ended or was refused: its gRPC path ("" if that is unknown), its
 status, and how many seconds it took."""
 
@@ -382,8 +382,8 @@ class OpenCall(abc.ABC):
         if self._deadline is not None:
             self._deadline.cancel()
         self._board.open.discard(self)
-        code = cast("RpcError", self.status).code
-        self._board.ended(self.method.path, code, self._loop.time() - self._began_s)
+        status = cast("RpcError", self.status)
+        self._board.ended(self.method.path, status, self._loop.time() - self._began_s)
 
 
 def _alone(error: Exception) -> Exception:
