@@ -9,14 +9,17 @@ issued into a separate folder (see ``trex_core.credentials``), to be copied to t
 from __future__ import annotations
 
 import datetime as dt
+import ipaddress
 import os
 import re
 import secrets
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
@@ -53,6 +56,7 @@ from trex_paxos.core.credentials import (
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
+from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.files import read_regular
 
 AUTHORITY_FOLDER: Final = "authority"
@@ -76,6 +80,7 @@ FILE_NAME_BYTES_MAX: Final = 255
 _SERIAL: Final = re.compile(r"[0-9a-f]{32,40}")
 """A serial number: 159 random bits in hexadecimal, without leading zeros. One in 2^31 is
 shorter."""
+_HOST: Final = re.compile(r"(?=.{1,253}$)(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 
 
 def write_whole(path: Path, text: str | bytes) -> None:
@@ -99,7 +104,7 @@ def _folder(path: Path) -> None:
     path.chmod(0o700)
 
 
-def _pem(key: Ed25519PrivateKey) -> bytes:
+def _pem(key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
@@ -107,6 +112,17 @@ def _name(text: str) -> x509.Name:
     """An X.509 subject. A common name has at most 64 bytes; the full name is in the URI."""
     cut = text.encode()[:64].decode(errors="ignore")
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, cut)])
+
+
+def _host(text: str) -> x509.GeneralName:
+    """A value of ``--host``, as a certificate names it. Raises :class:`ConfigError`."""
+    with suppress(ValueError):
+        return x509.IPAddress(ipaddress.ip_address(text.removeprefix("[").removesuffix("]")))
+    if not text.isascii() or not _HOST.fullmatch(text.lower()):
+        raise ConfigError(
+            f"--host {text!r}: write one name or address without a port, such as node1.example.com"
+        )
+    return x509.DNSName(text.lower())
 
 
 def _authority_certificate(name: x509.Name, key: Ed25519PrivateKey) -> x509.Certificate:
@@ -159,7 +175,14 @@ class Authority:
         self._key = key
 
     def issue(
-        self, grant: Grant, folder: Path, days: int | None = None, *, new_key: bool = False
+        self,
+        grant: Grant,
+        folder: Path,
+        days: int | None = None,
+        *,
+        new_key: bool = False,
+        for_etcd: bool = False,
+        hosts: Sequence[str] = (),
     ) -> Holder:
         """Write credentials for ``grant`` into ``folder``: a new certificate, its private key, and
         the datagram keys of the role.
@@ -168,7 +191,13 @@ class Authority:
         or remove all prefixes of a limited writer. A new voter gets a signing key; ``new_key``
         replaces a lost one. The certificate is valid for ``days``, by default DAYS (a little less
         for voters, see SPREAD). Raises :class:`ConfigError`, ``OSError``.
+
+        A certificate ``for_etcd`` has a P-256 key, because gRPC's C core refuses Ed25519, and may
+        name the ``hosts`` of an endpoint. A folder keeps both, unless other hosts are given.
         """
+        before = etcd_hosts(folder)
+        for_etcd = for_etcd or before is not None
+        names = [_host(each) for each in dict.fromkeys(hosts or before or ())]
         if days is not None and not 0 < days <= AUTHORITY_DAYS:
             raise ConfigError(f"a certificate is valid for 1 to {AUTHORITY_DAYS} days, not {days}")
         if len(os.fsencode(folder.name)) > FILE_NAME_BYTES_MAX:
@@ -186,7 +215,7 @@ class Authority:
             self._ensure_signing_key(voter, folder, new_key=new_key)
         elif new_key:
             raise ConfigError(f"{grant.name!r} is no voter, so it signs nothing. Omit --new-key")
-        key = Ed25519PrivateKey.generate()
+        key = ec.generate_private_key(ec.SECP256R1()) if for_etcd else Ed25519PrivateKey.generate()
         now = dt.datetime.now(dt.UTC)
         ends = now + (self._lifetime(grant) if days is None else days * DAY)
         if ends > self._certificate.not_valid_after_utc + DAY:
@@ -210,7 +239,7 @@ class Authority:
                 ),
                 critical=False,
             )
-            .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+            .add_extension(x509.SubjectAlternativeName([uri, *names]), critical=False)
             .add_extension(
                 x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False
             )

@@ -87,6 +87,23 @@ def cert_issue(
             help="Make a new signing key, for a voter whose folder and disk were lost.",
         ),
     ] = False,
+    for_etcd: Annotated[
+        bool,
+        typer.Option(
+            "--for-etcd",
+            envvar="TREX_CERT_FOR_ETCD",
+            help="Make a certificate that etcd's clients can use and accept: see docs/etcd.md.",
+        ),
+    ] = False,
+    host: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--host",
+            envvar="TREX_CERT_HOST",
+            help="With --for-etcd: a name or address by which clients reach the endpoint that "
+            "shows this certificate. May be repeated.",
+        ),
+    ] = None,
 ) -> None:
     """Issue a certificate, with the keys that its role needs. Run it where `trex init` made the
     cluster. A new voter gets a signing key.
@@ -94,9 +111,11 @@ def cert_issue(
     If NAME has a certificate already, the new one replaces it in its folder. The old one stays
     valid until it expires or is revoked. A running process uses the new one within seconds.
     """
+    import shlex
+
     from trex_paxos.core.access import ROLES, Grant
     from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.core.credentials import FOLDER
+    from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, PRIVATE_FILE
     from trex_paxos.dashboard.admin.authority import read_authority
 
     known = next((each for each in ROLES if each == role), None)
@@ -104,16 +123,24 @@ def cert_issue(
         end(USAGE, f"unknown role {role!r}. --role is {', '.join(ROLES)}")
     if "/" in name or name in (".", ".."):
         end(USAGE, "NAME is also the name of a folder, so it must not contain a slash")
+    if host and not for_etcd:
+        end(USAGE, "only the certificate of an etcd endpoint names hosts. Add --for-etcd")
     cluster, base = call.read_cluster()
     folder = out or base / FOLDER / name
     grant = Grant(name, known, tuple(prefix or ()))
     authority = read_authority(base, cluster)
     voters = authority.keys.public
-    holder = authority.issue(grant, folder, days, new_key=new_key)
+    holder = authority.issue(
+        grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=host or ()
+    )
     if authority.keys.public != voters:
         with suppress(ConfigError):  # `trex keys rotate` will report which folder is damaged
             authority.spread_keys(base)
     call.show([_certificate_row(folder, holder, frozenset())])
+    if for_etcd and not host:
+        files = {"--cacert": AUTHORITY_FILE, "--cert": CERTIFICATE_FILE, "--key": PRIVATE_FILE}
+        words = (word for flag, file in files.items() for word in (flag, str(folder / file)))
+        say(f"Use it with: etcdctl {shlex.join(words)}")
 
 
 @cert_app.command("renew")

@@ -14,6 +14,9 @@ import time
 from pathlib import Path
 from typing import Final
 
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+
 from trex_paxos.core.access import Grant, Holder, holder_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import (
@@ -132,6 +135,20 @@ class Credentials:
                 f"{self.folder}: {PRIVATE_FILE} is not the key of {CERTIFICATE_FILE}, or one of "
                 "them is damaged. `trex cert issue` makes new ones"
             ) from error
+
+
+def etcd_hosts(folder: Path) -> tuple[str, ...] | None:
+    """The hosts that the certificate in ``folder`` names; None unless it has one that was issued
+    for etcd's clients."""
+    try:
+        read = x509.load_pem_x509_certificate(read_regular(folder / CERTIFICATE_FILE)[0])
+        names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, ValueError, x509.ExtensionNotFound):
+        return None
+    if not isinstance(read.public_key(), EllipticCurvePublicKey):
+        return None
+    hosts = (each for each in names if isinstance(each, x509.DNSName | x509.IPAddress))
+    return tuple(str(each.value) for each in hosts)
 
 
 def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) -> Holder:
