@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -20,6 +20,7 @@ from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.http.service"
 LOG: Final = logging.getLogger("trex.listener")
+_Setup = TypeVar("_Setup", bound=msgspec.Struct)
 
 
 class HttpSetup(msgspec.Struct, frozen=True):
@@ -40,11 +41,16 @@ def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
     caller must run. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
-        arguments = (MODULE, msgspec.json.encode(setup, enc_hook=str).decode())
+        arguments = (MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
 
 
-def decode_setup(text: str) -> HttpSetup:
-    """Decode the argument that :func:`service` passes to the process."""
-    return msgspec.json.decode(text, type=HttpSetup, dec_hook=lambda kind, value: kind(value))
+def encode_setup(setup: msgspec.Struct) -> str:
+    """The configuration of a child, as its argument."""
+    return msgspec.json.encode(setup, enc_hook=str).decode()
+
+
+def decode_setup(text: str, struct: type[_Setup]) -> _Setup:
+    """The inverse of :func:`encode_setup`."""
+    return msgspec.json.decode(text, type=struct, dec_hook=lambda kind, value: kind(value))

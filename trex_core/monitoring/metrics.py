@@ -8,16 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
-from trex_paxos.core.monitoring.vitals import Durations, is_ready
+from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, Durations, EtcdState, is_ready
 from trex_paxos.core.wire.messages import Divergence
 
-Value: TypeAlias = float | Mapping[str, float] | Durations | None
-"""A number, one number per label value, or a histogram. None if there is no value now."""
+Value: TypeAlias = float | Durations | Mapping[str, float | Durations] | None
+"""A number, a histogram, or one of them per label value. None if there is no value now."""
 
 
 class Metric(NamedTuple):
     """The definition of one metric. ``of`` computes its value from the vitals and the current
-    monotonic time. The name of a counter ends with ``_total``."""
+    monotonic time. The name of a counter ends with ``_total``. Commas separate several labels in
+    ``label``, and their values."""
 
     name: str
     kind: Literal["gauge", "counter", "histogram"]
@@ -324,11 +325,72 @@ LISTENER: Final = (
     ),
 )
 
+ETCD: Final = (
+    Metric(
+        "trex_etcd_ready",
+        "gauge",
+        "1 if the endpoint serves; otherwise `/readyz` says why not",
+        lambda v, now_s: v.state_at(now_s) not in ETCD_TROUBLES,
+    ),
+    Metric(
+        "trex_etcd_read_only",
+        "gauge",
+        "1 if it has no credentials with which it can write",
+        lambda v, _: v.state in (EtcdState.ONLY_READS, EtcdState.BAD_CREDENTIALS),
+    ),
+    Metric(
+        "trex_etcd_calls_total",
+        "counter",
+        "Calls that have ended, by gRPC or JSON, with the name of their gRPC status",
+        lambda v, _: v.calls,
+        "method,code",
+    ),
+    Metric(
+        "trex_etcd_call_seconds",
+        "histogram",
+        "Time that it took to answer calls that do not stream",
+        lambda v, _: v.durations,
+        "method",
+    ),
+    Metric(
+        "trex_etcd_refused_total",
+        "counter",
+        "Calls and connections that a limit or the access control refused",
+        lambda v, _: v.refused,
+        "reason",
+    ),
+    Metric("trex_etcd_streams", "gauge", "Open streams", lambda v, _: v.streams),
+    Metric("trex_etcd_watchers", "gauge", "Watchers on those streams", lambda v, _: v.watchers),
+    Metric(
+        "trex_etcd_history_changes",
+        "gauge",
+        "Changes that it keeps for watchers and old revisions",
+        lambda v, _: v.history_changes,
+    ),
+    Metric(
+        "trex_etcd_history_bytes",
+        "gauge",
+        "Their size, which `--etcd-history` limits",
+        lambda v, _: v.history_bytes,
+    ),
+    Metric(
+        "trex_etcd_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When the certificate with which it writes ends",
+        lambda v, _: v.certificate_until_s or None,
+    ),
+)
+"""The further metrics of a listener with an etcd endpoint, computed from its ``EtcdVitals``."""
+
 
 def tables() -> str:
     """All metrics as Markdown."""
     parts = []
-    for who, metrics in (("voter", VOTER), ("listener", LISTENER)):
+    for who, metrics in (
+        ("voter", VOTER),
+        ("listener", LISTENER),
+        ("listener with `--etcd`", ETCD),
+    ):
         rows = [f"| metric of a {who} | kind | meaning |", "| --- | --- | --- |"]
         for each in metrics:
             name = f"{each.name}{{{each.label}}}" if each.label else each.name

@@ -6,6 +6,7 @@ report are measured when the report is made, so the checks add the report's age.
 
 from __future__ import annotations
 
+import enum
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, NamedTuple, TypeAlias
@@ -34,6 +35,8 @@ BEHIND_MS: Final = 5_000
 """A listener that has been behind for longer than this is not ready."""
 HEARD_MS: Final = 10_000
 """A listener that has heard from no voter for longer than this may have stale data."""
+ETCD_SILENT_MS: Final = 3_000
+"""An etcd endpoint that has not reported for longer than this is down or overloaded."""
 NO_METADATA: Final = (
     "the cluster runs a Machine of its user's, which has no keys, members or locks, so a listener "
     "can follow only its log. To read a state in other processes, write it as a service"
@@ -112,6 +115,58 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     """For each quota of the state: how much is used, and the limit."""
 
 
+class EtcdState(enum.IntEnum):
+    """How a listener's etcd endpoint is. Listeners' reports carry these numbers."""
+
+    SERVES = 1
+    ONLY_READS = 2
+    STARTS = 3
+    SILENT = 4
+    LOW_LEVEL = 5
+    BAD_CREDENTIALS = 6
+
+
+ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
+    EtcdState.STARTS: ("has not caught up yet", "It does so by itself, as its listener does."),
+    EtcdState.SILENT: (
+        "is down or overloaded",
+        "The listener restarts it if it ends. Check the listener's log and the machine's load.",
+    ),
+    EtcdState.LOW_LEVEL: (
+        "refuses all calls, because it needs feature level 4",
+        "Run `trex upgrade raise`.",
+    ),
+    EtcdState.BAD_CREDENTIALS: (
+        "cannot write, because its credentials are expired, revoked or damaged",
+        "Issue them again with `trex cert issue`, and copy them to its machine.",
+    ),
+}
+"""For each state in which an endpoint is not ready: what follows "it", and what to do."""
+
+
+class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
+    """An etcd endpoint's report to its listener. ``at_s`` is as in :class:`VoterVitals`."""
+
+    at_s: float
+    state: EtcdState = EtcdState.STARTS
+    calls: dict[str, int] = {}
+    """The calls that have ended, by "METHOD,CODE"."""
+    durations: dict[str, Durations] = {}
+    """How long calls that do not stream took, by method."""
+    refused: dict[str, int] = {}
+    """Refusals, by the name of the limit or rule."""
+    streams: int = 0
+    watchers: int = 0
+    history_changes: int = 0
+    history_bytes: int = 0
+    certificate_until_s: int = 0
+    """When the certificate with which it writes expires; 0: it has none."""
+
+    def state_at(self, now_s: float) -> EtcdState:
+        """Its state at monotonic time ``now_s``, if this is its newest report."""
+        return EtcdState.SILENT if 1000 * (now_s - self.at_s) > ETCD_SILENT_MS else self.state
+
+
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """A listener's health report. ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored``
     is -1 without a store. ``heard_ms`` is the time since it last heard from a voter (-1: never).
@@ -141,6 +196,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The name of the cluster's state machine; "" if it is not known."""
     differs_since: int = 0
     """The slot at which it was first seen to differ from the voters; 0: it does not differ."""
+    etcd: EtcdVitals | None = None
+    """The newest report of its etcd endpoint, if it has one."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals
@@ -216,6 +273,9 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
     why = NO_METADATA if vitals.machine == OWN_MACHINE else ""
     since = vitals.differs_since
     yield Check("state", f"it {listener_words(since)}" if since else why)
+    if vitals.etcd is not None:
+        trouble = ETCD_TROUBLES.get(vitals.etcd.state_at(vitals.at_s))
+        yield Check("etcd", "its etcd endpoint {}. {}".format(*trouble) if trouble else "")
 
 
 def encode_vitals(vitals: Vitals) -> bytes:
@@ -226,6 +286,11 @@ def encode_vitals(vitals: Vitals) -> bytes:
 def decode_vitals(line: bytes) -> Vitals:
     """Decode a report. Raises ``ValueError`` for any other line."""
     return _decoder.decode(line.removeprefix(VITALS))
+
+
+def decode_etcd_vitals(line: bytes) -> EtcdVitals:
+    """Decode an endpoint's report, which is JSON. Raises ``ValueError`` for any other line."""
+    return msgspec.json.decode(line, type=EtcdVitals)
 
 
 _decoder: Final = msgspec.json.Decoder(Vitals)

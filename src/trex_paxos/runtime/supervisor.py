@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import queue
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -32,7 +33,8 @@ END_S_MAX: Final = 2.0
 class Supervisor:
     """A supervised ``python -m`` process with ``arguments``; :meth:`run` keeps it running. Its
     events in ``logger`` have the prefix ``name`` and include ``fields``. The child inherits the
-    file descriptors ``fds``."""
+    file descriptors ``fds``. ``hear`` is called with each report of the child (:func:`reporter`),
+    and with b"" when it ends."""
 
     def __init__(
         self,
@@ -41,12 +43,14 @@ class Supervisor:
         name: str,
         fields: Mapping[str, object],
         fds: Sequence[int] = (),
+        hear: Callable[[bytes], None] | None = None,
     ) -> None:
         self._arguments = arguments
         self._logger = logger
         self._name = name
         self._fields = fields
         self._fds = fds
+        self._hear = hear
         self._process: asyncio.subprocess.Process | None = None
         self._line = b""
 
@@ -96,6 +100,10 @@ class Supervisor:
                 assert child.stdout is not None
                 if (await child.stdout.readline()).strip() == b"ready":
                     self._log(logging.INFO, "ready", pid=child.pid)
+                if self._hear is not None:
+                    async for line in child.stdout:
+                        self._hear(line)
+                    self._hear(b"")
                 code = await child.wait()
             finally:
                 self._process = None
@@ -167,6 +175,25 @@ def watch_owner(stop: Callable[[], None], take: Callable[[bytes], None] | None =
         stop()
 
     threading.Thread(target=watch, name="owner", daemon=True).start()
+
+
+def reporter() -> Callable[[bytes], None]:
+    """A function that writes a line of less than 64 KiB to the owner, after :func:`say_ready`. It
+    never waits: it drops the line if the owner does not read."""
+    lines: queue.Queue[bytes] = queue.Queue(1)
+
+    def write() -> None:
+        with suppress(OSError):
+            while line := lines.get():
+                while line:
+                    line = line[os.write(1, line) :]
+
+    def report(line: bytes) -> None:
+        with suppress(queue.Full):
+            lines.put_nowait(line)
+
+    threading.Thread(target=write, name="reports", daemon=True).start()
+    return report
 
 
 def say_ready() -> None:

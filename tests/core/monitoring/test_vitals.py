@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
-from trex_paxos.core.monitoring.metrics import LISTENER, VOTER, tables
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, VOTER, tables
 from trex_paxos.core.monitoring.vitals import (
     DEAD_MS,
     DURATIONS_US,
+    ETCD_SILENT_MS,
     HEARD_MS,
     QUORUM_MS,
     SILENT_MS,
+    EtcdState,
+    EtcdVitals,
     Histogram,
     ListenerVitals,
     VoterVitals,
     checks,
+    decode_etcd_vitals,
     decode_vitals,
     encode_vitals,
     is_alive,
@@ -160,12 +165,39 @@ def test_the_metrics_of_a_listener():
     assert values(LISTENER, unheard)["trex_voter_heard_age_seconds"] is None
 
 
+def test_a_listener_is_ready_only_while_its_etcd_endpoint_serves():
+    for state in EtcdState:
+        etcd = EtcdVitals(at_s=NOW_S, state=state)
+        serves = state in (EtcdState.SERVES, EtcdState.ONLY_READS)
+        assert failed(replace(LISTENER_A, etcd=etcd)) == ([] if serves else ["etcd"])
+        assert values(ETCD, etcd)["trex_etcd_ready"] == serves
+        assert decode_etcd_vitals(msgspec.json.encode(etcd)) == etcd
+    silent = EtcdVitals(at_s=NOW_S - ETCD_SILENT_MS / 1000 - 0.1, state=EtcdState.SERVES)
+    assert "is down" in dict(checks(replace(LISTENER_A, etcd=silent), NOW_S))["etcd"]
+
+
+async def test_metrics_of_the_etcd_endpoint_have_their_labels():
+    histogram, monitor = Histogram(), Monitor()
+    histogram.add(300, 2)
+    durations = {"Put": histogram.durations}
+    etcd = EtcdVitals(at_s=NOW_S, calls={"Put,OK": 2}, durations=durations, watchers=7)
+    monitor.vitals = replace(LISTENER_A, etcd=etcd)
+    assert {
+        'trex_etcd_calls_total{code="OK",method="Put"} 2.0',
+        'trex_etcd_call_seconds_bucket{le="0.00025",method="Put"} 0.0',
+        'trex_etcd_call_seconds_bucket{le="+Inf",method="Put"} 2.0',
+        "trex_etcd_watchers 7.0",
+    } <= set((await monitor.metrics(None)).body.decode().splitlines())
+    monitor.vitals = LISTENER_A
+    assert b"trex_etcd" not in (await monitor.metrics(None)).body
+
+
 def test_names_follow_the_conventions_of_prometheus():
-    for metrics in (VOTER, LISTENER):
+    for metrics in (VOTER, LISTENER + ETCD):
         names = [metric.name for metric in metrics]
         assert len(set(names)) == len(names)
         assert all(m.name.endswith("_total") == (m.kind == "counter") for m in metrics)
-    assert all(metric.name in tables() for metric in (*VOTER, *LISTENER))
+    assert all(metric.name in tables() for metric in (*VOTER, *LISTENER, *ETCD))
 
 
 async def test_before_the_first_report_no_other_process_is_taken_for_the_node():

@@ -134,7 +134,7 @@ class Guard:
         """Raise :class:`RefusedError` if the request comes from a web page of another site."""
         headers = Headers(scope=scope)
         host, origin = headers.get("host", ""), headers.get("origin")
-        if self._is_local and self._host and not self._is_own(host):
+        if self._is_local and self._host and not is_own_host(host, self._names):
             why = (
                 f"the host {host!r} is not this machine. Ask localhost or {self._host}, or allow "
                 "the name of a proxy with --http-allow-host"
@@ -172,11 +172,12 @@ class Guard:
             raise RefusedError(403, "forbidden", "your certificate was revoked")
         return f"{holder.grant.role} {holder.grant.name}"
 
-    def _is_own(self, host: str) -> bool:
-        """Whether a ``Host`` header names this machine. This stops DNS rebinding: a page whose
-        domain resolves to this machine still sends its own domain."""
-        try:
-            name = urlsplit(f"//{host}").hostname or ""
-            return name in self._names or ipaddress.ip_address(name).is_loopback
-        except ValueError:
-            return False
+
+def is_own_host(host: str, names: Collection[str]) -> bool:
+    """Whether a ``Host`` header names this machine, by a loopback address or one of ``names``. This
+    stops DNS rebinding: a page whose domain resolves to this machine still sends its own domain."""
+    try:
+        name = urlsplit(f"//{host}").hostname or ""
+        return name in names or ipaddress.ip_address(name).is_loopback
+    except ValueError:
+        return False

@@ -86,12 +86,17 @@ def proofs(
     """The tokens and TLS settings for serving ``site`` on ``sock``. TLS is used only if other
     machines can reach the socket. Raises :class:`ConfigError`."""
     tokens = Tokens(Path(site.token)) if site.token else None
-    if sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0]):
+    if is_local(sock):
         if site.certificate:
             raise ConfigError("--http-certificate is for an address that other machines reach")
         return tokens, None
     certificate = Path(site.certificate) if site.certificate else None
     return tokens, Tls(Credentials(credentials, cluster.cluster_id_bytes), certificate)
+
+
+def is_local(sock: socket.socket) -> bool:
+    """Whether only this machine can connect to ``sock``."""
+    return sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0])
 
 
 def _allowed_host(text: str) -> str:

@@ -55,8 +55,11 @@ class Tls:
     or the node's certificate if that is None. Clients may present a cluster certificate. A client
     without one can still connect, so that it gets an HTTP error that explains what is missing."""
 
-    def __init__(self, credentials: Credentials, certificate: Path | None) -> None:
-        """Raises :class:`ConfigError`."""
+    def __init__(
+        self, credentials: Credentials, certificate: Path | None, option: str = "--http-certificate"
+    ) -> None:
+        """Raises :class:`ConfigError`, which names the ``option`` that gave the certificate."""
+        self._option = option
         self._credentials = credentials
         self._certificate = certificate
         self._stamp: tuple[int, ...] = ()
@@ -74,7 +77,7 @@ class Tls:
             context.load_cert_chain(certificate, password="")  # never ask at the terminal
         except OSError as error:
             raise ConfigError(
-                f"--http-certificate {certificate}: {error.strerror or error}. It must hold a "
+                f"{self._option} {certificate}: {error.strerror or error}. It must hold a "
                 "certificate, those that lead to its authority, and its private key without a "
                 "password, as PEM"
             ) from error

@@ -11,8 +11,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
-from typing import Final, cast
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate
+from typing import Any, Final, cast
 
 import msgspec
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
@@ -30,7 +31,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from trex_paxos.core.monitoring.metrics import LISTENER, VOTER, Metric
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, VOTER, Metric
 from trex_paxos.core.monitoring.vitals import (
     DURATIONS_US,
     Durations,
@@ -44,6 +45,11 @@ from trex_paxos.runtime.http.connection import CONNECTION, Connection
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
 
 STATUS: Final = "/status"
+_KINDS: Final[Mapping[str, Any]] = {
+    "counter": CounterMetricFamily,
+    "gauge": GaugeMetricFamily,
+    "histogram": HistogramMetricFamily,
+}
 
 
 class Monitor(Collector):
@@ -65,10 +71,10 @@ class Monitor(Collector):
         vitals, now_s = self.vitals, time.monotonic()
         if vitals is not None:
             yield from ProcessCollector(pid=lambda: vitals.pid, registry=None).collect()
-            for metric in VOTER if isinstance(vitals, VoterVitals) else LISTENER:
-                value = metric.of(vitals, now_s)
-                if value is not None:
-                    yield _family(metric, value)
+            is_voter = isinstance(vitals, VoterVitals)
+            yield from _families(VOTER if is_voter else LISTENER, vitals, now_s)
+            if not isinstance(vitals, VoterVitals) and vitals.etcd is not None:
+                yield from _families(ETCD, vitals.etcd, now_s)
 
     # --- endpoints --------------------------------------------------------------------------
 
@@ -122,17 +128,25 @@ def open_to_all(app: ASGIApp) -> ASGIApp:
     return answer
 
 
-def _family(metric: Metric, value: float | Mapping[str, float] | Durations) -> Family:
-    if isinstance(value, Durations):
-        ends = [*(str(end / 1e6) for end in DURATIONS_US), "+Inf"]
-        below = [sum(value.counts[: number + 1]) for number in range(len(ends))]
-        buckets = list(zip(ends, below, strict=True))
-        return HistogramMetricFamily(metric.name, metric.text, buckets, value.sum_us / 1e6)
-    kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
-    family = kind(metric.name, metric.text, labels=[metric.label] if metric.label else [])
-    for label, each in value.items() if isinstance(value, Mapping) else [("", value)]:
-        family.add_metric([label] if metric.label else [], float(each))
-    return family
+def _families(metrics: Iterable[Metric], report: object, now_s: float) -> Iterator[Family]:
+    for metric in metrics:
+        value = metric.of(report, now_s)
+        if value is not None:
+            yield _family(metric, value if isinstance(value, Mapping) else {"": value})
+
+
+def _family(metric: Metric, values: Mapping[str, float | Durations]) -> Family:
+    labels = metric.label.split(",") if metric.label else []
+    family = _KINDS[metric.kind](metric.name, metric.text, labels=labels)
+    for key, value in values.items():
+        named = key.split(",", len(labels) - 1) if labels else []
+        if isinstance(value, Durations):
+            ends = [*(str(end / 1e6) for end in DURATIONS_US), "+Inf"]
+            buckets = list(zip(ends, accumulate(value.counts), strict=True))
+            family.add_metric(named, buckets, value.sum_us / 1e6)
+        else:
+            family.add_metric(named, float(value))
+    return cast("Family", family)
 
 
 def _plain(value: object) -> object:

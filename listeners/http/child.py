@@ -1,0 +1,63 @@
+"""The life of a listener's child process: its logs, its priority, and its end with the listener."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.listeners.options import ListenerOptions
+from trex_paxos.listeners.source.network import SourceError
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.logs import log_event, log_to_stderr
+from trex_paxos.runtime.process import REFUSED, collect_rarely
+from trex_paxos.runtime.supervisor import say_ready, watch_owner
+
+NICE: Final = 3
+"""The nice value of a child. When processors are scarce, its listener gets twice as much time.
+With a much higher value, health probes would go unanswered on a busy machine."""
+FOLLOWER: Final = ListenerOptions(helps=False, reports=False)
+"""The options of a child's follower, with which it does not count as a listener."""
+
+
+def asked_to_end(take: Callable[[bytes], None] | None = None) -> asyncio.Event:
+    """An event that is set by SIGTERM, SIGINT and the end of the listener. A thread calls ``take``
+    with each line that the listener writes. Call this first: the listener may have ended."""
+    loop, over = asyncio.get_running_loop(), asyncio.Event()
+
+    def stop() -> None:
+        with suppress(RuntimeError):  # the loop ended meanwhile
+            loop.call_soon_threadsafe(over.set)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, over.set)
+    watch_owner(stop, take)
+    return over
+
+
+def started() -> None:
+    """Report to the listener that this process works, and give way to it from now on."""
+    collect_rarely()
+    os.nice(NICE)
+    say_ready()
+
+
+def run_child(process: str, name: str, serve: Callable[[], Awaitable[None]]) -> int:
+    """Run ``serve`` as the child ``process`` of the listener ``name``. Returns the exit code."""
+    log_to_stderr(logging.getLogger(), logging.WARNING, name=name, process=process)
+    logging.getLogger("trex.listener").setLevel(logging.WARNING)  # its listener logs the progress
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the listener does
+    try:
+        anyio.run(serve, backend_options=loop_options())
+    except (ConfigError, SourceError) as error:
+        logger = logging.getLogger(f"trex.{process}")
+        log_event(logger, logging.ERROR, f"{process}.start.refused", {"why": str(error)})
+        return REFUSED
+    return 0

@@ -1,0 +1,167 @@
+"""``trex-listener run --etcd``: the life of the endpoint's process, its options and its metrics."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import closing
+from pathlib import Path
+
+import httpx
+import pytest
+from msgspec.structs import replace
+
+from tests.e2e.harness import config_of, wait_until_gone
+from trex_paxos import connect_blocking
+from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.listeners.http.etcd_launcher import EtcdSetup, etcd_child
+
+pytestmark = pytest.mark.e2e
+SOON_S = 60.0
+
+
+@pytest.fixture
+def cluster():
+    with (
+        tempfile.TemporaryDirectory(prefix="trex-test-") as place,  # paths of sockets are short
+        LocalCluster(Path(place), 1) as here,
+    ):
+        yield here
+
+
+@pytest.fixture
+def ports():
+    with closing(PortBlock()) as block:
+        yield block.ports
+
+
+def start(cluster, *options, **environment):
+    place = ("--name", "here", "--dir", cluster.directory / "here")
+    return cluster.start("here", "trex_paxos.listeners", "run", *place, *options, extra=environment)
+
+
+def event(listener, name, since=0):
+    return json.loads(listener.wait_for_line(f'.*"{name}".*', SOON_S, since)[0])
+
+
+def until(look):
+    """The first true result of ``look``."""
+    ends_s = time.monotonic() + SOON_S
+    while not (found := look()):
+        assert time.monotonic() < ends_s
+        time.sleep(0.05)
+    return found
+
+
+def put(web, key=b"colour", **options):
+    """The response to a put. One that fails for lack of a leader is repeated."""
+    request = {"key": base64.b64encode(key).decode(), "value": "Z3JlZW4="}
+
+    def attempt():
+        response = web.post("/v3/kv/put", json=request, **options)
+        return None if response.status_code == 503 else [response]
+
+    return until(attempt)[0]
+
+
+def client(port):
+    return httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=SOON_S, trust_env=False)
+
+
+@pytest.mark.slow
+def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports):
+    cluster.start_voters()
+    listener = start(cluster, "--etcd", f"127.0.0.1:{ports[0]}", f"--health=127.0.0.1:{ports[1]}")
+    with (
+        client(ports[0]) as web,
+        client(ports[1]) as health,
+        connect_blocking(cluster.config_path, deadline_s=SOON_S) as native,
+    ):
+
+        def shown(path, words):
+            return until(lambda: words in health.get(path).text)
+
+        assert "only read" in event(listener, "etcd.credentials.missing")["why"]
+        native.put("colour", "red")
+        read = until(lambda: web.post("/v3/kv/range", json={"key": "Y29sb3Vy"}).json().get("kvs"))
+        assert read[0]["value"] == "cmVk"
+        assert "only reads" in put(web).json()["message"]
+        shown("/readyz?verbose", "[+] etcd: ok")
+        shown("/metrics", "trex_etcd_read_only 1.0")
+
+        first = cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
+        until(lambda: put(web).is_success)
+        assert native.get("colour").value == "green"
+        for headers in ({"host": "example.com"}, {"origin": "http://example.com"}):
+            assert "a web page" in put(web, headers=headers).json()["message"]
+        assert put(web, b"k" * 1025).status_code == 400
+        for line in (
+            'trex_etcd_refused_total{reason="web_page"} 2.0',
+            'trex_etcd_refused_total{reason="key_bytes"} 1.0',
+            'trex_etcd_calls_total{code="OK",method="Put"} 1.0',
+            'trex_etcd_call_seconds_count{method="Range"}',
+            "trex_etcd_history_changes 2.0",
+        ):
+            shown("/metrics", line)
+
+        native.put(REVOKED_KEY, revoked_text(frozenset({first.serial})))
+        shown("/readyz", "[-] etcd: its etcd endpoint cannot write")
+        cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
+        until(lambda: put(web).is_success)
+
+        pid, since = event(listener, "listener.etcd.ready")["pid"], listener.line_count
+        os.kill(pid, signal.SIGKILL)
+        event(listener, "listener.etcd.ended", since)
+        assert put(web, headers={"host": "localhost"}).is_success, "it waits at the socket"
+        pid = event(listener, "listener.etcd.ready", since)["pid"]
+        assert "Traceback" not in listener.output
+    listener.kill()
+    assert wait_until_gone([pid], SOON_S) == []
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
+def test_it_serves_on_a_unix_socket_and_ends_with_its_listener(cluster):
+    cluster.start_voters()
+    cluster.authority.issue(Grant("other", "writer"), cluster.credentials("other"))
+    path = cluster.directory / "etcd.sock"
+    folder = f"--etcd-credentials={cluster.credentials('other')}"
+    listener = start(cluster, folder, TREX_LISTENER_ETCD=f"unix:{path}")
+    pid = event(listener, "listener.etcd.ready")["pid"]
+    assert path.stat().st_mode & 0o777 == 0o600
+    command = ["etcdctl", f"--endpoints=unix://{path}", "put", "a", "1"]
+    until(lambda: subprocess.run(command, capture_output=True, timeout=SOON_S).stdout == b"OK\n")
+    assert listener.terminate(SOON_S) == 0
+    assert wait_until_gone([pid], SOON_S) == [] and not path.exists()
+    assert "Traceback" not in listener.output
+
+
+def test_bad_options_are_refused_before_the_child_starts(cluster, ports):
+    writer, free = cluster.credentials("etcd"), f"127.0.0.1:{ports[0]}"
+    cluster.authority.issue(Grant("etcd", "writer"), writer, for_etcd=True)
+    damaged = cluster.credentials("damaged")
+    shutil.copytree(writer, damaged)
+    (damaged / "node.key").unlink()
+    setup = EtcdSetup(config_of(cluster), cluster.credentials("listener"), "here", writer)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for address, changes, words in (
+            ("2379", {}, "--etcd 2379: write HOST:PORT"),
+            (f"127.0.0.1:{taken.getsockname()[1]}", {}, "in use"),
+            (free, {"advertise": ("node1:2379",)}, "--etcd-advertise node1:2379"),
+            (free, {"writer": damaged}, "node.key cannot be read.*--etcd-credentials"),
+            (free, {"certificate": writer}, "--for-etcd --host NAME"),
+            (free, {"certificate": writer / "node.pem"}, "--etcd-certificate .* private key"),
+        ):
+            wrong = replace(setup, **changes)
+            with pytest.raises(ConfigError, match=words), etcd_child(address, wrong):
+                pass
