@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 import yaml
 
-from trex_paxos.core.monitoring.metrics import LISTENER, VOTER
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, VOTER
 from trex_paxos.version import VERSION
 
 DEPLOY = Path(__file__).parent.parent / "deploy"
 UNITS = sorted(DEPLOY.glob("*.service"))
 EXPOSED_MAX = 2.5
 """Of 10, as ``systemd-analyze security`` counts."""
-_NAMES = {metric.name: metric for metric in (*VOTER, *LISTENER)}
+_NAMES = {metric.name: metric for metric in (*VOTER, *LISTENER, *ETCD)}
 _PROCESS = re.compile(r"process_(cpu_seconds_total|resident_memory_bytes|start_time_seconds)")
 
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import rules, topics
@@ -53,6 +55,8 @@ ASKS_MANY: Final = 20
 """A listener that sends this many repair requests a minute has a lossy network."""
 FOUND_MS: Final = 3_000
 """A listener finds a voter that has started within this time."""
+ETCD_START_S: Final = 30
+"""Seconds that a listener's etcd endpoint may take to start before that is reported."""
 NAMED_MAX: Final = 5
 """If more listeners than this are in one state, only their number and the worst are named."""
 SAME_MAX: Final = 32
@@ -580,6 +584,14 @@ def _about_listeners(view: View) -> Iterator[Finding]:
         "Its log and `trouble` in its status.json say why. If the voters were changed or moved, "
         "bring it the new cluster file and new credentials, and restart it.",
     )
+    for state, (words, advice) in ETCD_TROUBLES.items():
+        yield from _listeners(
+            [each for each in view.listeners.values() if _etcd_state(each) == state],
+            "listener_etcd",
+            "without a working etcd endpoint",
+            partial(_etcd_words, words),
+            advice,
+        )
     yield from _listeners(
         sorted(silent, key=lambda each: each.heard_ms),
         "listener_silent",
@@ -624,6 +636,17 @@ def _about_listeners(view: View) -> Iterator[Finding]:
                 "Give each its own name. Otherwise nobody can tell their rows apart.",
                 "listener_twice", "used by several listeners",
             )  # fmt: skip
+
+
+def _etcd_state(listener: ListenerView) -> int:
+    """The state of the listener's etcd endpoint; 0 if it has none, or if it is too early to say."""
+    report = listener.report
+    is_new = report.etcd in (EtcdState.STARTS, EtcdState.SILENT) and report.uptime_s < ETCD_START_S
+    return 0 if listener.silent or is_new else report.etcd
+
+
+def _etcd_words(words: str, _listener: ListenerView) -> str:
+    return f"has an etcd endpoint that {words}"
 
 
 def _is_lost(view: View, listener: ListenerView) -> bool:

@@ -16,7 +16,7 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
+from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, EtcdState
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, micros, plural, size
@@ -693,6 +693,15 @@ def _listeners(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("listeners", "note", "cluster", "not known: no voter sends heartbeats")
         return
     seen = len(evidence.view.listeners)
+    states = [each.report.etcd for each in evidence.view.listeners.values() if not each.silent]
+    if only_read := states.count(EtcdState.ONLY_READS):
+        yield Finding(
+            "etcd", "note", "cluster",
+            f"{plural(only_read, 'endpoint')} without credentials: clients can only read there",
+            "To let them write, run `trex cert issue --role writer etcd`, and copy the folder.",
+        )  # fmt: skip
+    if serving := states.count(EtcdState.SERVES):
+        yield Finding("etcd", "ok", "cluster", f"served by {plural(serving, 'listener')}")
     most = max(digests, key=lambda each: each.known)
     if most.known <= seen:
         yield Finding("listeners", "ok", "cluster", f"{plural(seen, 'listener')} known")

@@ -34,12 +34,16 @@ spec:
             - name: TREX_LISTENER_NAME
               valueFrom:
                 fieldRef: {fieldPath: spec.nodeName}
+          # This ConfigMap and the Secret of the same name turn on etcd's API.
+          envFrom:
+            - configMapRef: {name: trex-etcd, optional: true}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           ports:
             - {name: http, containerPort: 8270}
+            - {name: etcd, containerPort: 2379}
             - {name: health, containerPort: 9080}
           readinessProbe:
             httpGet: {path: /readyz, port: health}
@@ -56,6 +60,7 @@ spec:
             - {name: https, mountPath: /etc/trex/https}
             - {name: cluster, mountPath: /etc/trex/cluster}
             - {name: listener, mountPath: /etc/trex/credentials/listener}
+            - {name: etcd, mountPath: /etc/trex/credentials/etcd}
       volumes:
         # What a listener stores can be deleted: it fetches all of it again.
         - name: data
@@ -68,8 +73,11 @@ spec:
           configMap: {name: trex-cluster}
         - name: listener
           secret: {secretName: trex-listener, defaultMode: 0440}
+        - name: etcd
+          secret: {secretName: trex-etcd, defaultMode: 0440, optional: true}
 ---
-# A program finds the listener of its own node at https://trex-listener.trex:8270.
+# A program finds the listener of its own node at https://trex-listener.trex:8270, and its etcd
+# endpoint at port 2379.
 apiVersion: v1
 kind: Service
 metadata:
@@ -82,3 +90,4 @@ spec:
   selector: {app: trex, part: listener}
   ports:
     - {name: http, port: 8270}
+    - {name: etcd, port: 2379}

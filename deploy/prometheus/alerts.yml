@@ -160,8 +160,41 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} loses packets
           description: It keeps up by repairs. Run `trex doctor` on its machine.
+  - name: trex-etcd
+    rules:
+      - alert: TrexEtcdNotReady
+        expr: trex_etcd_ready == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The etcd endpoint of {{ $labels.instance }} does not work
+          description: 'The `/readyz` of its listener says why.'
+      - alert: TrexEtcdCallsFail
+        expr: sum by (instance) (rate(trex_etcd_calls_total{code=~"UNAVAILABLE|INTERNAL"}[5m])) / sum by (instance) (rate(trex_etcd_calls_total[5m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Calls to the etcd endpoint of {{ $labels.instance }} fail
+          description: Run `trex doctor` on its machine, and read its listener's log.
+      - alert: TrexEtcdAtLimit
+        expr: rate(trex_etcd_refused_total{reason!~"permission|certificate|web_page"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The etcd endpoint of {{ $labels.instance }} refuses calls at its limit of {{ $labels.reason }}
+          description: The errors that its clients get name the limit. See docs/etcd.md.
   - name: trex-certificates
     rules:
+      - alert: TrexEtcdCertificateEndsSoon
+        expr: trex_etcd_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate of the etcd endpoint of {{ $labels.instance }} ends soon
+          description: Run `trex cert renew` where the authority is, and copy the new files. They are used without a restart.
       - alert: TrexCertificateEndsSoon
         expr: trex_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels:

@@ -203,3 +203,40 @@ tests:
             exp_annotations:
               summary: Voter v1 cannot write a snapshot
               description: Its journal grows until it can. `trex status` names the attribute or the error.
+  - name: an etcd endpoint is down, and another fails and refuses calls
+    interval: 1m
+    input_series:
+      - series: trex_etcd_ready{instance="a"}
+        values: 1 0x20
+      - series: trex_etcd_calls_total{instance="b", method="Put", code="OK"}
+        values: 0+100x20
+      - series: trex_etcd_calls_total{instance="b", method="Put", code="UNAVAILABLE"}
+        values: 0+10x20
+      - series: trex_etcd_refused_total{instance="b", reason="quota"}
+        values: 0+1x20
+      - series: trex_etcd_refused_total{instance="b", reason="permission"}
+        values: 0+1x20
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TrexEtcdNotReady
+      - eval_time: 3m
+        alertname: TrexEtcdNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The etcd endpoint of a does not work
+              description: The `/readyz` of its listener says why.
+      - eval_time: 15m
+        alertname: TrexEtcdCallsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations:
+              summary: Calls to the etcd endpoint of b fail
+              description: Run `trex doctor` on its machine, and read its listener's log.
+      - eval_time: 15m
+        alertname: TrexEtcdAtLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, reason: quota}
+            exp_annotations:
+              summary: The etcd endpoint of b refuses calls at its limit of quota
+              description: The errors that its clients get name the limit. See docs/etcd.md.

@@ -18,6 +18,7 @@ import pytest
 
 from tests.credentials import folder
 from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
     NO_BALLOT,
@@ -330,6 +331,26 @@ def test_a_listener_that_can_follow_no_voter_is_not_healthy_though_it_knows_no_l
     (line,), code = said(evidence(view=shown), "listeners")
     assert (line.level, line.subject, code) == ("warn", "listener cache-1", WRONG)
     assert "stuck at slot 70" in line.words and words in line.words and "credentials" in line.advice
+
+
+@pytest.mark.parametrize(
+    ("state", "uptime_s", "check", "level", "words"),
+    [
+        (EtcdState.SERVES, 50, "etcd", "ok", "served by 1 listener"),
+        (EtcdState.ONLY_READS, 50, "etcd", "note", "trex cert issue"),
+        (EtcdState.LOW_LEVEL, 1, "listeners", "warn", "trex upgrade raise"),
+        (EtcdState.BAD_CREDENTIALS, 1, "listeners", "warn", "cannot write"),
+        (EtcdState.SILENT, 50, "listeners", "warn", "etcd endpoint that is down"),
+        (EtcdState.STARTS, 5, "listeners", "ok", "1 listener"),
+        (99, 50, "listeners", "ok", "1 listener"),
+    ],
+)
+def test_the_state_of_an_etcd_endpoint_is_shown(state, uptime_s, check, level, words):
+    report = ListenerReport("a", 1, 900, 900, 900, 0, True, 0, 0, 0, 0, uptime_s, "1.0", etcd=state)
+    shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
+    (line,), code = said(evidence(view=shown), check)
+    assert (line.level, code) == (level, WRONG if level == "warn" else ALL_WELL)
+    assert words in line.words + line.advice
 
 
 def test_a_listener_is_not_blamed_for_voters_that_have_only_just_started():
