@@ -11,6 +11,7 @@ import os
 import shlex
 import shutil
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -18,7 +19,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
+from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import CERTIFICATE_FILE
+from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.dev.folder import (
     DRAFT_FILE,
     LISTENER,
@@ -29,6 +33,7 @@ from trex_paxos.dashboard.dev.folder import (
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalCluster
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.logs import TextLines, log_line
+from trex_paxos.runtime.net.sockets import server_socket
 
 if TYPE_CHECKING:
     from trex_paxos.service.definition import Service
@@ -42,6 +47,8 @@ WATCH_S: Final = 0.25
 """Seconds between two checks that the processes still run."""
 NODE_SETTINGS: Final = ("TREX_VOTER_", "TREX_LISTENER_", "TREX_CREDENTIALS", "TREX_SERVICE")
 """How the environment variables begin that configure a voter or a listener."""
+ETCD: Final = "etcd"
+"""The name of the credentials that a listener's etcd endpoint looks for."""
 LOG: Final = logging.getLogger("trex.dev")
 
 
@@ -55,6 +62,8 @@ class DevCluster(LocalCluster):
 
     def __init__(self, directory: Path, voters: int | None) -> None:
         super().__init__(directory, voters or 1, name="dev")
+        self.etcd = ""
+        """The address of the etcd endpoint, from :meth:`serving_etcd` on."""
         self._is_new = not self.config_path.exists()
         self.on_line = lambda name, line: log_line(LOG, line.rstrip(b"\n"), {"process": name})
         if self._is_new:
@@ -83,16 +92,35 @@ class DevCluster(LocalCluster):
         """The listener's HTTP address: the first port after those of the stream."""
         return f"127.0.0.1:{read_cluster(self.config_path)[0].stream.port + 2}"
 
+    @contextmanager
+    def serving_etcd(self, port: int) -> Iterator[None]:
+        """Prepare the etcd endpoint: its credentials, and ``port`` if that is free, or else the one
+        after that of HTTP. During the block no other ``trex dev`` chooses ``port``."""
+        config = read_cluster(self.config_path)[0]
+        if not (self.credentials(ETCD) / CERTIFICATE_FILE).exists():
+            authority = read_authority(self.directory, config)
+            authority.issue(Grant(ETCD, "writer"), self.credentials(ETCD))
+        with socket.socket(type=socket.SOCK_DGRAM) as reserved:
+            try:
+                reserved.bind(("127.0.0.1", port))
+                server_socket("127.0.0.1", port, 1).close()
+            except OSError:
+                reserved.close()
+                port = config.stream.port + 3
+            self.etcd = f"127.0.0.1:{port}"
+            yield
+
     def bring_up(self, service: str | None) -> None:
         """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
         options = ("--service", service) if service else ()
         for voter in self.voter_ids:
             self.start(f"voter-{voter}", "trex_paxos.voters", "run", "--id", str(voter), *options)
         place = ("--name", LISTENER, "--dir", self.directory / LISTENER, "--http", self.http)
-        self.start(LISTENER, "trex_paxos.listeners", "run", *place)
+        self.start(LISTENER, "trex_paxos.listeners", "run", *place, "--etcd", self.etcd)
         self._raise_levels()
         self._wait_for(self.children[LISTENER], "listener.started")
         self.config_path = publish(self.config_path)
+        self._wait_for(self.children[LISTENER], "listener.etcd.ready")
 
     def _raise_levels(self) -> None:
         """Wait until a leader works at the highest levels of TRex and of the service."""
@@ -146,7 +174,9 @@ def _ended(child: Child) -> DevFailedError:
     return DevFailedError(f"{child.name} has ended with exit code {code}. The reason is above")
 
 
-def run_dev(directory: Path | None, voters: int | None, service: str | None) -> None:
+def run_dev(
+    directory: Path | None, voters: int | None, service: str | None, etcd_port: int
+) -> None:
     """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
     :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
     with _until_signal() as signals, ExitStack() as stack:
@@ -157,6 +187,7 @@ def run_dev(directory: Path | None, voters: int | None, service: str | None) -> 
             folder, descriptor = stack.enter_context(kept_folder(directory)), None
         cluster = stack.enter_context(DevCluster(folder, voters))
         cluster.inherited = () if descriptor is None else (descriptor,)
+        stack.enter_context(cluster.serving_etcd(etcd_port))
         stack.callback(cluster.stop)
         stack.enter_context(_showing_warnings())
         cluster.bring_up(service)
@@ -225,6 +256,7 @@ def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) ->
         f"{trex} {'config put colour green' if service is None else _call(service)}",
         f"{trex} sql --read linearizable 'SELECT {sql}'",
         f"curl -sS -w '\\n' 'http://{cluster.http}/v1/{path}?read=linearizable'",
+        f"etcdctl --endpoints {cluster.etcd} {'get colour' if service is None else 'member list'}",
     )
     end = f"The data stays in {cluster.directory}." if is_kept else "All its data is then deleted."
     return "\n".join(

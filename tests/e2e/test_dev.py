@@ -6,11 +6,13 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 import uuid
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -19,12 +21,15 @@ from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
 from tests.readme import run_block
 from trex_paxos import connect_blocking
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.dev.folder import DRAFT_FILE, MARK_FILE, kept_folder
+from trex_paxos.dashboard.dev.run import DevCluster
 
 pytestmark = pytest.mark.e2e
 TREX = Path(sys.executable).with_name("trex")
 SOON_S = 120.0
 DETACHED = ("/usr/bin/env", "--default-signal=HUP", "setsid")
+ETCDCTL = shutil.which("etcdctl") is not None
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 
 
@@ -36,13 +41,19 @@ def place():
 
 
 @pytest.fixture
-def dev(place, tmp_path):
+def etcd_port():
+    with closing(PortBlock()) as block:
+        yield block.ports[0]
+
+
+@pytest.fixture
+def dev(place, tmp_path, etcd_port):
     """Starts ``trex dev`` as the leader of a process group, with a ``mark`` on its processes."""
     started = []
 
     def start(*arguments, **environment):
         mark = uuid.uuid4().hex
-        environment |= {MARK: mark, "TMPDIR": str(place)}
+        environment |= {MARK: mark, "TMPDIR": str(place), "TREX_DEV_ETCD_PORT": str(etcd_port)}
         child = Child("dev", [*DETACHED, TREX, "dev", *arguments], tmp_path / mark, environment)
         child.mark = mark
         started.append(child)
@@ -57,7 +68,8 @@ def dev(place, tmp_path):
 def ready(child):
     """The lines that it has printed to be typed."""
     child.wait_for_line("Ctrl-C stops", SOON_S)
-    return re.findall(r"^  (.*)", child.output, re.MULTILINE)
+    lines = re.findall(r"^  (.*)", child.output, re.MULTILINE)
+    return [line for line in lines if ETCDCTL or not line.startswith("etcdctl")]
 
 
 def wait_for_file(path, child):
@@ -73,14 +85,15 @@ def kill_voter(child, voter):
 
 
 @needs_curl
-def test_two_run_at_once_and_their_commands_work_as_printed(dev, place, tmp_path):
+def test_two_run_at_once_and_their_commands_work_as_printed(dev, place, tmp_path, etcd_port):
     other = {"TREX_CREDENTIALS": "/none", "TREX_CONFIG": "/none", "TREX_LOG_LEVEL": "error"}
     first, second = dev(), dev(**other)
     export, *commands = ready(first)
-    assert len(commands) == 3 and export != ready(second)[0]
+    assert len(commands) == 3 + ETCDCTL and export != ready(second)[0]
+    assert (first.output + second.output).count(f"--endpoints 127.0.0.1:{etcd_port} ") == 1
     for child, environment in ((first, {}), (second, other)):
         output = run_block("\n".join(ready(child)), tmp_path, **environment)
-        assert output.count("green") == 3, output
+        assert output.count("green") == 3 + ETCDCTL, output
     for child, number in ((first, signal.SIGINT), (second, signal.SIGTERM)):
         os.killpg(child.pid, number)
     for child in (first, second):
@@ -176,6 +189,13 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
     without = dev("--dir", "kept")
     without.wait_for_line("--service", SOON_S)
     assert without.wait(SOON_S) == 1
+
+
+def test_an_etcd_port_that_is_in_use_is_left_alone(place):
+    with socket.create_server(("127.0.0.1", 0)) as other, DevCluster(place, 1) as cluster:
+        port = other.getsockname()[1]
+        with cluster.serving_etcd(port):
+            assert cluster.etcd not in ("", f"127.0.0.1:{port}", cluster.http)
 
 
 def test_a_folder_with_other_files_is_refused_and_left_as_it_is(place):

@@ -279,8 +279,19 @@ def dev(
             "about 5 s to the start.",
         ),
     ] = None,
+    etcd_port: Annotated[
+        int,
+        typer.Option(
+            "--etcd-port",
+            envvar="TREX_DEV_ETCD_PORT",
+            min=1,
+            max=65535,
+            help="Serve etcd's API on this port if it is free, and otherwise on another.",
+        ),
+    ] = 2379,
 ) -> None:
-    """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL and HTTP.
+    """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL, HTTP and etcd's
+    API.
 
     All is on loopback, on free ports. Without --dir nothing is left of it afterwards.
     """
@@ -290,6 +301,6 @@ def dev(
     if voters not in (None, *VOTER_COUNTS):
         end(USAGE, f"--voters must be 1, 3, 5 or 7, not {voters}")
     try:
-        run_dev(directory, voters, service)
+        run_dev(directory, voters, service, etcd_port)
     except DevFailedError as error:
         end(REFUSED, str(error))
