@@ -9,6 +9,7 @@ MACHINE = "trex_core/metadata/machine.py"
 PLANS = "trex_core/metadata/plans.py"
 QUERIES = "trex_core/metadata/queries.py"
 RING = "trex_core/metadata/ring.py"
+ROWS = "trex_core/metadata/rows.py"
 TRANSACTIONS = "trex_core/metadata/transactions.py"
 TRANSITIONS = "trex_core/metadata/transitions.py"
 
@@ -168,7 +169,7 @@ MUTANTS = (
     one(
         "lease-leaves-its-members",
         "a lease that ends takes its members along in one slot",
-        TRANSITIONS,
+        ROWS,
         "    gone = tuple(state.members[name] for name in state.held.get(lease, ()))\n",
         "    gone: tuple[Member, ...] = ()\n",
         "core/metadata/test_metadata.py::test_a_lease_takes_its_members_along_in_one_slot",
@@ -208,7 +209,7 @@ MUTANTS = (
     one(
         "state-without-a-quota",
         "the bytes of the state are limited",
-        TRANSITIONS,
+        ROWS,
         "    if grown > 0 and state.row_bytes + grown > limits.STATE_BYTES_MAX:\n",
         "    if grown > limits.STATE_BYTES_MAX:\n",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
@@ -216,7 +217,7 @@ MUTANTS = (
     one(
         "what-shrinks-is-refused",
         "what shrinks the state always passes",
-        TRANSITIONS,
+        ROWS,
         "    if grown > 0 and state.row_bytes",
         "    if state.row_bytes",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
@@ -258,8 +259,8 @@ MUTANTS = (
         "cluster-is-lowered",
         "a level that was reached stays",
         TRANSITIONS,
-        "level=max(state.level, command.level))",
-        "level=command.level)",
+        "level = max(state.level, command.level)",
+        "level = command.level",
         "core/metadata/test_transactions.py::test_a_cluster_is_raised_once_and_never_lowered",
     ),
     one(
@@ -289,7 +290,7 @@ MUTANTS = (
     one(
         "lock-outlives-its-lease",
         "claims end with their lease",
-        TRANSITIONS,
+        ROWS,
         "    if lease in state.claims.on_lease:\n",
         "    if lease in state.held:\n",
         "core/metadata/test_claims.py::test_any_history_is_what_a_naive_model_says",
@@ -305,7 +306,7 @@ MUTANTS = (
     one(
         "key-stays-on-its-lease",
         "a key that is written again leaves its lease",
-        TRANSITIONS,
+        ROWS,
         "        if old.lease:\n            leased = ungrouped(leased, old.lease, (key,))\n",
         "",
         "core/metadata/test_claims.py::test_a_key_that_is_written_again_leaves_its_lease",
@@ -313,8 +314,8 @@ MUTANTS = (
     one(
         "rewritten-value-is-not-counted",
         "the quota of bytes counts what a value has grown by",
-        TRANSITIONS,
-        "        grown = size - text_bytes(",
+        ROWS,
+        "        grown = text_bytes(value) - text_bytes(",
         "        grown = 0 * text_bytes(",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
     ),
@@ -362,7 +363,7 @@ MUTANTS = (
         "quick-key-stays-on-its-lease",
         "a plain write ends a key's lease",
         MACHINE,
-        "elif type(old) is ConfigEntry:",
+        "elif type(old) is ConfigEntry or (type(old) is CountedEntry and not old.lease):",
         "elif old.value is not None:",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",
     ),
@@ -370,7 +371,7 @@ MUTANTS = (
         "quick-setting-unchecked",
         "settings of the ring are checked",
         MACHINE,
-        "_MAX or key.startswith(SETTING_PREFIX):",
+        "_MAX or key.startswith(_SPECIAL):",
         "_MAX:",
         "core/test_sessions_fastpath.py::test_metadata_at_a_limit",
     ),
@@ -385,17 +386,17 @@ MUTANTS = (
     one(
         "row-in-between-is-told",
         "a row that is written twice is one change, from what was there before",
-        TRANSACTIONS,
-        "            old = self.changes.pop(row, change).old\n",
-        "            old = change.old\n",
+        ROWS,
+        "        old = merged.pop(row, change).old\n",
+        "        old = change.old\n",
         "core/metadata/test_transactions.py::test_a_branch_is_done_in_one_slot_and_each_operation_sees_those_before_it",
     ),
     one(
         "what-came-and-went-is-told",
         "a row that came and went in one slot is no change",
-        TRANSACTIONS,
-        "            if old is not None or change.new is not None:\n",
-        "            if change is not None:\n",
+        ROWS,
+        "        if old is not None or change.new is not None:\n",
+        "        if change is not None:\n",
         "core/metadata/test_transactions.py::test_a_branch_is_done_in_one_slot_and_each_operation_sees_those_before_it",
     ),
     one(
