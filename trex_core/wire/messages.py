@@ -975,6 +975,15 @@ class RevokeRequest(msgspec.Struct, frozen=True, array_like=True, tag=93):
     serials: tuple[str, ...]
 
 
+class LeaseQuery(msgspec.Struct, frozen=True, array_like=True, tag=94):
+    """Ask how long ``lease`` has left. The leader replies when it would to a :class:`Renew` (body:
+    the encoded milliseconds, or None if there is no such lease). It may only be sent from feature
+    level 4 on: an older voter closes the connection."""
+
+    id: int
+    lease: int
+
+
 ClientRequest: TypeAlias = (
     Submit
     | Query
@@ -990,6 +999,7 @@ ClientRequest: TypeAlias = (
     | AwaitEnd
     | AppliedWait
     | RevokeRequest
+    | LeaseQuery
 )
 
 

@@ -9,6 +9,7 @@ from typing import Final
 from trex_paxos.core.wire.messages import (
     AppliedWait,
     ClientRequest,
+    LeaseQuery,
     LevelQuery,
     Query,
     SessionQuery,
@@ -19,7 +20,7 @@ from trex_paxos.voters.driver.connection_state import StateRecord
 from trex_paxos.voters.driver.deadlines import loop_time
 from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unauthorized, Unavailable
 
-_READS: Final = (AppliedWait, LevelQuery, Query, SessionQuery, StatusRequest)
+_READS: Final = (AppliedWait, LeaseQuery, LevelQuery, Query, SessionQuery, StatusRequest)
 """Requests that change nothing."""
 
 

@@ -16,6 +16,7 @@ from trex_paxos.core.wire.messages import (
     Await,
     ClientRequest,
     Eras,
+    LeaseQuery,
     Query,
     Refusal,
     RefusalReason,
@@ -46,7 +47,7 @@ class Mismatch(msgspec.Struct, frozen=True):
         """The same for another request."""
         if isinstance(request, Query):
             return self.wanted != METADATA or is_query_of_metadata(request.query)
-        return isinstance(request, Await | Renew)
+        return isinstance(request, Await | Renew | LeaseQuery)
 
 
 class Topology:
