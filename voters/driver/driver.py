@@ -38,6 +38,7 @@ from trex_paxos.core.wire.messages import (
     ClientRequest,
     Eras,
     Kind,
+    LeaseQuery,
     Levels,
     Outcome,
     OutcomeStatus,
@@ -89,6 +90,8 @@ FOLLOWER_S: Final = (0.001, 0.003)
 slot. After the last retry the read goes to the leader."""
 AWAIT_LEVEL: Final = 2
 """The feature level from which every voter supports waiting for a change."""
+LEASE_QUERY_LEVEL: Final = 4
+"""The same for asking how long a lease has left."""
 LOOK_S: Final = 10.0
 """Seconds between status requests, which refresh the leader and the voters, while a driver sends
 requests or its state is watched. An idle driver that lost its connection asks within this time."""
@@ -133,6 +136,12 @@ def _checked_ids(numbers: Iterable[int], what: str) -> tuple[int, ...]:
 def grant_held_by(driver: Driver) -> Grant:
     """What the certificate of ``driver`` allows."""
     return driver._identity.grant  # noqa: SLF001 - not part of the public class
+
+
+async def lease_left_ms(driver: Driver, lease: int, deadline_s: float) -> int | None:
+    """The milliseconds that ``lease`` has left by the leader's clock; None if it has ended. Raises
+    Unavailable, NoQuorum, and Rejected below feature level 4."""
+    return await driver._lease_left_ms(lease, deadline_s)  # noqa: SLF001 - as above
 
 
 def _seconds(deadline_s: object) -> float:
@@ -456,7 +465,8 @@ class Driver:
         deadline_s = self._left_s(deadline_s)
         since = loop_time()
         if table != "claim":  # claims do not exist below this level
-            await self._reach_level(AWAIT_LEVEL, min(deadline_s, self.deadline_s))
+            what = "wait for a change"
+            await self._reach_level(AWAIT_LEVEL, what, min(deadline_s, self.deadline_s))
         watch = PendingRequest(lambda number: Await(number, table, key, version), is_watch=True)
         self._dispatcher.add(watch)
         try:
@@ -471,7 +481,7 @@ class Driver:
             return version
         return msgspec.msgpack.decode(answer_of(watch.reply).body, type=int)
 
-    async def _reach_level(self, level: int, deadline_s: float) -> None:
+    async def _reach_level(self, level: int, what: str, deadline_s: float) -> None:
         """Check that the cluster has that feature level: an older voter would close the
         connection on a request that it does not know. Raises as :meth:`changed`."""
         since = loop_time()
@@ -486,7 +496,7 @@ class Driver:
         if self._topology.level < level:
             raise Rejected(
                 "level",
-                f"To wait for a change needs feature level {level}, and the cluster is at level "
+                f"To {what} needs feature level {level}, and the cluster is at level "
                 f"{self._topology.level}. An admin can raise it: `trex upgrade raise`",
             )
 
@@ -531,6 +541,14 @@ class Driver:
             )
             alive += msgspec.msgpack.decode(answer_of(reply).body, type=tuple[int, ...])
         return tuple(alive)
+
+    async def _lease_left_ms(self, lease: int, deadline_s: float) -> int | None:
+        ends = loop_time() + self._left_s(deadline_s)
+        _checked_ids((lease,), "lease")
+        await self._reach_level(LEASE_QUERY_LEVEL, "ask for the time of a lease", deadline_s)
+        reply = await self._ask(lambda number: LeaseQuery(number, lease), ends - loop_time())
+        left_ms: int | None = msgspec.msgpack.decode(answer_of(reply).body, type=int | None)
+        return left_ms
 
     # --- administration ---------------------------------------------------------------------
 

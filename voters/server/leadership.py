@@ -39,6 +39,7 @@ from trex_paxos.core.wire.messages import (
     AwaitEnd,
     ClientReply,
     Kind,
+    LeaseQuery,
     Outcome,
     Query,
     RefusalReason,
@@ -71,7 +72,7 @@ COMMIT_SAMPLES: Final = 512
 """Number of recent proposals (of one or more slots each) used for the commit time percentiles."""
 _SUBMITTED: Final = (Kind.COMMAND, Kind.SKIP, Kind.OPEN, Kind.CLOSE)
 
-Read: TypeAlias = Query | SessionQuery | Renew | Await | AwaitEnd
+Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd
 """A request that is answered only after a later heartbeat round has been acknowledged."""
 Reply: TypeAlias = Callable[[bool, str], None]
 """Callback for an administrative request. It gets True and the result, or False and the reason."""
@@ -153,7 +154,7 @@ class Leadership:
         self.reads: Final[deque[_Read]] = deque()
         self.reads_bytes = 0
         self.renewals: Final[list[_Read]] = []
-        """Renewals that wait for this leader's lease clock to start."""
+        """Requests on leases that wait for this leader's lease clock to start."""
         self.awaits: Final[Watches[Caller]] = Watches()
         """Pending watch requests."""
         self.leases: LeaseClock | None = None
@@ -169,6 +170,11 @@ class Leadership:
         self._ring_reads = ring_reads
         self._lease_round = 0
         self._reconcile_ms = 0
+        self._leases_changed: list[int] = []
+        """The leases that were granted or ended since the clock was reconciled."""
+        self._slots_seen = 0
+        """The slot up to which the clock is reconciled, plus the slots applied since. It is below
+        the applied slot if a snapshot has skipped some."""
         self._proposed: deque[tuple[int, int, float]] = deque()
         self._commits_us: deque[tuple[int, int]] = deque(maxlen=COMMIT_SAMPLES)
 
@@ -256,6 +262,9 @@ class Leadership:
         slot, and wake the watches on the rows that it changed."""
         if self.awaits:
             self.awaits.changed(self._replica.rows_changed())
+        if self.leases is not None:
+            self._leases_changed += self._replica.leases_changed()
+            self._slots_seen += 1
         waiting = self.pending.pop(slot, None)
         if waiting is None:
             return
@@ -329,7 +338,7 @@ class Leadership:
             if role.beat_acked <= read.after_beat or self._replica.applied < read.applied:
                 return False
             self.reads.popleft()
-            if isinstance(read.request, Renew) and not counts:
+            if isinstance(read.request, Renew | LeaseQuery) and not counts:
                 self.renewals.append(read)
                 continue
             self.reads_bytes -= bytes_of(read.request)
@@ -353,6 +362,8 @@ class Leadership:
                 body = self._replica.next_sequence(session)
             case Renew():
                 body = encode_body(self._renew(request))
+            case LeaseQuery(lease=lease):
+                body = encode_body(self._left_ms(lease))
             case AwaitEnd(id=number):
                 self.awaits.end(caller, number)
                 return
@@ -386,6 +397,13 @@ class Leadership:
         if self.leases is None:
             return tuple(lease for lease in dict.fromkeys(request.leases) if lease in times_ms)
         return self.leases.renew(request.leases, times_ms, self._now_ms())
+
+    def _left_ms(self, lease: int) -> int | None:
+        """The time that ``lease`` has left; None if it does not exist. A lease that the clock does
+        not count yet will get its full time."""
+        time_ms = (self._replica.lease_times_ms() or {}).get(lease)
+        left_ms = None if self.leases is None else self.leases.remaining_ms(lease)
+        return time_ms if time_ms is None or left_ms is None else max(0, min(left_ms, time_ms))
 
     def open_lease_session(self, state: State, role: Leader) -> Propose | None:
         """The proposal that opens this leader's session, if it is due. Each leader needs one before
@@ -423,10 +441,12 @@ class Leadership:
         now_ms = self._now_ms()
         if self.leases is None:
             self.leases = LeaseClock(self._heartbeat_ms, times_ms, now_ms)
-            self._reconcile_ms = now_ms
+            self._reconcile_ms, self._slots_seen = now_ms, self._replica.applied
         elif now_ms - self._reconcile_ms >= self._heartbeat_ms:  # late only extends leases: safe
-            self.leases.reconcile(times_ms, now_ms)
-            self._reconcile_ms = now_ms
+            changed, self._leases_changed = self._leases_changed, []
+            saw_all = self._slots_seen == self._replica.applied
+            self.leases.reconcile(times_ms, now_ms, changed if saw_all else None)
+            self._reconcile_ms, self._slots_seen = now_ms, self._replica.applied
         self._lease_round = role.beat_acked
         self.leases.advance(now_ms, role.beat_acked)
         return self.leases.expire(EXPIRIES_PER_TURN)

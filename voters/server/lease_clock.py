@@ -48,18 +48,21 @@ class LeaseClock:
         self._expiring: set[int] = set()
         self.reconcile(leases, now_ms)
 
-    def reconcile(self, leases: Mapping[int, int], now_ms: int) -> None:
+    def reconcile(
+        self, leases: Mapping[int, int], now_ms: int, changed: Iterable[int] | None = None
+    ) -> None:
         """Update to the current set of leases. New ones get their full time; ended ones are
-        dropped."""
-        for lease in self._ends.keys() - leases.keys():
-            del self._ends[lease]
-            self._expiring.discard(lease)
+        dropped. Only ``changed`` are looked at, which must include all of both; None: all are."""
+        for lease in {*self._ends, *leases} if changed is None else changed:
+            if lease not in leases:
+                self._ends.pop(lease, None)
+                self._expiring.discard(lease)
+            elif lease not in self._ends:
+                self._set(lease, leases[lease], now_ms)
         if len(self._queue) > 2 * len(self._ends) + QUEUE_SLACK:
             alive = self._ends.items()
             self._queue = [(end, lease) for lease, end in alive if lease not in self._expiring]
             heapq.heapify(self._queue)
-        for lease in leases.keys() - self._ends.keys():
-            self._set(lease, leases[lease], now_ms)
 
     def _set(self, lease: int, time_ms: int, now_ms: int) -> None:
         # The next advance also counts time before now, which must not be charged to this lease.

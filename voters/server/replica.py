@@ -15,7 +15,7 @@ import msgspec
 
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
-from trex_paxos.core.metadata.commands import level_of, why_inadmissible
+from trex_paxos.core.metadata.commands import Lease, level_of, why_inadmissible
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.metadata.state import StateError
@@ -47,6 +47,22 @@ class _ErrorLog:
         self._quiet_until_s, self._left_out = time.monotonic() + LOG_EVERY_S, 0
 
 
+class _LeaseTimes(Mapping[int, int]):
+    """The times to live of ``leases``, without a copy of them."""
+
+    def __init__(self, leases: Mapping[int, Lease]) -> None:
+        self._leases = leases
+
+    def __getitem__(self, lease: int) -> int:
+        return self._leases[lease].ttl_ms
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._leases)
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+
 class Replica(MachineReplica[Machine]):
     """The applied state of a voter. ``chain`` is the hash chain before slot 1."""
 
@@ -58,7 +74,6 @@ class Replica(MachineReplica[Machine]):
         )
         """As ``MetadataMachine.preparation``. A user's machine has none."""
         self._leases: object = None
-        self._lease_times: dict[int, int] = {}
 
     @property
     def level(self) -> int:
@@ -135,13 +150,15 @@ class Replica(MachineReplica[Machine]):
         return _encoder.encode(next_sequence(self.sessions, session))
 
     def lease_times_ms(self) -> Mapping[int, int] | None:
-        """The time to live of each lease; None if the machine has no leases. The same object is
-        returned until a lease is granted or ends."""
+        """The time to live of each lease; None if the machine has no leases."""
         machine = self.machine
-        if not isinstance(machine, MetadataMachine):
-            return None
-        leases = machine.leases
-        if leases is not self._leases:
-            self._leases = leases
-            self._lease_times = {name: lease.ttl_ms for name, lease in leases.items()}
-        return self._lease_times
+        return _LeaseTimes(machine.leases) if isinstance(machine, MetadataMachine) else None
+
+    def leases_changed(self) -> list[int]:
+        """The leases that the newest slot granted or ended, if this was called after the slot
+        before too. It may name others."""
+        machine = self.machine
+        if not isinstance(machine, MetadataMachine) or machine.leases is self._leases:
+            return []
+        self._leases = machine.leases
+        return [int(change.key) for change in machine.changes if change.kind == "lease"]

@@ -19,6 +19,7 @@ from trex_paxos.core.wire.messages import (
     AwaitEnd,
     ClientReply,
     HandOverRequest,
+    LeaseQuery,
     LevelQuery,
     LevelRequest,
     Query,
@@ -116,7 +117,7 @@ class RequestDispatcher:
                     client.reply(self._status(request.id))
                 case Query(linearizable=False):
                     answer_query(self._replica, client, request, self._refuse, self.ring_reads)
-                case Query() | SessionQuery() | Renew() | Await() | AwaitEnd():
+                case Query() | SessionQuery() | Renew() | LeaseQuery() | Await() | AwaitEnd():
                     self._take_read(state, leadership, client, request)
                 case HandOverRequest():
                     state = self._hand_over(state, client, request)
