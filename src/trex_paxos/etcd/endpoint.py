@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import NamedTuple
 
-from trex_paxos.etcd.api import kv
+from trex_paxos.etcd.api import cluster, kv, leases, locks
+from trex_paxos.etcd.api.chores import Chores
 from trex_paxos.etcd.rpc import Handlers
 from trex_paxos.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, History
 from trex_paxos.etcd.store.keyspace import REQUEST_S, Keyspace
@@ -47,5 +48,9 @@ async def open_endpoint(
     handlers = kv.handlers(keyspace)
     async with AsyncExitStack() as stack:
         stack.enter_context(history.following())
+        chores = Chores()
+        stack.push_async_callback(chores.aclose)
+        handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
+        handlers |= cluster.handlers(keyspace, name, options.advertise)
 
         yield EtcdEndpoint(keyspace, handlers)
