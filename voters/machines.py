@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, TooOld
-from trex_paxos.core.metadata.commands import CommandError, decode_command, decode_question
-from trex_paxos.core.wire.messages import Status
+from trex_paxos.core.metadata.commands import (
+    CommandError,
+    decode_command,
+    decode_question,
+    level_of,
+)
+from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX, Status
 
 
 def machine_of(status: Status) -> str:
@@ -25,6 +30,13 @@ def machine_of_cluster(statuses: Iterable[Status]) -> str:
 def is_named(name: str, wanted: str) -> bool:
     """Whether ``name`` is the machine ``wanted``. SERVICE_PREFIX alone stands for any service."""
     return name.startswith(wanted) if wanted == SERVICE_PREFIX else name == wanted
+
+
+def command_bytes_max(command: bytes, name: str = METADATA) -> int:
+    """The limit on the size of ``command`` for the machine ``name``. Only etcd's commands have the
+    higher one. A leader proposes none of them before the raise, so no older node meets one."""
+    is_of_etcd = name != OWN_MACHINE and level_of(command) == 4
+    return KV_COMMAND_BYTES_MAX if is_of_etcd else COMMAND_BYTES_MAX
 
 
 def why_not_for(name: str, wanted: str) -> str:

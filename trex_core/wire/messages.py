@@ -28,7 +28,9 @@ import msgspec
 
 COMMAND_BYTES_MAX: Final = 1 << 20
 """Largest command a client may submit, in bytes."""
-VALUE_BYTES_MAX: Final = COMMAND_BYTES_MAX + 128
+KV_COMMAND_BYTES_MAX: Final = (16 << 20) // 10
+"""The same for the commands of feature level 4. Each holds a request to etcd, of up to 1.5 MiB."""
+VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX + 128
 """Largest encoded :class:`Value`, in bytes: a command and its envelope."""
 DATAGRAM_BYTES_MAX: Final = 1400
 """Largest UDP payload sent, in bytes: below every common path MTU."""
@@ -123,7 +125,7 @@ class Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ``ballot`` is the ballot of the first proposal; its voter is the proposer. ``time_ms`` is the
     proposer's wall clock in milliseconds since 1970 (informational: no decision may depend on it).
     ``session``, ``sequence`` and ``unanswered`` identify the command for exactly-once execution.
-    ``command`` has at most COMMAND_BYTES_MAX bytes.
+    ``command`` has at most COMMAND_BYTES_MAX bytes, or KV_COMMAND_BYTES_MAX at feature level 4.
     """
 
     kind: int

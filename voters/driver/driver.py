@@ -75,6 +75,7 @@ from trex_paxos.voters.driver.local_reads import LocalReads
 from trex_paxos.voters.driver.pipeline import PendingCommand, Pipeline, Ticket
 from trex_paxos.voters.driver.topology import Topology
 from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
+from trex_paxos.voters.machines import command_bytes_max
 
 DEADLINE_S: Final = 5.0
 """Default deadline of a call, in seconds."""
@@ -291,7 +292,8 @@ class Driver:
         unanswered. Pass every ticket to :meth:`finish`. Raises TooLarge; Unavailable or NoQuorum if
         that wait reaches the deadline; ``TypeError`` if ``command`` is not bytes."""
         self._contact.check_process()
-        command = _checked_bytes(command, "command", COMMAND_BYTES_MAX)
+        bytes_max = command_bytes_max(command) if type(command) is bytes else COMMAND_BYTES_MAX
+        command = _checked_bytes(command, "command", bytes_max)
         since = self._own_loop().time()
         try:
             self._command_permits.acquire_nowait()

@@ -57,7 +57,7 @@ MUTANTS = (
         "unreadable-command-is-queued",
         "a command that no voter could read is refused before it is queued",
         DRIVER,
-        '        command = _checked_bytes(command, "command", COMMAND_BYTES_MAX)\n',
+        '        command = _checked_bytes(command, "command", bytes_max)\n',
         "",
         "voters/client/test_client.py::test_a_call_that_no_voter_could_read_fails_at_once_and_disturbs_no_other",
         dies_of="ExceptionGroup",
