@@ -1,0 +1,1 @@
+"""Watches: the events of keys and ranges, from the history, each once and in order."""
