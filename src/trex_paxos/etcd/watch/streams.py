@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Any, Final
+from typing import Final
 
 from trex_paxos.core.metadata.kv.commands import TO_LAST
 from trex_paxos.etcd.rpc import Handlers, Proto, RpcCaller, RpcStream
@@ -90,6 +90,8 @@ class _WatchStream(Receiver):
                 case "progress_request":
                     self._asked.append(self._keyspace.revision)
                     self._tell_progress()
+                case _:
+                    pass  # etcd ignores it too
 
     def _create(self, request: Proto) -> None:
         key, end, number = request.key or b"\0", request.range_end, request.watch_id
@@ -159,7 +161,7 @@ class _WatchStream(Receiver):
         if watcher.start == self._latest_start and watcher.start > self.hub.taken + 1:
             self._latest_start = None
 
-    def _answer(self, revision: int, number: int, **fields: Any) -> None:
+    def _answer(self, revision: int, number: int, **fields: object) -> None:
         header = self._keyspace.header(revision)
         response = messages.WatchResponse(header=header, watch_id=number, **fields)
         self._stream.send(response.SerializeToString())
