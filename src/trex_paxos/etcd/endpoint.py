@@ -11,6 +11,8 @@ from trex_paxos.etcd.api.chores import Chores
 from trex_paxos.etcd.rpc import Handlers
 from trex_paxos.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, History
 from trex_paxos.etcd.store.keyspace import REQUEST_S, Keyspace
+from trex_paxos.etcd.watch import streams
+from trex_paxos.etcd.watch.hub import WatchHub, open_hub
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters.driver.driver import Driver
@@ -33,6 +35,7 @@ class EtcdEndpoint(NamedTuple):
 
     keyspace: Keyspace
     handlers: Handlers
+    watches: WatchHub
 
 
 @in_own_task
@@ -48,9 +51,11 @@ async def open_endpoint(
     handlers = kv.handlers(keyspace)
     async with AsyncExitStack() as stack:
         stack.enter_context(history.following())
+        watches = await stack.enter_async_context(open_hub(keyspace))
+        handlers |= streams.handlers(watches)
         chores = Chores()
         stack.push_async_callback(chores.aclose)
         handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
         handlers |= cluster.handlers(keyspace, name, options.advertise)
 
-        yield EtcdEndpoint(keyspace, handlers)
+        yield EtcdEndpoint(keyspace, handlers, watches)
