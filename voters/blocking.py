@@ -127,10 +127,10 @@ def open_voter_blocking(
     directory: Path | str | None = None,
     machine: Machine | None = None,
     *,
-    service: type | None = None,
     credentials: Path | str | None = None,
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
+    service: type | None = None,
 ) -> BlockingVoter:
     """As :func:`open_voter`, for programs with threads. It returns once the voter takes part in
     the cluster, without waiting for a leader. The voter's thread calls ``machine``, and makes
