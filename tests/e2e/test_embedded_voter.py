@@ -25,6 +25,7 @@ from trex_paxos import (
     open_voter_blocking,
     read_cluster,
 )
+from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.runtime.http.binding import HttpOptions
 from trex_paxos.runtime.logs import event_of
@@ -235,6 +236,27 @@ def test_under_a_leader_of_an_earlier_release_a_write_is_refused_and_reads_work(
                     assert client.get("colour").value == "green"
                 else:
                     assert client.client.driver.leader == 1, "a busy machine moved the leadership"
+
+
+@pytest.mark.slow
+def test_an_open_client_takes_a_renewed_certificate_but_not_one_of_another_name(tmp_path):
+    with LocalCluster(tmp_path, 1) as here:
+        folder, issue = here.credentials("app"), here.authority.issue
+        old = issue(Grant("app", "writer"), folder)
+        with (
+            open_voter_blocking(here.config_path, 1),
+            connect_blocking(here.config_path, deadline_s=60) as admin,
+            connect_blocking(here.config_path, folder, deadline_s=60) as client,
+        ):
+            client.put("k", "1")
+            issue(Grant("other", "writer"), folder)
+            admin.put(REVOKED_KEY, revoked_text(frozenset({old.serial})))
+            with pytest.raises(Unauthorized):  # noqa: PT012 - a voter looks at the list each second
+                for _ in range(120):
+                    client.wait_changed("absent", 0, deadline_s=0.5)
+            issue(Grant("app", "writer"), folder)
+            client.put("k", "2")
+            assert admin.get("k").value == "2"
 
 
 def test_a_voter_that_stops_itself_says_so_everywhere(one, caplog):

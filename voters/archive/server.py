@@ -151,7 +151,8 @@ class ArchiveServer:
         role = session.holder.grant.role
         if role not in FOLLOWERS or session.holder.serial in self._revoked:
             self.count("denied")
-            await self._send(session.writer, AskOther(0, f"role {role} may not use catch-up"))
+            who = "a revoked certificate" if role in FOLLOWERS else f"role {role}"
+            await self._send(session.writer, AskOther(0, f"{who} may not use catch-up"))
             return False
         self._sessions.add(session)
         if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):

@@ -10,7 +10,7 @@ import mmap
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -210,7 +210,10 @@ class _Link(asyncio.BufferedProtocol):
 
 
 async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> None:
-    """Connect ``link`` to the voter at ``entry``, at the first of its addresses that answers."""
+    """Connect ``link`` to the voter at ``entry``, at the first of its addresses that answers. It
+    shows a renewed certificate if there is one for the same name, to which its session belongs."""
+    with suppress(ConfigError):
+        credentials.refresh(same_name=True)
     addresses = [entry.host]
     if not is_address(entry.host):
         addresses = await call_aside(partial(addresses_of, entry.host))

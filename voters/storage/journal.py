@@ -116,7 +116,8 @@ def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
         raise JournalError(
             directory,
             "there is no journal here. Check the voter's directory in the cluster file, and that "
-            "its disk is mounted. A new voter must be formatted first (`trex-voter format`)",
+            "its disk is mounted. A new voter must be formatted first (`trex-voter format`). After "
+            "a lost disk, `trex voters replace` then gives it its vote again",
         ) from error
     except OSError as error:
         if error.errno not in (errno.ENOLCK, errno.EOPNOTSUPP):

@@ -64,7 +64,7 @@ class Credentials:
         """The holder's name, role and prefixes."""
         return self.holder.grant
 
-    def refresh(self) -> bool:
+    def refresh(self, *, same_name: bool = False) -> bool:
         """Reload the folder if its files changed, and return whether they did. The TLS contexts
         stay the same objects. Raises :class:`ConfigError`, and then keeps the old credentials."""
         stamp = self._file_stamps()
@@ -74,6 +74,8 @@ class Credentials:
         holder, keys = self._read()
         if why := why_another(self.grant, holder.grant):
             raise ConfigError(f"{self.folder}: {why}")
+        if same_name and holder.grant.name != self.grant.name:
+            raise ConfigError(f"{self.folder} now belongs to {holder.grant.name!r}")
         # Loading a certificate that does not match its key leaves a context without a key. So
         # try the files in a throwaway context before loading them into the live ones.
         self._context(ssl.PROTOCOL_TLS_CLIENT)
