@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.etcd.store.events import KeyEvent, Revision
 from trex_paxos.etcd.store.keyspace import Keyspace
-from trex_paxos.etcd.watch.pace import Pace
+from trex_paxos.etcd.watch.pace import TurnBudget
 from trex_paxos.etcd.wire import messages
 
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -41,7 +41,7 @@ class EventBatch(NamedTuple):
     through: int
     view: WatchView
 
-    async def encoded(self, keyspace: Keyspace, pace: Pace) -> list[bytes]:
+    async def encoded(self, keyspace: Keyspace, pace: TurnBudget) -> list[bytes]:
         """As a ``WatchResponse`` without its id, or the fragments of one. The fields of a message
         may come in any order, so each watcher only appends its id."""
         head = messages.WatchResponse(header=keyspace.header(self.through)).SerializeToString()

@@ -22,7 +22,7 @@ from trex_paxos.etcd.store.events import KeyEvent, Revision
 from trex_paxos.etcd.store.keyspace import Keyspace
 from trex_paxos.etcd.watch.batches import EventBatch, WatchView, batch_of, first_slice
 from trex_paxos.etcd.watch.index import Bounds, RangeIndex
-from trex_paxos.etcd.watch.pace import Pace
+from trex_paxos.etcd.watch.pace import TurnBudget
 
 UNSENT_BYTES_MAX: Final = 64 << 20
 """Maximum size of the revisions that wait for the hub. Beyond it, all watchers fall behind."""
@@ -73,12 +73,12 @@ class WatchHub:
         """Whether some live watchers may still lack events up to :attr:`taken`."""
         self.after_sending: Final[set[Callable[[], None]]] = set()
         """Called whenever all live watchers have their events up to :attr:`taken`."""
-        self.catch_up_pace: Final = Pace()
+        self.catch_up_pace: Final = TurnBudget()
         self.watchers = 0
         """The number of watchers on streams."""
         self.lost = 0
         """The number of watchers that have ended because their events were not kept."""
-        self._pace = Pace()
+        self._pace = TurnBudget()
         self._unsent: deque[Revision] = deque()
         """The history may drop a revision right after it came, so the hub keeps it for itself."""
         self._unsent_bytes = 0
@@ -149,7 +149,9 @@ class WatchHub:
 class _SharedBatches:
     """The ``events`` of one range, encoded once for all watchers that want the same of them."""
 
-    def __init__(self, hub: WatchHub, events: list[KeyEvent], through: int, pace: Pace) -> None:
+    def __init__(
+        self, hub: WatchHub, events: list[KeyEvent], through: int, pace: TurnBudget
+    ) -> None:
         self._keyspace, self._pace = hub.keyspace, pace
         self._events, self._through = events, through
         self._first = events[0].revision
@@ -254,7 +256,7 @@ class Receiver(abc.ABC):
 
 
 async def _events_by_range(
-    index: RangeIndex[RangeWatcher], revisions: list[Revision], pace: Pace
+    index: RangeIndex[RangeWatcher], revisions: list[Revision], pace: TurnBudget
 ) -> dict[Bounds, list[KeyEvent]]:
     """The events of each range of ``index`` that has any. They are complete only for the ranges
     that stay in the index meanwhile."""

@@ -10,7 +10,7 @@ STEPS_PER_TURN: Final = 4096
 """A step is about a microsecond."""
 
 
-class Pace:
+class TurnBudget:
     """Lets tasks work for about STEPS_PER_TURN steps together, in the order in which they ask."""
 
     def __init__(self) -> None:
