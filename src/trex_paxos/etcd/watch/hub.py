@@ -76,6 +76,8 @@ class WatchHub:
         self.catch_up_pace: Final = TurnBudget()
         self.watchers = 0
         """The number of watchers on streams."""
+        self.refused = 0
+        """The number of watchers that a limit has refused."""
         self.lost = 0
         """The number of watchers that have ended because their events were not kept."""
         self._pace = TurnBudget()

@@ -129,11 +129,13 @@ class _WatchStream(Receiver):
         if number and self._is_in_use(number):
             return DUPLICATE_ID
         if len(self._watchers) >= STREAM_WATCHERS_MAX:
+            self.hub.refused += 1
             return (
                 f"too many watchers: a stream may have {STREAM_WATCHERS_MAX:,} "
                 "(STREAM_WATCHERS_MAX). Watch a prefix instead of its keys, or open another stream"
             )
         if self.hub.watchers >= WATCHERS_MAX:
+            self.hub.refused += 1
             return (
                 f"too many watchers: an endpoint may have {WATCHERS_MAX:,} (WATCHERS_MAX). "
                 "Watch a prefix instead of its keys, or use the endpoint of another listener"
