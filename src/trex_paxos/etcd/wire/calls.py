@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias, cast
 
+import anyio
+
 from trex_paxos.core.access import Grant
 from trex_paxos.etcd.rpc import (
     Code,
@@ -132,6 +134,7 @@ class Switchboard:
         self.tasks: set[asyncio.Task[None]] = set()
         """The handlers that run. One that was cancelled may outlast its call."""
         self.is_stopping = False
+        self._emptied = asyncio.Event()
         self.received = ByteBudget(
             RECEIVED_BYTES_MAX,
             "requests are in progress (RECEIVED_BYTES_MAX)",
@@ -165,12 +168,23 @@ class Switchboard:
     async def stop(self, grace_s: float) -> None:
         """Refuse new calls and end streams. Other calls get ``grace_s`` to finish."""
         self.is_stopping = True
-        for streams_only in (True, False):
-            for call in tuple(self.open):
-                if call.method.streaming or not streams_only:
-                    call.end(etcd_error(Code.UNAVAILABLE, "server stopped"))
-            if self.tasks:
-                await asyncio.wait(self.tasks, timeout=grace_s)
+        stopped = etcd_error(Code.UNAVAILABLE, "server stopped")
+        for call in tuple(self.open):
+            if call.method.streaming:
+                call.end(stopped)
+        if self.open:
+            with anyio.move_on_after(grace_s):
+                await self._emptied.wait()
+        for call in tuple(self.open):
+            call.end(stopped)
+        if self.tasks:
+            await asyncio.wait(self.tasks, timeout=grace_s)
+
+    def forget(self, call: OpenCall) -> None:
+        """Note that ``call`` is no longer open."""
+        self.open.discard(call)
+        if self.is_stopping and not self.open:
+            self._emptied.set()
 
 
 def _as_status(error: Exception, where: str) -> RpcError:
@@ -381,7 +395,7 @@ class OpenCall(abc.ABC):
             self.end(RpcError(Code.CANCELLED, "context canceled"))
         if self._deadline is not None:
             self._deadline.cancel()
-        self._board.open.discard(self)
+        self._board.forget(self)
         status = cast("RpcError", self.status)
         self._board.ended(self.method.path, status, self._loop.time() - self._began_s)
 

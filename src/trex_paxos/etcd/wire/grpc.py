@@ -36,6 +36,8 @@ STREAMS_MIN: Final = 8
 FRAME_BYTES_MAX: Final = 16 << 10
 HEADER_BYTES_MAX: Final = 16 << 10
 """Maximum size of the headers of a call, compressed or not."""
+SETTINGS_MAX: Final = 64
+"""Maximum kinds of settings from a client: ``h2`` also keeps those that it does not know."""
 STREAM_WINDOW_BYTES: Final = 256 << 10
 """What a client may send on a stream beyond what its handler has asked for."""
 WINDOW_BYTES: Final = 16 << 20
@@ -55,12 +57,12 @@ FRAMES_PER_RESPONSE: Final = 16
 _PREFACE_BYTES: Final = 24
 _FRAME_HEAD_BYTES: Final = 9
 _MESSAGE_HEAD_BYTES: Final = 5
-_DATA, _HEADERS, _SETTINGS, _GOAWAY, _CONTINUATION = 0, 1, 4, 7, 9
+_DATA, _SETTINGS, _GOAWAY, _CONTINUATION = 0, 4, 7, 9
 _UNKNOWN: Final = RpcMethod("", (), Unserved, Unserved, streaming=False)
 _BEGIN: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK: Final = ((b"grpc-status", b"0"),)
 _PRINTABLE: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
-_TEXT_CHARS_MAX: Final = 2048  # clients refuse trailers of more than 8 KiB
+_TEXT_BYTES_MAX: Final = 2048  # clients refuse trailers of more than 8 KiB
 _NO_COMPRESSION: Final = "grpc: compression is not supported: switch it off in the client"
 _CONFIG: Final = H2Configuration(
     client_side=False,
@@ -94,7 +96,8 @@ def cut_message(inbox: bytearray, kind: Proto) -> Proto | None:
 def _trailers(status: RpcError) -> tuple[tuple[bytes, bytes], ...]:
     if status.code is Code.OK:
         return _OK
-    text = quote(status.text.encode(errors="replace")[:_TEXT_CHARS_MAX], _PRINTABLE)
+    start = status.text.encode(errors="replace")[:_TEXT_BYTES_MAX]
+    text = quote(start.decode(errors="ignore"), _PRINTABLE)
     return (b"grpc-status", b"%d" % status.code), (b"grpc-message", text.encode())
 
 
@@ -158,6 +161,7 @@ class GrpcConnection(asyncio.Protocol):
         self._preface_bytes = _PREFACE_BYTES
         self._header_bytes = 0
         self._owed = 0
+        self._last_id = 1 << 31  # of streams, in a GOAWAY: a second one may not name a higher one
         self._address = ("", "")  # the last :authority, and its URL
         self._reading: asyncio.Handle | None = None
         self._writing: asyncio.Handle | None = None
@@ -200,7 +204,8 @@ class GrpcConnection(asyncio.Protocol):
     def go_away(self, code: ErrorCodes = ErrorCodes.NO_ERROR, why: str = "") -> None:
         """Tell the client to make no more calls here. After a GOAWAY of its own, ``h2`` would not
         finish those that are open."""
-        body = self._h2.highest_inbound_stream_id.to_bytes(4) + code.to_bytes(4) + why.encode()
+        self._last_id = min(self._last_id, self._h2.highest_inbound_stream_id)
+        body = self._last_id.to_bytes(4) + code.to_bytes(4) + why.encode()
         frame = len(body).to_bytes(3) + bytes([_GOAWAY, 0, 0, 0, 0, 0]) + body
         if not self._transport.is_closing():
             self._transport.write(self._h2.data_to_send() + frame)
@@ -229,7 +234,7 @@ class GrpcConnection(asyncio.Protocol):
             size, cost = self._whole_frames()
             happened = self._h2.receive_data(self._input[:size])
         except ProtocolError as error:
-            self.close(error.error_code, str(error)[:_TEXT_CHARS_MAX])
+            self.close(error.error_code, str(error)[:_TEXT_BYTES_MAX])
             return
         del self._input[:size]
         for event in happened:
@@ -281,8 +286,8 @@ class GrpcConnection(asyncio.Protocol):
                 call.feed(event.data)
                 if call.status is None and len(event.data) >= FRAME_BYTES_MAX // 16:
                     self.frames.spend(-1)  # a large request is no flood
-        elif isinstance(event, events.RemoteSettingsChanged):  # windows may have grown
-            self._ready.update((each, None) for each in self._calls.values() if each.outbox)
+        elif isinstance(event, events.RemoteSettingsChanged):
+            self._settings_changed()
         elif isinstance(event, events.ConnectionTerminated):
             self.close()
         elif call is None:
@@ -293,6 +298,17 @@ class GrpcConnection(asyncio.Protocol):
             self._forget(call)
         elif isinstance(event, events.WindowUpdated) and call.outbox:
             self._ready[call] = None
+
+    def _settings_changed(self) -> None:
+        if len(self._h2.remote_settings) > SETTINGS_MAX:
+            why = f"more than {SETTINGS_MAX} kinds of settings (SETTINGS_MAX)"
+            self.close(ErrorCodes.ENHANCE_YOUR_CALM, why)
+        # A large table would keep the text of each error. Setting a size that is already set
+        # would make the encoder forget to announce it.
+        if self._h2.encoder.header_table_size > HEADER_BYTES_MAX:  # noqa: PLR1730
+            self._h2.encoder.header_table_size = HEADER_BYTES_MAX
+        # The windows of streams may have grown.
+        self._ready.update((call, None) for call in self._calls.values() if call.outbox)
 
     def _begin(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
         if self._is_closed:

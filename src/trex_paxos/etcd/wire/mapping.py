@@ -45,7 +45,7 @@ class JsonCutter:
         """Remove the first request from ``inbox``, if it is whole. Raises :class:`RpcError`."""
         if not self._at:
             del inbox[: _end_of(_SPACE, inbox, 0)]
-            if inbox[:1] not in (b"", b"{"):
+            if inbox and not inbox.startswith(b"{"):
                 raise _invalid('a request must be a JSON object, such as {"key": "Zm9v"}')
         is_whole = self._scan(inbox)
         if self._at > JSON_BYTES_MAX:
@@ -58,8 +58,10 @@ class JsonCutter:
         self._at = self._parts = 0
         try:
             fields = msgspec.json.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise _invalid(str(error)) from None
+        except UnicodeDecodeError:
+            raise _invalid("JSON must be UTF-8; send keys and values in base64") from None
         request = kind()
         _fill(request, fields)
         if len(data) > MESSAGE_BYTES_MAX and request.ByteSize() > MESSAGE_BYTES_MAX:
