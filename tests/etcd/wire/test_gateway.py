@@ -1,0 +1,291 @@
+"""The JSON gateway."""
+
+import json
+from contextlib import asynccontextmanager
+
+import h11
+import pytest
+
+from tests.etcd.wire.served import RANGE, WATCH, connected, staged, until
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire import calls, gateway, messages
+from trex_paxos.etcd.wire.mapping import JsonCutter, as_json
+
+WATCH_ONE = b'{"create_request": {"key": "YQ==", "watch_id": 7}}'
+CREATED = {"result": {"watch_id": "7", "created": True}}
+
+
+class Http:
+    """A client of HTTP/1 on one connection."""
+
+    def __init__(self, reader, writer):
+        self.reader, self.writer = reader, writer
+        self.h11, self.body = h11.Connection(h11.CLIENT), b""
+
+    def begin(self, path, headers=(), verb="POST"):
+        if self.h11.our_state is h11.DONE:
+            self.h11.start_next_cycle()
+        usual = [("host", "here:1"), ("transfer-encoding", "chunked")]
+        self.writer.write(
+            self.h11.send(h11.Request(method=verb, target=path, headers=[*usual, *headers]))
+        )
+
+    def send(self, body, *, end=False):
+        if body:
+            self.writer.write(self.h11.send(h11.Data(body)))
+        if end:
+            self.writer.write(self.h11.send(h11.EndOfMessage()))
+
+    async def event(self):
+        while (event := self.h11.next_event()) is h11.NEED_DATA:
+            self.h11.receive_data(await self.reader.read(1 << 20))
+        if isinstance(event, h11.Response):
+            self.status, self.headers = event.status_code, dict(event.headers)
+        if isinstance(event, h11.Data):
+            self.body += event.data
+        return event
+
+    async def line(self):
+        while b"\n" not in self.body:
+            assert not isinstance(await self.event(), h11.EndOfMessage), self.body
+        line, self.body = self.body.split(b"\n", 1)
+        return json.loads(line)
+
+    async def rest(self):
+        while not isinstance(await self.event(), h11.EndOfMessage):
+            pass
+        body, self.body = self.body, b""
+        return body
+
+    async def ask(self, path, body=b"", headers=(), verb="POST"):
+        self.begin(path, headers, verb)
+        self.send(body, end=True)
+        answer = json.loads(await self.rest())
+        assert self.headers[b"content-type"] == b"application/json"
+        return self.status, answer
+
+
+@asynccontextmanager
+async def http(stage, context=None):
+    async with connected(stage, context) as ends:
+        yield Http(*ends)
+
+
+@pytest.fixture(autouse=True)
+def _often(monkeypatch):
+    monkeypatch.setattr(calls, "AGAIN_S", 0.01)
+
+
+def read(text, kind=messages.RangeRequest):
+    return JsonCutter().cut(bytearray(text), kind)
+
+
+@pytest.mark.parametrize("version", ["v3", "v3beta", "v3alpha"])
+async def test_a_call_is_answered_whatever_its_content_type(version):
+    async with staged() as stage, http(stage) as client:
+        for kind in ("application/json", "application/x-www-form-urlencoded"):
+            answer = await client.ask(
+                f"/{version}/kv/range", b'{"key":"YQ=="}', [("content-type", kind)]
+            )
+            found = {"key": "YQ==", "value": "aHR0cDovL2hlcmU6MQ=="}  # http://here:1
+            assert answer == (200, {"header": {}, "kvs": [found], "count": "1"})
+        assert (await client.ask(f"/{version}/kv/range"))[0] == 200
+        assert stage.requests[-1] == messages.RangeRequest()
+        await until(lambda: stage.ended == [(RANGE, Code.OK)] * 3)
+
+
+@pytest.mark.parametrize(
+    ("text", "fields"),
+    [
+        (
+            b'{"range_end": "+/+/", "key": "-_-_"}',
+            {"range_end": b"\xfb\xff\xbf", "key": b"\xfb\xff\xbf"},
+        ),
+        (rb'{"key": "YWJj\nYQ==\n"}', {"key": b"abca"}),
+        (b'{"keysOnly": true, "count_only": false}', {"keys_only": True}),
+        (b'{"limit": 9223372036854775807, "revision": "-5"}', {"limit": 2**63 - 1, "revision": -5}),
+        (b'{"sort_order": "DESCEND", "sortTarget": 3}', {"sort_order": 2, "sort_target": 3}),
+        (b'{"sort_order": 9}', {"sort_order": 9}),
+        (rb' {"new": [{"}": "\"]\\"}], "key": null}', {}),
+    ],
+)
+def test_a_request_is_read_however_it_is_cut(text, fields):
+    assert read(text) == messages.RangeRequest(**fields)
+    cutter, inbox = JsonCutter(), bytearray()
+    for byte in text:
+        inbox.append(byte)
+        request = cutter.cut(inbox, messages.RangeRequest)
+    assert request == messages.RangeRequest(**fields) and not inbox
+
+
+def test_what_is_empty_or_zero_still_chooses_among_alternatives():
+    assert read(b'{"progress_request": {}}', messages.WatchRequest).HasField("progress_request")
+    watch = read(b'{"create_request": {"filters": ["NOPUT", 1]}}', messages.WatchRequest)
+    assert watch.create_request.filters == [0, 1]
+    txn = read(
+        b'{"compare": [{"version": 0}], "success": [{"requestTxn": {}}]}', messages.TxnRequest
+    )
+    assert as_json(txn) == {"compare": [{"version": "0"}], "success": [{"request_txn": {}}]}
+
+
+def test_a_response_has_the_names_of_etcd_and_no_defaults():
+    events = [messages.Event(type=0, kv={"mod_revision": 3}), messages.Event(type=1)]
+    response = messages.WatchResponse(header={"member_id": 2**64 - 1}, watch_id=-1, events=events)
+    assert as_json(response) == {
+        "header": {"member_id": "18446744073709551615"},
+        "watch_id": "-1",
+        "events": [{"kv": {"mod_revision": "3"}}, {"type": "DELETE"}],
+    }
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (b"{", "not whole"),
+        (b"[]", "JSON object"),
+        (b"key=a", "JSON object"),
+        (b"{key: 1}", "malformed"),
+        (b'{"key": "\xff"}', "UTF-8"),
+        (b'{"key": "YQ"}', "key must be a text in base64"),
+        (b'{"key": "a b!YQ=="}', "base64"),
+        (b'{"key": 5}', "base64"),
+        (b'{"limit": 1.5}', "whole number"),
+        (b'{"limit": true}', "whole number"),
+        (b'{"limit": "1_0"}', "whole number"),
+        (b'{"limit": 9223372036854775808}', "64 bits"),
+        (b'{"keys_only": "true"}', "true or false"),
+        (b'{"sort_order": "UP"}', "one of NONE, ASCEND, DESCEND"),
+        (b'{"sort_order": 4294967297}', "one of"),
+        pytest.param(b'{"a":' + b"[" * 100_000, "JSON_DEPTH_MAX", id="deep"),
+        pytest.param(b'{"a":[' + b"0," * 140_000, "JSON_PARTS_MAX", id="wide"),
+    ],
+)
+async def test_bad_json_gets_a_clear_400(text, words):
+    async with staged() as stage, http(stage) as client:
+        status, answer = await client.ask("/v3/kv/range", text)
+        assert (status, answer["code"]) == (400, 3) and words in answer["error"]
+        assert not stage.requests
+        assert (await client.ask("/v3/kv/range"))[0] == 200
+
+
+async def test_the_size_of_a_request_is_limited_as_with_grpc():
+    async with staged() as stage, http(stage) as client:
+        for size, status, words in (
+            (2_796_000, 200, "2097000"),
+            (2_800_000, 429, "larger than max"),
+            (4_000_000, 429, "JSON_BYTES_MAX"),
+        ):
+            answer = await client.ask("/v3/kv/put", b'{"value": "%s"}' % (b"A" * size))
+            assert answer[0] == status and words in str(answer[1])
+        _, answer = await client.ask("/v3/kv/range", b'{"limit": 3000000}')
+        assert answer["kvs"][0]["value"] == "A" * 4_000_000
+
+
+async def test_each_code_has_its_status():
+    statuses = {2: 500, 3: 400, 5: 404, 7: 403, 8: 429, 9: 400, 11: 400, 12: 501, 13: 500, 14: 503}
+    async with staged() as stage, http(stage) as client:
+        for code, status in statuses.items():
+            body = b'{"key": "ZmFpbA==", "range_end": "d2h5", "limit": %d}' % code
+            expected = {"error": "why", "message": "why", "code": code}
+            assert await client.ask("/v3/kv/range", body) == (status, expected)
+        assert (await client.ask("/v3/kv/txn"))[0] == 501
+        assert (await client.ask("/v2/keys"))[0] == 404
+        assert (await client.ask("/v3/kv/range", verb="GET"))[0] == 405
+
+
+async def test_pages_are_served_for_get():
+    async def version(_request, _caller):
+        return b'{"etcdserver": "3"}'
+
+    async def health(_request, _caller):
+        raise RpcError(Code.UNAVAILABLE, '{"health": "false"}')
+
+    async with staged() as stage, http(stage) as client:
+        stage.handlers |= {"/version": version, "/health": health}
+        assert await client.ask("/version", verb="GET") == (200, {"etcdserver": "3"})
+        assert await client.ask("/health?a=b", verb="GET") == (503, {"health": "false"})
+        assert (await client.ask("/version"))[0] == 405
+        stage.refusal = RpcError(Code.PERMISSION_DENIED, "no")
+        assert (await client.ask("/version", [], [("origin", "http://a")], "GET"))[0] == 403
+        assert stage.visitors[-1] == (None, "here:1", "http://a", False)
+
+
+async def test_a_stream_has_a_line_for_each_response_and_ends_with_its_handler():
+    async with staged() as stage, http(stage) as client:
+        client.begin("/v3/lease/keepalive")
+        client.send(b'{"ID": 1}{"ID": "2"}\n{"ID"')
+        assert [(await client.line())["result"]["ID"] for _ in range(2)] == ["1", "2"]
+        assert client.headers[b"transfer-encoding"] == b"chunked"
+        client.send(b": 3}\n", end=True)
+        assert await client.rest() == b'{"result":{"ID":"3","TTL":"5"}}\n'
+        client.begin("/v3/lease/keepalive")
+        client.send(b"", end=True)
+        assert (await client.rest(), client.status) == (b"", 200)
+
+
+async def test_a_watch_outlasts_its_body_and_ends_with_its_connection():
+    async with staged() as stage:
+        async with http(stage) as client:
+            client.begin("/v3/watch")
+            client.send(WATCH_ONE, end=True)
+            assert await client.line() == CREATED
+            await until(lambda: stage.waiting)
+        await until(lambda: stage.cancelled)
+        assert stage.ended == [(WATCH, Code.CANCELLED)]
+
+
+async def test_an_error_in_a_stream_is_its_last_line():
+    needs = [("Grpc-Metadata-hasleader", "true")]
+    async with staged() as stage, http(stage) as client:
+        assert (await client.ask("/v3/watch", b"{"))[0] == 400
+        client.begin("/v3/watch", needs)
+        client.send(WATCH_ONE, end=True)
+        assert await client.line() == CREATED
+        stage.has_leader = False
+        assert (await client.line())["error"] == {
+            "grpc_code": 14,
+            "http_code": 503,
+            "message": "etcdserver: no leader",
+            "http_status": "Service Unavailable",
+        }
+        assert await client.rest() == b""
+        assert (await client.ask("/v3/kv/range", b"", needs))[0] == 503
+
+
+async def test_a_client_that_never_reads_takes_little_memory_and_gets_no_more_once_refused():
+    async with staged() as stage, http(stage) as deaf, http(stage) as other:
+        deaf.begin("/v3/watch")
+        deaf.send(b'{"create_request": {"key": "Zmxvb2Q="}}', end=True)
+        await until(lambda: stage.sent)
+        (call,), before = stage.board.open, None
+        while before != stage.sent:
+            before = stage.sent
+            assert (await other.ask("/v3/kv/range"))[0] == 200
+        assert len(call.outbox) + call.transport.get_write_buffer_size() < 1 << 20
+        stage.refusal = RpcError(Code.PERMISSION_DENIED, "revoked")
+        await until(lambda: not stage.board.tasks)
+        assert not call.outbox
+
+
+async def test_a_body_is_read_only_as_fast_as_its_handler_takes_it():
+    async with staged() as stage, http(stage) as client:
+        client.begin("/v3/watch")
+        client.send(b'{"create_request": {"key": "ZGVhZg=="}}')
+        await client.line()
+        client.send(b"{}" * 1_000_000)
+        (call,) = stage.board.open
+        await until(lambda: not call.transport.is_reading())
+        assert stage.board.received.total < 1000
+
+
+async def test_a_call_too_many_is_told_so(monkeypatch):
+    monkeypatch.setattr(gateway, "JSON_CALLS_MAX", 1)
+    async with staged() as stage, http(stage) as first, http(stage) as second:
+        first.begin("/v3/watch")
+        first.send(WATCH_ONE, end=True)
+        await first.line()
+        status, answer = await second.ask("/v3/kv/range")
+        assert status == 429 and "JSON_CALLS_MAX" in answer["error"]
+        stage.release.set()
+        await first.rest()
+        assert (await second.ask("/v3/kv/range"))[0] == 200

@@ -1,0 +1,67 @@
+"""Mutants of the files in ``src/trex_paxos/etcd/wire/``."""
+
+from tests.mutants.tree import one
+
+CALLS = "src/trex_paxos/etcd/wire/calls.py"
+GRPC = "src/trex_paxos/etcd/wire/grpc.py"
+MAPPING = "src/trex_paxos/etcd/wire/mapping.py"
+TESTS = "etcd/wire/test_grpc.py::"
+
+MUTANTS = (
+    one(
+        "etcd-wire-dropped-response-is-ok",
+        "a call whose response was dropped does not end with OK",
+        CALLS,
+        "            self.status = None  # the client",
+        "            # the client",
+        TESTS + "test_a_response_that_was_dropped_is_not_ok",
+    ),
+    one(
+        "etcd-wire-no-leader-for-a-sent-write",
+        '"no leader" is said only of what was surely not done',
+        CALLS,
+        "self._needs_leader and is_harmless and",
+        "self._needs_leader and",
+        TESTS + "test_who_asks_for_a_leader_is_told_when_there_is_none",
+    ),
+    one(
+        "etcd-wire-any-refusal-is-forgotten",
+        "a caller that is refused starts no call",
+        CALLS,
+        "RpcCaller(board.admit(self.visitor), url)",
+        "RpcCaller(None, url)",
+        TESTS + "test_who_is_no_longer_admitted_loses_open_calls_and_what_they_queued",
+    ),
+    one(
+        "etcd-wire-modest-client-pays",
+        "the connection that holds most loses its calls, not the largest call",
+        CALLS,
+        "(-shares[c.transport], -self._held[c])",
+        "-self._held[c]",
+        TESTS + "test_above_the_bytes_of_responses_the_greediest_connection_loses_calls",
+    ),
+    one(
+        "etcd-wire-resets-are-free",
+        "frames that lead to no response are read slowly",
+        GRPC,
+        "        self.frames.spend(cost)\n",
+        "",
+        TESTS + "test_a_client_that_resets_streams_in_a_loop_is_read_slowly",
+    ),
+    one(
+        "etcd-wire-full-endpoint-refuses-all",
+        "streams of some clients leave room for others",
+        GRPC,
+        " and len(self._calls) >= STREAMS_MIN:",
+        ":",
+        TESTS + "test_streams_without_end_are_refused_and_leave_room_for_others",
+    ),
+    one(
+        "etcd-wire-bad-base64-is-another-key",
+        "what is not base64 is refused, not dropped",
+        MAPPING,
+        "validate=True",
+        "validate=False",
+        "etcd/wire/test_gateway.py::test_bad_json_gets_a_clear_400",
+    ),
+)
