@@ -179,7 +179,7 @@ groups:
           summary: Calls to the etcd endpoint of {{ $labels.instance }} fail
           description: Run `trex doctor` on its machine, and read its listener's log.
       - alert: TrexEtcdAtLimit
-        expr: rate(trex_etcd_refused_total{reason!~"permission|certificate|web_page"}[5m]) > 0
+        expr: rate(trex_etcd_refused_total{reason!~"permission|web_page"}[5m]) > 0
         for: 10m
         labels:
           severity: warning

@@ -5,10 +5,12 @@ from __future__ import annotations
 import base64
 import json
 import os
+import resource
 import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from contextlib import closing
@@ -24,6 +26,8 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.etcd.metrics import CallCounts
+from trex_paxos.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.http.etcd_launcher import EtcdSetup, etcd_child
 
 pytestmark = pytest.mark.e2e
@@ -139,11 +143,48 @@ def test_it_serves_on_a_unix_socket_and_ends_with_its_listener(cluster):
     listener = start(cluster, folder, TREX_LISTENER_ETCD=f"unix:{path}")
     pid = event(listener, "listener.etcd.ready")["pid"]
     assert path.stat().st_mode & 0o777 == 0o600
+    for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
+        soft, hard = resource.prlimit(pid, kind)
+        assert soft == hard, "it does not keep the lower limits of its listener"
     command = ["etcdctl", f"--endpoints=unix://{path}", "put", "a", "1"]
     until(lambda: subprocess.run(command, capture_output=True, timeout=SOON_S).stdout == b"OK\n")
     assert listener.terminate(SOON_S) == 0
     assert wait_until_gone([pid], SOON_S) == [] and not path.exists()
     assert "Traceback" not in listener.output
+
+
+@pytest.mark.long
+def test_the_doctor_sees_an_endpoint_and_does_not_count_its_follower(cluster, ports):
+    cluster.start_voters()
+    cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
+    pid = event(start(cluster, f"--etcd=127.0.0.1:{ports[0]}"), "listener.etcd.ready")["pid"]
+    doctor = [Path(sys.executable).with_name("trex"), "doctor", "--json"]
+
+    def says(*words):
+        environment = {**os.environ, **cluster.environment}
+        done = subprocess.run(doctor, env=environment, capture_output=True, text=True)
+        return all(each in done.stdout for each in words)
+
+    until(lambda: says("served by 1 listener", "1 listener known"))
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        until(lambda: says("has an etcd endpoint that is down"))
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_refusals_are_counted_by_their_limit_and_callers_choose_no_label():
+    counts = CallCounts()
+    for path, code, text in (
+        ("/etcdserverpb.KV/Put", Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+        ("/etcdserverpb.Watch/Watch", Code.RESOURCE_EXHAUSTED, "4096 open calls (STREAMS_MAX)"),
+        ("/etcdserverpb.KV/Put", Code.INVALID_ARGUMENT, "unknown value (MINE_MAX)"),
+        ("/mine/Own", Code.UNIMPLEMENTED, ""),
+    ):
+        counts.ended(path, RpcError(code, text), 0.001)
+    assert counts.refused == {"quota": 1, "streams": 1}
+    assert {method for method, _ in counts.calls} == {"Put", "Watch", "unknown"}
+    assert list(counts.durations) == ["Put"]
 
 
 def test_bad_options_are_refused_before_the_child_starts(cluster, ports):

@@ -355,12 +355,18 @@ ETCD: Final = (
     Metric(
         "trex_etcd_refused_total",
         "counter",
-        "Calls and connections that a limit or the access control refused",
+        "Calls and watchers that a limit or the access control refused",
         lambda v, _: v.refused,
         "reason",
     ),
     Metric("trex_etcd_streams", "gauge", "Open streams", lambda v, _: v.streams),
     Metric("trex_etcd_watchers", "gauge", "Watchers on those streams", lambda v, _: v.watchers),
+    Metric(
+        "trex_etcd_watchers_compacted_total",
+        "counter",
+        "Watchers that were cancelled, because they needed changes that it does not keep",
+        lambda v, _: v.watchers_lost,
+    ),
     Metric(
         "trex_etcd_history_changes",
         "gauge",

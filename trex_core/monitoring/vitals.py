@@ -157,6 +157,7 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     """Refusals, by the name of the limit or rule."""
     streams: int = 0
     watchers: int = 0
+    watchers_lost: int = 0
     history_changes: int = 0
     history_bytes: int = 0
     certificate_until_s: int = 0

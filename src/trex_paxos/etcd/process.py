@@ -7,6 +7,7 @@ metrics to its listener, and ends with that listener.
 from __future__ import annotations
 
 import asyncio
+import resource
 import socket
 import sys
 import time
@@ -40,13 +41,15 @@ def _state(endpoint: EtcdEndpoint, writer: EtcdWriter) -> EtcdState:
 def _vitals(
     endpoint: EtcdEndpoint, writer: EtcdWriter, board: Switchboard, counts: CallCounts
 ) -> EtcdVitals:
-    history = endpoint.keyspace.history
+    history, hub = endpoint.keyspace.history, endpoint.watches
     return EtcdVitals(
         at_s=time.monotonic(),
         state=_state(endpoint, writer),
         calls={f"{method},{code.name}": count for (method, code), count in counts.calls.items()},
         durations={method: each.durations for method, each in counts.durations.items()},
-        refused=dict(counts.refused),
+        refused={**counts.refused, "watchers": hub.refused},
+        watchers=hub.watchers,
+        watchers_lost=hub.lost,
         streams=sum(call.method.streaming for call in board.open),
         history_changes=history.events,
         history_bytes=history.size_bytes,
@@ -104,4 +107,8 @@ async def _run(setup: EtcdSetup) -> None:
 def main() -> int:
     """Serve until standard input ends. Returns the exit code."""
     setup = decode_setup(sys.argv[1], EtcdSetup)
+    # Each client needs a file, and the listener's limit on memory is meant for its SQL.
+    for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
+        _, hard = resource.getrlimit(kind)
+        resource.setrlimit(kind, (hard, hard))
     return run_child("etcd", setup.name, lambda: _run(setup))

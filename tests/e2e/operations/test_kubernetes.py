@@ -35,6 +35,11 @@ GUIDE = ROOT / "docs" / "kubernetes.md"
 KUBECTL = """kubectl() {
   [ "$3" = create ] || return 0
   if [ "$4" = secret ]; then name=$6 from=$7; else name=$5 from=$6; fi
+  for word in "$@"; do
+    case $word in --from-literal=TREX_*)
+      pair=${word#*=}; printf %s "${pair#*=}" > "objects/$name/${pair%%=*}"
+    esac
+  done
   case $from in --from-file=*) from=${from#*=} ;; *) return 0 ;; esac
   mkdir -p "objects/$name"
   if [ -d "$from" ]; then cp "$from"/* "objects/$name"; else cp "$from" "objects/$name"; fi
@@ -152,6 +157,9 @@ class Cluster:
         script += [f"mount -o remount,ro {root}"]
         variables = {"HOSTNAME": pod, "HOME": "/nonexistent", "PATH": f"{BIN}:/usr/bin:/bin"}
         variables |= {each["name"]: each.get("value", "node-1") for each in container["env"]}
+        for each in container.get("envFrom", ()):
+            folder = self.place / "objects" / each["configMapRef"]["name"]
+            variables |= {file.name: file.read_text() for file in folder.glob("TREX_*")}
         user = spec["securityContext"]["runAsUser"]
         words = ["chroot", f"--userspec={user}:{user}", ".", "/usr/bin/env", "-i", "-C"]
         words += [container.get("workingDir", "/var/lib/trex"), *map("=".join, variables.items())]
@@ -290,6 +298,17 @@ def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
     assert cluster.pods[LISTENER].terminate() == 0
     cluster.restart(LISTENER)
     cluster.until_ready(LISTENER)
+    assert cluster.pods[LISTENER].terminate() == 0
+    cluster.follow(KUBECTL + blocks("sh", GUIDE)[1])
+    cluster.start(LISTENER)
+    cluster.until_ready(LISTENER)
+    etcd = (
+        "cd k8s/credentials/admin; curl -sS --fail --retry 30 --noproxy '*' --cacert ca.pem "
+        f"--resolve trex-listener.trex:2379:{cluster.addresses[LISTENER]} "
+        """https://trex-listener.trex:2379/v3/kv/put -d '{"key": "YQ=="}'"""
+    )
+    assert "revision" in cluster.follow(f"{etcd} --cert node.pem --key node.key")
+    assert "403" in cluster.follow(f"{etcd} 2>&1 || true")
 
     (curl,) = (each for each in blocks("text", GUIDE) if each.startswith("curl"))
     cluster.follow("cp k8s/https.crt .; cp -r k8s/credentials/admin app")

@@ -1,0 +1,75 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of the etcd endpoint's access control, certificates and readiness."""
+
+from tests.mutants.tree import one
+
+GUARD = "src/trex_paxos/etcd/guard.py"
+GOOD = "etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
+PAGES = "etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
+
+MUTANTS = (
+    one(
+        "etcd-guard-admits-revoked",
+        "an endpoint refuses a revoked certificate",
+        GUARD,
+        "holder.serial in self._replica.revoked() or ",
+        "",
+        "etcd/test_guard.py::test_a_revoked_certificate_is_refused",
+    ),
+    one(
+        "etcd-guard-admits-expired",
+        "a certificate that expires is refused on an open connection too",
+        GUARD,
+        " or time.time() >= holder.not_after_s",
+        "",
+        GOOD,
+    ),
+    one(
+        "etcd-guard-admits-before-it-knows",
+        "an endpoint admits no certificate before it has the list of revoked ones",
+        GUARD,
+        "if not self._replica.ready.is_set():",
+        "if False:",
+        GOOD,
+    ),
+    one(
+        "etcd-guard-admits-without-certificate",
+        "a caller by TLS without a certificate is no local caller",
+        GUARD,
+        "if session is not None:",
+        "if session is not None and session.getpeercert(binary_form=True):",
+        GOOD,
+    ),
+    one(
+        "etcd-guard-admits-any-host",
+        "a page whose name resolves to this machine is refused",
+        GUARD,
+        "if self._host and not visitor.is_grpc and",
+        "if self._host and visitor.is_grpc and",
+        PAGES,
+    ),
+    one(
+        "etcd-guard-admits-any-origin",
+        "a page of another site is refused",
+        GUARD,
+        "if origin is not None and",
+        "if origin == host and",
+        PAGES,
+    ),
+    one(
+        "etcd-renewal-changes-the-key",
+        "a certificate for etcd is renewed as one",
+        "dashboard/admin/authority.py",
+        "        for_etcd = for_etcd or before is not None\n",
+        "",
+        "etcd/test_guard.py::test_a_certificate_for_etcd_keeps_its_kind_of_key_and_its_hosts",
+    ),
+    one(
+        "etcd-silent-endpoint-is-ready",
+        "a listener whose endpoint has stopped reporting is not ready",
+        "trex_core/monitoring/vitals.py",
+        "vitals.etcd.state_at(vitals.at_s)",
+        "vitals.etcd.state",
+        "core/monitoring/test_vitals.py::test_a_listener_is_ready_only_while_its_etcd_endpoint_serves",
+    ),
+)
