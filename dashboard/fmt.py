@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.metadata.commands import BytesEntry, ConfigEntry
+from trex_paxos.core.metadata.commands import BytesEntry, ConfigEntry, Lease
 
 _MINUTE_MS: Final = 60_000
 _HOUR_MS: Final = 60 * _MINUTE_MS
@@ -110,13 +110,14 @@ def as_markdown(text: str) -> str:
 def entry_row(entry: ConfigEntry, as_json: bool) -> dict[str, object]:
     """A configuration key as a row of output. For a binary value, JSON has it in base64 and a table
     shows only its length."""
-    row = msgspec.structs.asdict(entry)
+    row: dict[str, object] = {"key": entry.key, "value": entry.value, "slot": entry.slot}
+    if entry.lease:
+        row["lease"] = entry.lease
     if isinstance(entry, BytesEntry):
-        raw = row.pop("raw")
         if as_json:
-            row["value_base64"] = base64.b64encode(raw).decode()
+            row["value_base64"] = base64.b64encode(entry.raw).decode()
         else:
-            row["value"] = not_text(raw)
+            row["value"] = not_text(entry.raw)
     return row
 
 
@@ -124,8 +125,10 @@ def plain(value: object) -> object:
     """Convert ``value`` for JSON output. Structs become objects. Bytes and incarnations become
     hexadecimal, except for the values of configuration keys, which use base64."""
     match value:
-        case BytesEntry():
+        case ConfigEntry():
             return entry_row(value, as_json=True)
+        case Lease():
+            return {"ttl_ms": value.ttl_ms, "granted_slot": value.granted_slot}
         case msgspec.Struct():
             fields = {name: getattr(value, name) for name in value.__struct_fields__}
             if "incarnation" in fields:
