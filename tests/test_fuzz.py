@@ -23,6 +23,7 @@ PACKAGES = (
     "voters",
     "listeners",
     "dashboard",
+    "src/trex_paxos/etcd",
     "src/trex_paxos/runtime",
     "src/trex_paxos/service",
 )
@@ -89,6 +90,7 @@ KNOWN = {
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
+    "src/trex_paxos/etcd/wire/mapping.py": "etcd.",
     "voters/config.py": "voters.decode_setup",
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
