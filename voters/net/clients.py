@@ -23,9 +23,9 @@ from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
-    VALUE_BYTES_MAX,
     ClientReply,
     ClientRequest,
+    Kind,
     Query,
     Refusal,
     RefusalReason,
@@ -35,15 +35,15 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.machines import is_command_of_metadata, why_not_for
+from trex_paxos.voters.machines import command_bytes_max, is_command_of_metadata, why_not_for
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
 from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.write_batching import WriteBatcher
 
 CONNECTIONS_MAX: Final = 2048
 """Maximum number of client connections per voter."""
-REQUEST_BODY_BYTES_MAX: Final = 2 * VALUE_BYTES_MAX
-"""A larger request closes its connection. A smaller one above COMMAND_BYTES_MAX gets a refusal."""
+REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
+"""A larger request closes its connection. A smaller one above its own limit gets a refusal."""
 INBOX_REQUESTS_MAX: Final = 8192
 """Number of one certificate's requests in an inbox at which reading pauses on the connections that
 send more."""
@@ -357,12 +357,14 @@ class ClientServer(FrameServer):
                 continue
             if type(request) is not Submit:
                 is_queued = self.others.add(client, request, bytes_of(request))
-            elif (size := len(request.command)) <= COMMAND_BYTES_MAX:
+            elif (size := len(request.command)) <= COMMAND_BYTES_MAX or size <= self._limit(
+                request
+            ):
                 is_queued = self.submits.add(client, request, size)
                 commands += is_queued
             else:
                 self.count("client.too_large")
-                detail = f"the command has {size} bytes; the limit is {COMMAND_BYTES_MAX}"
+                detail = f"the command has {size} bytes; the limit is {self._limit(request)}"
                 client.reply(Refusal(request.id, RefusalReason.TOO_LARGE, 0, detail))
                 continue
             if not is_queued:
@@ -375,6 +377,12 @@ class ClientServer(FrameServer):
             self.on_alone()
         elif commands < len(requests) or not self._batch_is_open():
             self._on_input()
+
+    def _limit(self, submit: Submit) -> int:
+        """The most bytes that the command of ``submit`` may have."""
+        if submit.kind != Kind.COMMAND:  # the leader checks the feature level only of commands
+            return COMMAND_BYTES_MAX
+        return command_bytes_max(submit.command, self.machine.name)
 
     def _is_misdirected(self, client: ClientConnection, request: ClientRequest) -> bool:
         """Refuse a request that must not reach this voter's machine, and return whether it was one.

@@ -15,6 +15,7 @@ from tests.credentials import folder, issue, papers
 from tests.voters.here import SOON_S, some_cluster
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
+from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command, what_changes
 from trex_paxos.core.wire.frames import (
     Channel,
@@ -26,6 +27,7 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
+    KV_COMMAND_BYTES_MAX,
     RENEW_LEASES_MAX,
     Answer,
     HandOverRequest,
@@ -294,6 +296,29 @@ async def test_a_command_over_the_limit_is_refused_and_the_connection_stays(desk
     assert str(COMMAND_BYTES_MAX) in reply.detail
     client.send(submit(2, COMMAND_BYTES_MAX))
     await desk.until(lambda: desk.gateway.submits)
+
+
+@pytest.mark.parametrize(
+    ("machine", "kind", "level", "limit"),
+    [
+        (METADATA, Kind.COMMAND, 4, KV_COMMAND_BYTES_MAX),
+        ("service:Diary", Kind.COMMAND, 4, KV_COMMAND_BYTES_MAX),
+        ("service:Diary", Kind.COMMAND, 0xFF, COMMAND_BYTES_MAX),
+        (METADATA, Kind.COMMAND, 3, COMMAND_BYTES_MAX),
+        (METADATA, Kind.SKIP, 4, COMMAND_BYTES_MAX),
+        (OWN_MACHINE, Kind.COMMAND, 4, COMMAND_BYTES_MAX),
+    ],
+)
+async def test_only_etcds_commands_have_the_higher_limit(desk, machine, kind, level, limit):
+    desk.gateway.machine.name = machine
+    client = await desk.connect()
+    for number, size in ((1, limit + 1), (2, limit)):
+        client.send(Submit(number, kind, 1, number, 1, bytes((0xC1, level)).ljust(size)))
+    await desk.until(lambda: desk.gateway.submits)
+    assert [each.id for _, each in desk.gateway.take_all_submits()] == [2]
+    desk.gateway.flush()
+    (reply,) = await client.receive()
+    assert reply.reason == RefusalReason.TOO_LARGE and reply.detail.endswith(f"limit is {limit}")
 
 
 async def test_a_frame_beyond_all_bounds_closes_at_its_header(desk):
