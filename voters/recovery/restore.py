@@ -8,7 +8,7 @@ form a cluster.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -16,8 +16,8 @@ import msgspec
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine
-from trex_paxos.core.metadata.calls import split_state
-from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.calls import joined_state, split_state
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import Capture, name_of
 from trex_paxos.core.seed import (
@@ -138,17 +138,33 @@ def machine_name(replica: Replica) -> str:
 def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator[bytes]:
     """Encode the seed of ``cluster``, which continues after ``slot`` with the state of
     ``replica``."""
+    captured = replica.capture()
+    state = b"".join(captured.machine)
+    if machine_name(replica) != OWN_MACHINE:
+        state = b"".join(_with_revision(state, slot))
 
     def capture(chain: bytes) -> Capture:
-        captured = replica.capture()
         return msgspec.structs.replace(
-            captured, slot=slot, chain=chain, genesis=NOT_FORMED, eras=None
+            captured, slot=slot, chain=chain, genesis=NOT_FORMED, machine=[state], eras=None
         )
 
     data = b"".join(capture(chain_start(cluster.cluster_id_bytes)).encode())
     name = name_to_record(machine_name(replica), decode_snapshot(data))
     tail = SeedTail(cluster.cluster_id_bytes, cluster.name, machine=name)
     yield from encode_seed(capture(snapshot_digest(data)).encode(), tail)
+
+
+def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
+    """The state ``data``, with ``slot`` as the only revision that etcd's clients may ask for. So a
+    watcher of the old cluster is told to read again: writes that it has seen may be undone."""
+    head, metadata, service = split_state(data)
+    state = state_from(metadata)
+    if state.level < 4:
+        return [data]
+    chunks = state_chunks(
+        msgspec.structs.replace(state, slot=slot, revision=slot, compacted=slot, deleted=())
+    )
+    return chunks if head is None else joined_state(head, chunks, [service])
 
 
 def read_life(path: Path, cluster: ClusterConfig) -> Life:

@@ -6,11 +6,21 @@ import msgspec
 import pytest
 
 from tests.credentials import folder
+from tests.dashboard.admin.test_restore_machines import diary
 from tests.voters.here import Here, some_cluster
 from trex_paxos.core.chain import chain_start
-from trex_paxos.core.metadata.commands import ConfigGet, ConfigPut, encode_command, encode_question
+from trex_paxos.core.metadata.calls import split_state
+from trex_paxos.core.metadata.commands import (
+    ConfigGet,
+    ConfigPut,
+    LevelRaise,
+    encode_command,
+    encode_question,
+)
+from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.kv.commands import KvDelete, KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.seed import LIFE_SLOTS, split_seed
+from trex_paxos.core.seed import LIFE_SLOTS, decode_seed, split_seed
 from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.listeners import open_listener
 from trex_paxos.voters.driver.driver import Driver
@@ -43,6 +53,21 @@ class Begun(Here):
             paths = directories(self.path(voter))
             format_files(paths, self.cluster.cluster_id_bytes, voter, life)
         return self
+
+
+@pytest.mark.parametrize("service", [False, True], ids=["metadata", "service"])
+def test_a_new_life_has_no_revision_of_the_old_one(cluster, service):
+    machine = diary() if service else MetadataMachine()
+    commands = (LevelRaise(4), *[KvPut(key, b"") for key in (b"a", b"a", b"b")], KvDelete(b"b"))
+    for slot, command in enumerate(commands, 1):
+        machine.apply(slot, encode_command(command))
+    assert machine.state.deleted == ("b",)
+    head, _, own = split_state(b"".join(machine.snapshot()))
+    seed = b"".join(encode_life(Replica(machine, chain_start(b"old")), LIFE_SLOTS, cluster))
+    parts = split_state(decode_seed("life", seed).snapshot.machine)
+    state = state_from(parts[1])
+    assert (state.revision, state.compacted, state.deleted) == (LIFE_SLOTS, LIFE_SLOTS, ())
+    assert (state.config["a"].created, state.config["a"].version, *parts[::2]) == (2, 2, head, own)
 
 
 def colour_at(voter):
