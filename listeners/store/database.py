@@ -64,12 +64,12 @@ from trex_paxos.listeners.store.schema import (
     END_VOTERS,
     FORGET,
     LEASED,
-    LEASES,
     LEAVE_VOTERS,
     LOG_TABLES,
     MACROS,
     MEMBERS,
     MOVE_CURSOR,
+    MOVE_CURSOR_4,
     NEW_MACHINE,
     OLDEST_THAT_FITS,
     ORDER_VOTERS,
@@ -92,6 +92,7 @@ from trex_paxos.listeners.store.schema import (
     deletes,
     inserts,
     is_leased,
+    leases_table,
     logged,
     ring_json,
     row_json,
@@ -332,7 +333,7 @@ class Store:
         chain = last.chain if last is not None else self._chain
         applied = max(batch.applied, slot)
         cursor = (slot, chain, batch.metadata.slot, applied, max(batch.tip, applied))
-        statements.append(Statement(MOVE_CURSOR, cursor))
+        statements.append(_move_cursor(cursor, batch.metadata, self._slot))
         oldest = self._oldest(slot)
         if self._filled is None:
             oldest = max(oldest, self._oldest_that_fits())
@@ -385,7 +386,7 @@ class Store:
         statements.append(Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)))
         statements.extend(self._skip_history(slot, format_number(format_of(metadata), eras)))
         cursor = (slot, chain, metadata.slot, slot, max(tip, slot))
-        statements.append(Statement(MOVE_CURSOR, cursor))
+        statements.append(_move_cursor(cursor, metadata, 0))
         if eras is not None:
             statements.append(Statement(LEAVE_VOTERS, (self._slot, eras.now.first)))
             statements.extend(self._record_voters(eras))
@@ -721,6 +722,15 @@ class Store:
             raise refusal
 
 
+def _move_cursor(cursor: tuple[object, ...], metadata: MetadataState, stored: int) -> Statement:
+    """The statement that stores ``cursor`` and the revisions of ``metadata``. The file has those of
+    slot ``stored``, so the deleted keys, which may be megabytes, are written once."""
+    if metadata.level < 4:
+        return Statement(MOVE_CURSOR, cursor)
+    deleted = msgspec.msgpack.encode(metadata.deleted) if metadata.revision > stored else None
+    return Statement(MOVE_CURSOR_4, (*cursor, metadata.revision, metadata.compacted, deleted))
+
+
 def _whole_state(metadata: MetadataState, ring: Ring, sessions: Sessions) -> Iterator[Statement]:
     """Statements that replace all rows of the state."""
     raised = (table for step in level_steps(metadata.level) for table in step.tables)
@@ -728,7 +738,7 @@ def _whole_state(metadata: MetadataState, ring: Ring, sessions: Sessions) -> Ite
         (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
         inserts(MEMBERS, map(row_json, metadata.members.values())),
         inserts(config_table(metadata.level), map(row_json, metadata.config.values())),
-        inserts(LEASES, map(row_json, metadata.leases.values())),
+        inserts(leases_table(metadata.level), map(row_json, metadata.leases.values())),
         inserts(LEASED, map(row_json, filter(is_leased, metadata.config.values()))),
         inserts(CLAIMS, map(row_json, metadata.claims.rows.values())),
         inserts(RING, map(ring_json, ring.ranges())),

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.metadata.commands import Claim, Lease, Member, entry_of
+from trex_paxos.core.metadata.commands import AliasedLease, Claim, Lease, Member, entry_of
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.replica import MachineReplica
@@ -23,6 +23,7 @@ from trex_paxos.listeners.store.schema import HAS_MACHINE
 
 _genesis_decoder: Final = msgspec.msgpack.Decoder(Genesis)
 _eras_decoder: Final = msgspec.msgpack.Decoder(Eras)
+_deleted_decoder: Final = msgspec.msgpack.Decoder(tuple[str, ...])
 _attributes_decoder: Final = msgspec.json.Decoder(dict[str, str])
 
 
@@ -110,18 +111,32 @@ def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
             )
         )
     raw = "from_base64(value_base64)" if file.level >= 3 else "NULL"
+    counts, alias = ("created, version", "alias") if file.level >= 4 else ("slot, 1", "NULL")
     config = tuple(
-        entry_of(key, value if raw is None else raw, slot, leased.get(key, 0))
-        for key, value, slot, raw in file.rows(
-            f"SELECT key, value, slot, {raw} FROM main.config"  # noqa: S608 - one of the two
+        entry_of(key, value if raw is None else raw, slot, leased.get(key, 0), created, version)
+        for key, value, slot, raw, created, version in file.rows(
+            f"SELECT key, value, slot, {raw}, {counts} FROM main.config"  # noqa: S608 - our texts
         )
     )
-    leases = tuple(Lease(*row) for row in file.rows("SELECT ttl_ms, granted_slot FROM main.leases"))
+    leases = tuple(
+        Lease(ttl_ms, slot) if alias is None else AliasedLease(ttl_ms, slot, alias)
+        for ttl_ms, slot, alias in file.rows(
+            f"SELECT ttl_ms, granted_slot, {alias} FROM main.leases"  # noqa: S608 - our texts
+        )
+    )
     sessions = sessions_of(
         (name, decode_session(state))
         for name, state in file.rows("SELECT session, state FROM internal.sessions")
     )
     metadata = state_of(cursor.metadata_slot, (*config, *members, *leases, *claims), file.level)
+    if file.level >= 4:
+        ((revision, compacted, deleted),) = file.rows(
+            "SELECT revision, compacted, deleted FROM internal.cursor"
+        )
+        keys = _deleted_decoder.decode(deleted) if deleted else ()
+        metadata = msgspec.structs.replace(
+            metadata, revision=revision, compacted=compacted, deleted=keys
+        )
     genesis = _genesis_decoder.decode(cursor.genesis)
     encoded = None
     if file.format >= FORMAT:

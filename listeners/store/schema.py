@@ -8,8 +8,9 @@ Tables::
               joined_slot, updated_slot, lease (NULL: none)
     ring      start_token, end_token (inclusive; they cover 0 .. 2**64 - 1), replicas, owner first
     config    key, value (NULL: it is not text in UTF-8), slot, value_base64 (of such a value; the
-              column is there from feature level 3 on)
-    leases    lease, ttl_ms, granted_slot
+              column is there from feature level 3 on), created, version (etcd's; from level 4 on)
+    leases    lease, ttl_ms, granted_slot, alias (its id for etcd's clients; NULL: that is
+              ``lease``; from level 4 on)
     leased    key, lease: the keys of ``config`` attached to a lease (from feature level 2 on)
     locks     holders and waiters of each lock, in order: name, claim (the slot of the request),
               value (the holder's), lease, shared, permits, token (the slot that granted it; NULL:
@@ -37,7 +38,8 @@ Time travel, by walking back from the present through ``history``::
     diff(a, b)        kind, key, old, new (JSON): the rows that differ between the states at slot a
                       (``old``) and at slot b (``new``); a may be the later one. A row that was
                       only written again, or changed and changed back, does not differ: config's
-                      ``slot`` and a member's ``updated_slot`` are not compared.
+                      ``slot``, ``created`` and ``version`` and a member's ``updated_slot`` are not
+                      compared.
 
 All times are UTC, and so are ``now()`` and ``current_date``, whatever the machine's time zone.
 
@@ -122,6 +124,7 @@ class _Table:
         )
         """The rows as they were before ``changed`` (key, old), oldest of each key."""
         self.name: Final = name
+        self.columns: Final = columns
         self.create: Final = f"CREATE TABLE {name} ({described})"
         self.insert: Final = (
             f"INSERT INTO {name} ({names}) SELECT {taken}"  # noqa: S608
@@ -169,20 +172,24 @@ CONFIG: Final = _Table(
     _column("value", "VARCHAR"),
     _column("slot", "BIGINT"),
 )
-CONFIG_3: Final = _Table(
-    "main.config",
-    _column("key", "VARCHAR"),
-    _column("value", "VARCHAR"),
-    _column("slot", "BIGINT"),
-    _column("value_base64", "VARCHAR"),
+CONFIG_3: Final = _Table(CONFIG.name, *CONFIG.columns, _column("value_base64", "VARCHAR"))
+"""The table ``config`` at feature level 3."""
+CONFIG_4: Final = _Table(
+    CONFIG.name,
+    *CONFIG_3.columns,
+    _column("created", "BIGINT", take="coalesce(r.{}, r.slot)"),
+    _column("version", "BIGINT", take="coalesce(r.{}, 1)"),
 )
-"""The table ``config`` from feature level 3 on."""
+"""The table ``config`` from feature level 4 on. The line of a key that was written once lacks the
+last two columns."""
 LEASES: Final = _Table(
     "main.leases",
     _column("lease", "BIGINT"),
     _column("ttl_ms", "BIGINT"),
     _column("granted_slot", "BIGINT"),
 )
+LEASES_4: Final = _Table(LEASES.name, *LEASES.columns, _column("alias", "BIGINT"))
+"""The table ``leases`` from feature level 4 on."""
 LEASED: Final = _Table(
     "main.leased",
     _column("key", "VARCHAR"),
@@ -254,6 +261,10 @@ VOTERS_CHANGED: Final = "UPDATE internal.identity SET format = format + 1 WHERE 
 MOVE_CURSOR: Final = (
     "UPDATE internal.cursor SET slot = $1, chain = $2, metadata_slot = $3, applied = $4, tip = $5"
 )
+MOVE_CURSOR_4: Final = (
+    f"{MOVE_CURSOR}, revision = $6, compacted = $7, deleted = coalesce($8::BLOB, deleted)"
+)
+"""MOVE_CURSOR from feature level 4 on. ``deleted`` is MessagePack; NULL leaves it as it is."""
 SET_GENESIS: Final = "UPDATE internal.cursor SET genesis = $1"
 END_VOTERS: Final = "UPDATE main.voters SET last_slot = $1 WHERE last_slot IS NULL"
 ORDER_VOTERS: Final = """UPDATE main.voters SET last_slot = (
@@ -350,7 +361,8 @@ MACROS: Final = (
     _at("members_at", MEMBERS, "member"),
     _at("config_at", CONFIG, "config"),
     """CREATE OR REPLACE MACRO internal.content(line) AS
-    json_merge_patch(line, '{"slot": null, "updated_slot": null}')""",
+    json_merge_patch(
+        line, '{"slot": null, "updated_slot": null, "created": null, "version": null}')""",
     """CREATE OR REPLACE MACRO main.diff(slot_a, slot_b) AS TABLE
     WITH moment_a AS (SELECT slot FROM internal.known_slot(slot_a)),
     moment_b AS (SELECT slot FROM internal.known_slot(slot_b)),
@@ -402,6 +414,19 @@ LEVEL_STEPS: Final = {
         ("ALTER TABLE main.config ADD COLUMN value_base64 VARCHAR",),
         (_at("config_at", CONFIG_3, "config"),),
     ),
+    4: LevelStep(
+        (CONFIG_4, LEASES_4),
+        (
+            "ALTER TABLE main.config ADD COLUMN created BIGINT",
+            "ALTER TABLE main.config ADD COLUMN version BIGINT",
+            "UPDATE main.config SET created = slot, version = 1",
+            "ALTER TABLE main.leases ADD COLUMN alias BIGINT",
+            "ALTER TABLE internal.cursor ADD COLUMN revision BIGINT",
+            "ALTER TABLE internal.cursor ADD COLUMN compacted BIGINT",
+            "ALTER TABLE internal.cursor ADD COLUMN deleted BLOB",
+        ),
+        (_at("config_at", CONFIG_4, "config"),),
+    ),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until
 then."""
@@ -429,6 +454,8 @@ class _ConfigRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     slot: int
     lease: int = 0
     value_base64: bytes | None = None
+    created: int | None = None
+    version: int | None = None
 
 
 class _ClaimRow(msgspec.Struct, frozen=True, gc=False):
@@ -442,10 +469,11 @@ class _ClaimRow(msgspec.Struct, frozen=True, gc=False):
     token: int | None
 
 
-class _LeaseRow(msgspec.Struct, frozen=True, gc=False):
+class _LeaseRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     lease: int
     ttl_ms: int
     granted_slot: int
+    alias: int | None = None
 
 
 class _RingRow(msgspec.Struct, frozen=True, gc=False):
@@ -509,7 +537,11 @@ def _shown(row: Row) -> msgspec.Struct:
     match row:  # the most frequent first; a pattern with fields takes longer than the encoding
         case ConfigEntry():
             raw = row.raw if isinstance(row, BytesEntry) else None
-            return _ConfigRow(row.key, row.value, row.slot, row.lease, raw)
+            if row.version == 1:
+                return _ConfigRow(row.key, row.value, row.slot, row.lease, raw)
+            return _ConfigRow(
+                row.key, row.value, row.slot, row.lease, raw, row.created, row.version
+            )
         case Member():
             return _MemberRow(
                 row.id,
@@ -535,7 +567,7 @@ def _shown(row: Row) -> msgspec.Struct:
                 row.token or None,
             )
         case Lease():
-            return _LeaseRow(row.granted_slot, row.ttl_ms, row.granted_slot)
+            return _LeaseRow(row.granted_slot, row.ttl_ms, row.granted_slot, row.alias or None)
 
 
 def ring_json(row: Range) -> bytes:
@@ -674,7 +706,12 @@ def _history_json(slot: int, change: Change) -> bytes:
 
 def config_table(level: int) -> _Table:
     """The table ``config`` at a feature level."""
-    return CONFIG_3 if level >= 3 else CONFIG
+    return CONFIG_4 if level >= 4 else CONFIG_3 if level == 3 else CONFIG
+
+
+def leases_table(level: int) -> _Table:
+    """The table ``leases`` at a feature level."""
+    return LEASES_4 if level >= 4 else LEASES
 
 
 def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
@@ -697,7 +734,7 @@ def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
                 claims.note(int(change.key), existed, line)
     yield from members.statements(MEMBERS)
     yield from config.statements(config_table(level))
-    yield from leases.statements(LEASES)
+    yield from leases.statements(leases_table(level))
     yield from leased.statements(LEASED)
     yield from claims.statements(CLAIMS)
 
