@@ -4,6 +4,9 @@ A change that fits into one command is one transaction, and a larger one is seve
 key by key if the cluster's feature level has no transactions. Either way, each key must still have
 the version from which the difference was computed. So no concurrent change is lost, and the next
 run completes an interrupted one.
+
+Only etcd's commands write a key that is not text, or a value above 1 MiB. Each such key is written
+on its own, before the others.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import msgspec
 
 from trex_paxos.core.access import RESERVED_PREFIX
 from trex_paxos.core.metadata.commands import (
+    BYTES_PREFIX,
     KEY_BYTES_MAX,
     TEXT_PREFIXES,
     TXN_COMPARES_MAX,
@@ -27,13 +31,16 @@ from trex_paxos.core.metadata.commands import (
     ConfigEntry,
     Reason,
     cas_of,
+    decode_result,
     encode_command,
     text_bytes,
     text_or_bytes,
 )
+from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
+from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, setting_fault
-from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
+from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
@@ -62,6 +69,8 @@ TXN_LEVEL: Final = 2
 """The feature level from which there are transactions."""
 BYTES_LEVEL: Final = 3
 """The feature level from which values may be binary."""
+ETCD_LEVEL: Final = 4
+"""The feature level from which there are etcd's commands."""
 _PLACE: Final = re.compile(r"then\[(\d+)\]")
 """How the reason of a rejected transaction names the operation."""
 _LOST: Final = (Unavailable, NoQuorum, OutcomeUnknown)
@@ -102,7 +111,12 @@ class StoppedError(Exception):
 def is_note(key: str) -> bool:
     """Whether ``key`` is the cluster's own bookkeeping, such as revoked certificates or the
     progress of imports. Such a key means nothing in another cluster, and an old copy does harm."""
-    return _NOTE.match(key) is not None
+    return _NOTE.match(key) is not None and not _is_binary(key)
+
+
+def _is_binary(key: str) -> bool:
+    """Whether ``key`` stands for a key of etcd's clients that is not text."""
+    return key.startswith(BYTES_PREFIX) and etcd_key(key) is not None
 
 
 def is_exported(key: str, prefix: str) -> bool:
@@ -110,17 +124,33 @@ def is_exported(key: str, prefix: str) -> bool:
     return not is_note(key) or _means_notes(prefix)
 
 
-def fault(edit: Edit) -> str:
-    """Why every cluster would reject ``edit``; empty if it is valid."""
+def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
+    """Why a cluster at ``level`` would reject ``edit``; empty if it is valid."""
     if edit.value is None:
         return ""
     key, size = edit.key, len(_command(edit))
-    if text_bytes(key) > KEY_BYTES_MAX:
-        return f"the key {key[:40]!r}... has {text_bytes(key)} bytes. The limit is {KEY_BYTES_MAX}"
-    if size > COMMAND_BYTES_MAX:
+    of_etcd = _etcd_key(edit)
+    if (key_bytes := text_bytes(of_etcd or key)) > KEY_BYTES_MAX:
+        return f"the key {key[:40]!r}... has {key_bytes} bytes. The limit is {KEY_BYTES_MAX}"
+    limit = KV_COMMAND_BYTES_MAX if of_etcd and level >= ETCD_LEVEL else COMMAND_BYTES_MAX
+    if size > limit:
         return (
-            f"{key!r} and its value have {size} bytes together. The limit is {COMMAND_BYTES_MAX}. "
+            f"{key!r} and its value have {size} bytes together. The limit is {limit}. "
             "Split the value, or store the place of a file instead"
+        )
+    if of_etcd:
+        return (
+            ""
+            if level >= ETCD_LEVEL
+            else (
+                f"{key!r} stands for a key that is not text in UTF-8. Such keys need feature level "
+                f"{ETCD_LEVEL}, and the cluster has {level} (`trex upgrade`)"
+            )
+        )
+    if key.startswith(BYTES_PREFIX) and level >= ETCD_LEVEL:
+        return (
+            f"{key!r} stands for no key of etcd's clients. After {BYTES_PREFIX} comes a key that "
+            "is not text in UTF-8, in lower-case hexadecimal"
         )
     if isinstance(edit.value, bytes):
         if key.startswith(TEXT_PREFIXES):
@@ -134,8 +164,22 @@ def _version(edit: Edit) -> int:
     return edit.found.slot if edit.found is not None else 0
 
 
-def _command(edit: Edit) -> bytes:
+def _cas(edit: Edit) -> bytes:
     return encode_command(cas_of(edit.key, _version(edit), edit.value))
+
+
+def _etcd_key(edit: Edit) -> bytes | None:
+    """The key of ``edit`` for etcd's commands, if only those can make it."""
+    is_large = _size(edit) > _PART_BYTES_MAX and len(_cas(edit)) > COMMAND_BYTES_MAX
+    return etcd_key(edit.key) if is_large or edit.key.startswith(BYTES_PREFIX) else None
+
+
+def _command(edit: Edit) -> bytes:
+    if (key := _etcd_key(edit)) is None:
+        return _cas(edit)
+    value = edit.value.encode() if isinstance(edit.value, str) else edit.value
+    write = KvDelete(key) if value is None else KvPut(key, value)
+    return encode_command(KvTxn((KvCompare(key, b"", "slot", "=", _version(edit)),), (write,)))
 
 
 def _value_of(entry: ConfigEntry | None) -> str | bytes | None:
@@ -172,13 +216,13 @@ async def plan(
     return edits(wanted, found, prune)
 
 
-async def refusal(client: Client, planned: Iterable[Edit]) -> str:
+async def refusal(client: Client, planned: Sequence[Edit]) -> str:
     """Why the cluster would reject some of the ``planned`` edits; empty if no reason is known."""
-    if wrong := next(filter(None, map(fault, planned)), ""):
+    level = await _level(client) if planned else ETCD_LEVEL
+    if wrong := next(filter(None, (fault(edit, level) for edit in planned)), ""):
         return wrong
     binary = [edit.key for edit in planned if isinstance(edit.value, bytes)]
-    level = (await _level(client)) if binary else BYTES_LEVEL
-    if level >= BYTES_LEVEL:
+    if not binary or level >= BYTES_LEVEL:
         return ""
     return (
         f"values that are not text in UTF-8 need feature level {BYTES_LEVEL}, and the cluster has "
@@ -277,13 +321,15 @@ async def write(
     all others. Raises :class:`StoppedError`."""
     if await _level(client) < TXN_LEVEL:
         return await _write_each(client, planned, slots, told)
-    parts = list(_parts(planned))
-    passed: list[str] = []
+    alone = [edit for edit in planned if _etcd_key(edit)]
+    parts = list(_parts(edit for edit in planned if not _etcd_key(edit)))
+    passed = [*await _write_each(client, alone, slots, told)]
+    all_or_none = len(parts) == 1 and not alone
     for part in parts:
         if _size(part[0]) > _PART_BYTES_MAX:
             passed += await _write_each(client, part, slots, told)
         else:
-            passed += await _write_at_once(client, part, slots, all_or_none=len(parts) == 1)
+            passed += await _write_at_once(client, part, slots, all_or_none=all_or_none)
             told(len(slots))
     return tuple(passed)
 
@@ -300,7 +346,12 @@ async def _write_each(
         nonlocal left_s
         edit, ticket = in_flight.popleft()
         try:
-            slots[edit.key] = done(await client.driver.finish(ticket, left_s)).slot
+            outcome = await client.driver.finish(ticket, left_s)
+            slot = done(outcome).slot
+            if isinstance(result := decode_result(outcome.body), KvDone) and not result.held[0]:
+                passed.append(edit)
+                return
+            slots[edit.key] = slot
             told(len(slots))
         except TrexError as error:
             if isinstance(error, Rejected) and error.reason == Reason.CAS_FAILED:

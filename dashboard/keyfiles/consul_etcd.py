@@ -11,18 +11,20 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.metadata.commands import text_or_bytes
+from trex_paxos.core.metadata.commands import BYTES_PREFIX, text_or_bytes
 from trex_paxos.dashboard.keyfiles.formats import FileFaultError, Values, listed, unique
 from trex_paxos.runtime.files import TOO_DEEP
 
 
 class Exported(msgspec.Struct, frozen=True):
     """The contents of an export. ``unnamed`` has the keys that are not UTF-8 text, with those bytes
-    escaped. ``remarks`` describes the other system's metadata that TRex does not keep."""
+    escaped, and ``by_hex`` their values, by the configuration keys that stand for them. ``remarks``
+    describes the other system's metadata that TRex does not keep."""
 
     values: Values
     unnamed: tuple[str, ...]
     remarks: tuple[str, ...]
+    by_hex: Values
 
 
 class _ConsulPair(msgspec.Struct, gc=False, forbid_unknown_fields=True):
@@ -104,13 +106,15 @@ def _etcd(text: str) -> Exported:
 
 def _exported(pairs: Iterable[tuple[bytes, bytes]], remarks: tuple[str, ...]) -> Exported:
     good: list[tuple[str, str | bytes]] = []
+    by_hex: list[tuple[str, str | bytes]] = []
     unnamed = []
     for key, value in pairs:
         try:
             good.append((key.decode(), text_or_bytes(value)))
         except UnicodeDecodeError:
             unnamed.append(key.decode(errors="backslashreplace"))
-    return Exported(unique(good), tuple(unnamed), remarks)
+            by_hex.append((BYTES_PREFIX + key.hex(), text_or_bytes(value)))
+    return Exported(unique(good), tuple(unnamed), remarks, unique(by_hex))
 
 
 def _remark(keys: list[str], what: str) -> tuple[str, ...]:

@@ -252,7 +252,8 @@ def config_export(
     """Print all keys and values as a file that `trex config apply` reads.
 
     The cluster's internal keys (those that begin with trex/, the progress of imports, and plans of
-    the ring) are left out, unless --prefix names them.
+    the ring) are left out, unless --prefix names them. The keys of etcd's clients below trex/bytes/
+    are included. Leases, slots and versions are not.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.dashboard.keyfiles import bulk, formats
@@ -319,8 +320,8 @@ def config_apply(
 
     A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
     and 1 MiB in total are written atomically, if the cluster has feature level 2 (`trex upgrade`).
-    Otherwise the keys are written in parts. If that is interrupted, run the same command again to
-    complete it.
+    Otherwise, or with keys below trex/bytes/, the keys are written in parts. If that is
+    interrupted, run the same command again to complete it.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import formats
@@ -373,9 +374,9 @@ def config_import(
 ) -> None:
     """Write the keys and values that Consul or etcd exported.
 
-    It shows and writes the difference like `trex config apply`, and removes nothing. Keys must be
-    UTF-8 text, and binary values need feature level 3 (`trex upgrade`). Otherwise nothing is
-    written, unless --skip-binary leaves those keys out.
+    It shows and writes the difference like `trex config apply`, and removes nothing. Values that are
+    not UTF-8 text need feature level 3 (`trex upgrade`), and such keys level 4. Otherwise nothing
+    is written, unless --skip-binary leaves those keys out.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import consul_etcd, formats
@@ -384,12 +385,6 @@ def config_import(
     with refusals(USAGE if dry_run else REFUSED):
         name, text = formats.read_text(file)
         exported = consul_etcd.read(text, format_, name)
-        if exported.unnamed and not skip_binary:
-            raise formats.FileFaultError(
-                f"{name}: keys are text in UTF-8, and these are not: "
-                f"{formats.listed(exported.unnamed)}. Nothing was written. Leave them out with "
-                "--skip-binary"
-            )
         for remark in exported.remarks:
             say(remark)
         values = exported.values
@@ -399,6 +394,12 @@ def config_import(
             if left_out:
                 named = formats.listed(sorted(left_out), len(left_out))
                 say(f"Left out, because they are not text: {named}")
+        elif exported.unnamed:
+            say(
+                "These keys are not text in UTF-8, so they go below trex/bytes/, in hexadecimal: "
+                f"{formats.listed(exported.unnamed)}. --skip-binary leaves them out"
+            )
+            values = formats.unique([*values.items(), *exported.by_hex.items()])
         carry_out(call, values, None, dry_run=dry_run)
 
 
