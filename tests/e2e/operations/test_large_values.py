@@ -33,6 +33,17 @@ def older(tmp_path_factory):
     return environment_of(check_out(SECOND, tmp_path_factory.mktemp("release")))
 
 
+async def form_with_older_voters(cluster, older):
+    """Leave a stopped cluster at the feature level of ``older``. One that this version forms begins
+    at a level that an older listener does not know."""
+    for voter in cluster.voter_ids:
+        cluster.start(f"voter-{voter}", "voters", "run", "--id", str(voter), extra=older)
+    async with Driver(config_of(cluster), cluster.credentials(), DEADLINE_S).opened() as driver:
+        await put(driver, "formed", "yes")
+    for voter in cluster.voter_ids:
+        await anyio.to_thread.run_sync(cluster.voter(voter).terminate)
+
+
 async def start_older_listener(cluster, older):
     arguments = ("run", "--name", "older", "--dir", cluster.directory / "older")
     child = cluster.start("older", "listeners", *arguments, extra=older)
@@ -75,6 +86,7 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
     tmp_path, older, monkeypatch
 ):
     with LocalCluster(tmp_path, voters=1) as cluster:
+        await form_with_older_voters(cluster, older)
         cluster.start_voters()
         await start_older_listener(cluster, older)
         async with Driver(config_of(cluster), cluster.credentials(), DEADLINE_S).opened() as driver:
@@ -96,6 +108,8 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
 @pytest.mark.parametrize("older_voters", [(), (1,), (1, 2, 3)], ids=("none", "one", "all"))
 async def test_listeners_of_both_versions_follow_quietly(tmp_path, older, older_voters):
     with LocalCluster(tmp_path, voters=3) as cluster:
+        if not older_voters:
+            await form_with_older_voters(cluster, older)
         for voter in older_voters:
             cluster.start(f"voter-{voter}", "voters", "run", "--id", str(voter), extra=older)
         cluster.start_voters()

@@ -127,8 +127,8 @@ MUTANTS = (
         "bytes-are-not-stored",
         "a value that is not text is stored, too",
         SCHEMA,
-        "    return CONFIG_3 if level >= 3 else CONFIG\n",
-        "    return CONFIG\n",
+        "CONFIG_3 if level == 3 else CONFIG\n",
+        "CONFIG\n",
         "listeners/store/test_database.py::test_the_column_for_bytes_comes_with_level_3",
     ),
     one(
