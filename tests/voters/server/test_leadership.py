@@ -1,9 +1,11 @@
-"""Leadership: which commands of a batch are proposed, and which are refused."""
+"""Leadership: which commands of a batch are proposed, and how it keeps the time of leases."""
 
 import itertools
 from types import SimpleNamespace
 
+from tests.work import Work
 from trex_paxos.core.chain import FixedRun, chain_run
+from trex_paxos.core.metadata.commands import LeaseGrant, LeaseRevoke, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import Ballot, Kind, RefusalReason, Submit, Value, encode_value
 from trex_paxos.voters.server.leadership import Leadership
@@ -38,3 +40,68 @@ def test_each_command_of_a_batch_needs_a_session_of_its_sender():
                 expected[number] = RefusalReason.BUSY
         Leadership(None, role, 80, replica, refuse, lambda: 0.0).propose(role, (), submits)
         assert refused == expected, batch
+
+
+class Timekeeper:
+    """A leadership whose lease clock runs, on a replica that begins with ``count`` long leases."""
+
+    def __init__(self, count):
+        self.now_s = 0.0
+        self.replica = Replica(MetadataMachine(), bytes(32))
+        self.role = SimpleNamespace(ballot=BALLOT, barrier=0, next_slot=1, counted=0, beat_acked=0)
+        self.leadership = Leadership(None, self.role, 80, self.replica, None, lambda: self.now_s)
+        self.apply(*[LeaseGrant(60_000)] * count)
+        self.beat()
+
+    def apply(self, *commands, seen=True):
+        replica = self.replica
+        values = tuple(
+            encode_value(Value(Kind.ENGINE, BALLOT, command=encode_command(each)))
+            for each in commands
+        )
+        first, chain = replica.applied + 1, replica.chain
+        for applied in replica.apply(
+            FixedRun(first, chain, values, chain_run(chain, first, values))
+        ):
+            if seen:
+                self.leadership.applied(*applied)
+        return replica.applied
+
+    def beat(self, rounds=1):
+        expired = []
+        for _ in range(rounds):
+            self.now_s += 0.1
+            self.role.beat_acked += 1
+            expired += self.leadership.expired_leases(self.role)
+        return expired
+
+
+def test_a_grant_and_an_end_cost_the_leader_no_more_among_many_leases():
+    def lines(count):
+        keeper = Timekeeper(count)
+        with Work() as work:
+            short, ended = keeper.apply(LeaseGrant(200)), keeper.apply(LeaseGrant(200))
+            keeper.beat()
+            keeper.apply(LeaseRevoke(ended))
+            assert keeper.beat(5) == [short]
+        return work.lines
+
+    assert lines(2000) < 1.5 * lines(20)
+
+
+def test_a_lease_from_slots_that_a_snapshot_skipped_expires_too():
+    keeper = Timekeeper(1)
+    skipped = keeper.apply(LeaseGrant(200), seen=False)
+    seen = keeper.apply(LeaseGrant(200))
+    assert keeper.beat(5) == [skipped, seen]
+
+
+def test_the_time_left_is_full_until_the_clock_counts_and_never_negative():
+    keeper = Timekeeper(1)
+    lease, left_ms = keeper.apply(LeaseGrant(1000)), keeper.leadership._left_ms
+    assert (left_ms(lease), left_ms(lease + 1)) == (1000, None)
+    keeper.beat(5)
+    assert 590 < left_ms(lease) < 610
+    assert (keeper.beat(10), left_ms(lease)) == ([lease], 0)
+    keeper.apply(LeaseRevoke(lease))
+    assert left_ms(lease) is None

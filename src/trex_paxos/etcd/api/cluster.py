@@ -26,10 +26,10 @@ _INSTEAD: Final = {
     "Cluster/": "`trex voters` changes the voters, and each `trex-listener run --etcd` is an "
     "endpoint",
     "Maintenance/Snapshot": "`trex snapshot save` saves the cluster's state",
-    "Maintenance/MoveLeader": "`trex leader` shows and moves the leadership",
+    "Maintenance/MoveLeader": "`trex leader handover` moves the leadership",
     "Maintenance/Hash": "`trex doctor` compares the replicas",
     "Maintenance/Downgrade": "`trex upgrade` shows the versions and the feature level",
-    "Maintenance/Alarm": "TRex has no alarms to set or clear. `trex doctor` shows what is wrong",
+    "Maintenance/Alarm": "TRex has no alarms. `trex doctor` shows what is wrong",
     "Auth/": "Rights come from certificates, which `trex cert` issues and revokes",
     "KV/RangeStream": "Use Range, or `trex config list`",
 }
@@ -90,8 +90,8 @@ class ClusterService:
         )
 
     async def alarm(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Alarm. The list is always empty, and nothing changes it."""
-        if request.action:
+        """Alarm. The list is always empty: none can be set, and clearing does nothing."""
+        if request.action == request.ACTIVATE:
             raise _unserved("/etcdserverpb.Maintenance/Alarm")
         return await self.nothing(request, caller)
 

@@ -1,0 +1,78 @@
+"""What an endpoint says of itself, and of the calls that it does not serve."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import httpx
+import pytest
+import typer
+
+from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
+from tests.etcd.test_leases import error_of
+from trex_paxos.dashboard.cli.__main__ import app
+from trex_paxos.etcd.api import cluster
+from trex_paxos.etcd.rpc import Code
+from trex_paxos.etcd.store import keyspace
+from trex_paxos.etcd.wire.messages import METHODS, Unserved
+
+
+@pytest.fixture
+async def here():
+    async with open_here(name="here") as opened:
+        yield opened
+
+
+async def test_the_endpoint_is_the_only_member_and_its_own_leader(here):
+    revision = await here.put(b"a", b"1")
+    state = await here.keyspace.linearizable()
+    (member,) = (await here.call("MemberList")).members
+    assert (member.name, member.clientURLs, member.peerURLs) == ("here", [URL], [URL])
+    status = await here.call("Status")
+    assert (status.version, status.dbSize) == ("3.5.21", state.row_bytes)
+    assert (status.header.revision, status.raftTerm, status.header.raft_term) == (revision, 1, 1)
+    while not (status := await here.call("Status")).leader:  # only after a stall
+        await here.put(b"a")
+    assert status.leader == status.header.member_id == member.ID
+    urls = ["https://a.test:1", "https://b.test:2"]
+    async with endpoint_of(here.cluster, advertise=tuple(urls)) as there:
+        assert (await there.call("MemberList")).members[0].clientURLs == urls
+
+
+async def test_the_empty_answers(here):
+    assert not (await here.call("Alarm")).alarms
+    assert not (await here.call("Alarm", action=2)).alarms
+    assert not (await here.call("AuthStatus")).enabled
+    assert (await here.call("Defragment")).header.member_id
+    not_enabled = Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
+    assert await error_of(here.call("Authenticate", name="root")) == not_enabled
+
+
+async def test_all_other_calls_name_a_command_that_exists(here):
+    calls = [
+        here.handlers[it.path](None, None) for it in METHODS.values() if it.request is Unserved
+    ]
+    for call in (*calls, here.call("Alarm", action=1)):
+        code, text = await error_of(call)
+        assert code == Code.UNIMPLEMENTED
+        command = typer.main.get_command(app)
+        for word in re.findall(r"`trex ([a-z ]+)`", text)[0].split():
+            command = command.get_command(None, word)
+            assert command is not None, text
+
+
+async def test_the_pages_and_the_status_with_and_without_a_leader(here, monkeypatch):
+    url = f"http://{await here.serve()}"
+    async with httpx.AsyncClient(base_url=url, trust_env=False, timeout=PATIENT_S) as web:
+        version = (await web.get("/version")).json()
+        assert version == {"etcdserver": "3.5.21", "etcdcluster": "3.5.0"}
+        monkeypatch.setattr(cluster, "HEALTH_S", PATIENT_S)
+        assert (await web.get("/health")).json()["health"] == "true"
+        await here.cluster.stop(1)
+        monkeypatch.setattr(keyspace, "LEADERLESS_S", 0)
+        monkeypatch.setattr(cluster, "HEALTH_S", 0.01)
+        response = await web.get("/health")
+        assert (response.status_code, json.loads(response.text)["health"]) == (503, "false")
+    status = await here.call("Status")
+    assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
