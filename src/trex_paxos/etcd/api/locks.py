@@ -123,10 +123,11 @@ class LockService:
                         stream.send(self._encoded(messages.LeaderResponse, revision, kv=kv))
                         sent = kv
                     event = await inbox.take()
+                    if event is not None and kv is not None and event.key != kv.key:
+                        continue
                     if event is None or event.new is None:
                         break
-                    if kv is None or event.key == kv.key:
-                        kv, revision = event.message(prev_kv=False).kv, event.revision
+                    kv, revision = event.message(prev_kv=False).kv, event.revision
 
     def _encoded(self, response: Proto, revision: int | None, **fields: object) -> bytes:
         data: bytes = response(header=self._keyspace.header(revision), **fields).SerializeToString()
