@@ -29,6 +29,7 @@ from trex_paxos.listeners.http.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.http.launcher import decode_setup
 from trex_paxos.listeners.listener import DeadlineError, open_listener
 from trex_paxos.runtime.supervisor import reporter
+from trex_paxos.voters.driver.driver import open_driver
 
 
 def _state(endpoint: EtcdEndpoint, writer: EtcdWriter) -> EtcdState:
@@ -79,10 +80,12 @@ async def _run(setup: EtcdSetup) -> None:
     options = EndpointOptions(advertise=setup.advertise, history_bytes=setup.history_mib << 20)
     async with (
         open_listener(cluster, setup.credentials, name=name, options=FOLLOWER) as listener,
+        open_driver(cluster, setup.credentials) as reader,
         open_endpoint(listener, None, options) as endpoint,
         anyio.create_task_group() as tasks,
     ):
         keyspace = endpoint.keyspace
+        keyspace.reader = reader
         writer = EtcdWriter(keyspace, cluster, setup.writer)
         await tasks.start(writer.run)
         if tls is not None:  # else the clients that wait at the socket would be refused

@@ -286,7 +286,7 @@ def _revisions_of(
                 assert isinstance(new, ConfigEntry | None)
                 held = _lease_of(old, leases), _lease_of(new, leases)
                 events.append(KeyEvent(key, slot.slot, old, new, *held))
-        if events and isinstance(slot.changes[-1].old, Lease):  # its end: names do not sort as bytes
+        if events and isinstance(slot.changes[-1].old, Lease):  # hex names sort otherwise
             events.sort(key=attrgetter("key"))
         if events:
             revisions.append(_revision(slot.slot, events, max(previous, start)))

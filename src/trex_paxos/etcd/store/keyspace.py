@@ -54,6 +54,8 @@ class Keyspace:
     ) -> None:
         self.listener: Final = listener
         self.driver = driver
+        self.reader: Driver | None = None
+        """Asks the leader for the time of a lease while there is no :attr:`driver`."""
         self.history: Final = history
         self.request_s = request_s
         self._replica = replica_of(listener)
