@@ -1,0 +1,99 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of etcd's leases and locks."""
+
+from tests.mutants.tree import one
+
+LEASES = "src/trex_paxos/etcd/api/leases.py"
+LOCKS = "src/trex_paxos/etcd/api/locks.py"
+LEADERSHIP = "voters/server/leadership.py"
+
+MUTANTS = (
+    one(
+        "etcd-lease-alive-by-memory",
+        "a lease is alive only if the leader has renewed it",
+        LEASES,
+        " in known.items() if its.id in alive}",
+        " in known.items()}",
+        "etcd/test_leases.py::test_an_endpoint_that_is_behind_calls_no_live_lease_gone",
+    ),
+    one(
+        "etcd-lease-gone-by-memory",
+        "a lease is gone only if a linearizable state lacks it",
+        LEASES,
+        "_leases(await self._keyspace.linearizable(), ids - ttls_s.keys())",
+        "{}",
+        "etcd/test_leases.py::test_an_endpoint_that_is_behind_calls_no_live_lease_gone",
+    ),
+    one(
+        "etcd-lease-gone-once-proposed",
+        "a proposed expiry may yet be void",
+        LEASES,
+        "await asyncio.sleep(EXPIRING_S)",
+        "return ttls_s",
+        "etcd/test_leases.py::test_a_lease_whose_expiry_is_only_proposed_is_not_gone",
+    ),
+    one(
+        "etcd-lease-renewed-by-a-reader",
+        "a keep-alive needs the right to write",
+        LEASES,
+        'not in ("writer", "admin")',
+        'not in ("writer", "admin", "reader")',
+        "etcd/test_leases.py::test_rights",
+    ),
+    one(
+        "etcd-lease-clock-misses-a-grant",
+        "the lease clock learns of each grant",
+        LEADERSHIP,
+        "self._leases_changed += self._replica.leases_changed()",
+        "pass",
+        "voters/server/test_leadership.py::test_a_grant_and_an_end_cost_the_leader_no_more_among_many_leases",
+    ),
+    one(
+        "etcd-lease-clock-looks-at-all",
+        "a grant costs the leader the same among many leases",
+        LEADERSHIP,
+        "changed if saw_all else None",
+        "None",
+        "voters/server/test_leadership.py::test_a_grant_and_an_end_cost_the_leader_no_more_among_many_leases",
+    ),
+    one(
+        "etcd-lease-clock-misses-a-snapshot",
+        "the lease clock learns of the grants in a snapshot",
+        LEADERSHIP,
+        "changed if saw_all else None",
+        "changed",
+        "voters/server/test_leadership.py::test_a_lease_from_slots_that_a_snapshot_skipped_expires_too",
+    ),
+    one(
+        "etcd-lock-from-a-stale-state",
+        "a waiter gets the lock only by a linearizable state",
+        LOCKS,
+        "            elif is_fresh:\n",
+        "            elif True:\n",
+        "etcd/test_locks.py::test_an_endpoint_that_is_behind_gives_no_lock_to_an_ended_lease",
+    ),
+    one(
+        "etcd-lock-by-the-last-write",
+        "the key that was created first holds",
+        LOCKS,
+        "if entry.created < mine.created]",
+        "if entry.slot < mine.slot]",
+        "etcd/test_locks.py::test_the_oldest_key_holds_whoever_wrote_it",
+    ),
+    one(
+        "etcd-lock-left-late",
+        "a cancelled call does not delete the key of a later one",
+        LOCKS,
+        '"slot", "=", place.slot)',
+        '"created", "=", created)',
+        "etcd/test_locks.py::test_a_late_leaving_does_not_take_the_lock_from_a_second_try",
+    ),
+    one(
+        "etcd-lock-left-for-the-holder",
+        "a cancelled call does not delete the key by which an earlier one holds",
+        LOCKS,
+        "    if created < place.slot:\n",
+        "    if False:\n",
+        "etcd/test_locks.py::test_a_cancelled_second_call_leaves_the_queue_but_not_the_lock",
+    ),
+)
