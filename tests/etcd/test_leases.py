@@ -122,9 +122,12 @@ async def test_rights(here):
     await here.put(b"mine/a", lease=lease)
     await here.put(b"other", lease=lease)
     assert await error_of(here.call("LeaseRevoke", limited, ID=lease)) == denied
+    folder = here.cluster.credentials("listener")
     async with endpoint_of(here.cluster, driver=False) as reading:
         assert "only reads" in (await error_of(kept(reading, lease)))[1]
         assert [each.ID for each in (await reading.call("LeaseLeases")).leases] == [lease]
+        async with drivers.open_driver(here.cluster.config_path, folder) as reading.keyspace.reader:
+            assert (await reading.call("LeaseTimeToLive", ID=lease)).grantedTTL == LONG_S
     await here.call("DeleteRange", key=b"other")
     await here.call("LeaseRevoke", limited, ID=lease)
 

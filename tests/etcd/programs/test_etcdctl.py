@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import contextmanager
 
@@ -103,6 +105,17 @@ def test_leases(ctl):
     assert ctl("get leased") == ""
     assert "already expired" in ctl(f"lease timetolive {lease}")
     assert "requested lease not found" in ctl(f"lease revoke {lease}", code=1)
+
+
+def test_the_longest_lease_is_shown_by_trex_too(ctl):
+    lease = ctl("lease grant 9000000000").split()[1]
+    assert "remaining(8999999" in ctl(f"lease timetolive {lease}")
+    query = "SELECT max(ttl_ms) FROM leases"
+    for words in (("lease", "list"), ("sql", "--dir", ctl.cluster.directory / "here", query)):
+        command = sys.executable, "-m", "trex_paxos.dashboard.cli", *words, "--json"
+        ends_s, environment = time.monotonic() + SOON_S, os.environ | ctl.cluster.environment
+        while b"9000000000000" not in (shown := subprocess.check_output(command, env=environment)):
+            assert time.monotonic() < ends_s, shown
 
 
 def test_its_lock_and_the_lock_service_exclude_each_other(ctl):

@@ -19,7 +19,7 @@ import pytest
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.timeout(1800)]
 AETCD = "aetcd==1.0.0"
 PACKAGES = (
-    *(AETCD, "pytest", "pytest-asyncio"),
+    *(AETCD, "pytest", "pytest-asyncio", "pytest-mock"),
     *("etcd3gw==2.8.0", "testtools", "oslotest"),
     *("tooz==9.2.0", "sysv_ipc", "pymemcache", "redis"),
 )
@@ -91,7 +91,7 @@ def test_etcd3gw(installed, served, tmp_path):
 
 
 def test_tooz(installed, served, tmp_path):
-    """One test of the 65 is left out. It connects to port 1, where no endpoint is."""
+    """The test that is left out aims at port 1, not at the endpoint."""
     arguments = "--pyargs", "tooz.tests.test_coordination", "-k", "not connection_error_bad_host"
     found = outcomes(installed, tmp_path, *arguments, TOOZ_TEST_URL=f"etcd3+http://{served[1]}")
-    assert counts(found) == {"passed": 64, "skipped": 18}
+    assert counts(found) == {"passed": 65, "skipped": 17}

@@ -84,8 +84,9 @@ class LeaseService:
         )
         if (lease := _lease(state, request.ID)) is None:
             return _bytes(response)
+        driver = keyspace.driver or keyspace.reader or self._driver()
         try:
-            left_ms = await lease_left_ms(self._driver(), lease.id, keyspace.request_s)
+            left_ms = await lease_left_ms(driver, lease.id, keyspace.request_s)
         except TrexError as error:
             raise error_of(error) from None
         if left_ms is not None:
