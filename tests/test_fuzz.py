@@ -102,7 +102,7 @@ KNOWN = {
     "listeners/http/parameters.py": "http.",
     "listeners/http/queries.py": None,  # what its own listener answers
     "listeners/http/launcher.py": None,  # what its own listener gives it
-    "src/trex_paxos/runtime/credentials.py": None,  # a certificate in a folder of the operator's own
+    "src/trex_paxos/runtime/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
     "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
     "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
