@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of the etcd endpoint's access control, certificates and readiness."""
 
 from tests.mutants.tree import one
