@@ -256,6 +256,20 @@ async def test_a_client_that_never_reads_its_socket_takes_little_memory():
             await deaf.read()
 
 
+async def test_calls_wait_while_earlier_responses_of_their_connection_are_unread(monkeypatch):
+    monkeypatch.setattr(wire, "BACKLOG_BYTES_MAX", 2500)
+    async with staged() as stage, raw(stage, window=0) as slow:
+        slow.call(WATCH, framed(watching(b"flood")))
+        some = [slow.call(RANGE, framed(RangeRequest(limit=1000))) for _ in range(10)]
+        await slow.settled()
+        await slow.settled()
+        assert len(stage.requests) == 3
+        slow.send(frames.RstStreamFrame(some.pop(0), 8))
+        await until(lambda: len(stage.requests) == 4)
+        slow.send(*(frames.WindowUpdateFrame(each, 2000) for each in some))
+        assert [await slow.status(each) for each in some] == [(0, "")] * 9
+
+
 async def test_a_client_that_reads_no_answers_to_its_pings_is_not_read(monkeypatch):
     monkeypatch.setattr(wire, "WRITE_BYTES", 1000)
     monkeypatch.setattr(wire, "UNREAD_BYTES_MAX", 2000)

@@ -249,6 +249,9 @@ class OpenCall(abc.ABC):
     def wake(self) -> None:
         """Have the transport look at :attr:`outbox` and :attr:`status` soon."""
 
+    async def turn(self) -> None:  # noqa: B027
+        """Wait until a call that does not stream may be handled. May be overridden."""
+
     @property
     def has_request(self) -> bool:
         """Whether the handler has got a request."""
@@ -302,7 +305,9 @@ class OpenCall(abc.ABC):
             if self.method.streaming:
                 await cast("Streaming", handler)(self, caller)
             else:
-                self.send(await cast("Unary", handler)(await self.receive(), caller))
+                request = await self.receive()
+                await self.turn()
+                self.send(await cast("Unary", handler)(request, caller))
             status = RpcError(Code.OK, "")
         except Exception as error:  # noqa: BLE001 - it ends this call only
             failure = _as_status(_alone(error), self.method.path)

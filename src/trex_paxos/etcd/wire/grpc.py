@@ -46,6 +46,9 @@ WRITE_BYTES: Final = 256 << 10
 """Bytes of responses in one write."""
 UNREAD_BYTES_MAX: Final = 1 << 20
 """With this much in its socket's buffer, a client is not read until it has read."""
+BACKLOG_BYTES_MAX: Final = 32 << 20
+"""With this much of unread responses, a connection's further calls wait. Streams neither count nor
+wait: each is blocked by itself."""
 FRAMES_PER_TURN: Final = 64
 """Frames of one connection after which the others get a turn."""
 IDLE_FRAMES_PER_S: Final = 1000
@@ -125,6 +128,8 @@ class _GrpcCall(OpenCall):
     """Whether the response's headers have been sent."""
     owed = 0
     """Bytes received for which the stream's window has not been reopened."""
+    backlog = 0
+    """What it adds to its connection's backlog."""
 
     def cut(self) -> Proto | None:
         return cut_message(self.inbox, self.method.request)
@@ -136,6 +141,10 @@ class _GrpcCall(OpenCall):
         self.outbox += len(response).to_bytes(_MESSAGE_HEAD_BYTES)
         self.outbox += response
         self.connection.frames.spend(-FRAMES_PER_RESPONSE)
+
+    async def turn(self) -> None:
+        while not self.connection.has_room.is_set():
+            await self.connection.has_room.wait()
 
     def want_more(self) -> None:
         if self.owed >= STREAM_WINDOW_BYTES // 2:
@@ -167,6 +176,10 @@ class GrpcConnection(asyncio.Protocol):
         self._writing: asyncio.Handle | None = None
         self._is_full = False
         self._is_closed = False
+        self._backlog = 0
+        self.has_room = asyncio.Event()
+        """Whether the backlog is within its limit."""
+        self.has_room.set()
         self.frames = TokenBucket(IDLE_FRAMES_PER_S, IDLE_FRAMES_BURST, self._loop.time())
         """What the client may send without getting a response."""
 
@@ -359,8 +372,18 @@ class GrpcConnection(asyncio.Protocol):
 
     def wake(self, call: _GrpcCall) -> None:
         """Send what ``call`` has, with the next write."""
+        self._count_backlog(call)
         self._ready[call] = None
         self._write_soon()
+
+    def _count_backlog(self, call: _GrpcCall) -> None:
+        if not call.method.streaming:
+            self._backlog += len(call.outbox) - call.backlog
+            call.backlog = len(call.outbox)
+            if self._backlog < BACKLOG_BYTES_MAX:
+                self.has_room.set()
+            else:
+                self.has_room.clear()
 
     def pause_writing(self) -> None:
         """Leave responses with their calls, because the client does not read."""
@@ -408,6 +431,7 @@ class GrpcConnection(asyncio.Protocol):
             data = call.take(min(window, FRAME_BYTES_MAX))
             h2.send_data(stream_id, data)
             sent += len(data)
+        self._count_backlog(call)
         self.frames.spend(-(sent >> 10))  # the client answers with window updates and pings
         if call.outbox:
             if h2.streams[stream_id].outbound_flow_control_window > 0:
