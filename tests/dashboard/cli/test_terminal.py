@@ -87,6 +87,7 @@ cert issue w --role writer --prefix X
 cert show
 cert renew X
 cert revoke X
+call X X
 keys show
 keys rotate
 members leave X
@@ -106,7 +107,7 @@ def commands(group, before=()):
 def test_every_command_is_tried():
     names = commands(typer.main.get_command(cli.app))
     untried = [name for name in names if not any(f"{a} ".startswith(f"{name} ") for a in LINES)]
-    assert untried == ["demo"], "the demo shows only its own cluster"
+    assert sorted(untried) == ["demo", "dev"], "these show only their own cluster"
 
 
 def in_a_process(*words: str) -> str:
