@@ -27,7 +27,7 @@ BAD = {
     "attribute S.y has a type": "y: dict = None" + GOOD,
     "annotation of S cannot be evaluated": "x: 'Missing' = 0" + GOOD,
     "all instances share S.x": "x: list[int] = []" + GOOD,
-    "after __init__, S.x is not a int": "x: int = None" + GOOD,
+    "after __init__, S.x is not of the type int": "x: int = None" + GOOD,
     "S.db is a file": "db: sqlite3.Connection\ndef __init__(s): s.db = sqlite3.connect(f)" + GOOD,
     r"S\(\) raised TypeError": "def __init__(self, size): ..." + GOOD,
     "S.m is async": "@command\nasync def m(self) -> None: ...",
@@ -125,6 +125,7 @@ def deep(depth):
         ((1, object()), {}, "'text' of Kinds.take must be str"),
         ((1,), {"point": Point("a")}, r"'point' of Kinds.take must be Point \| None.*\$\.x"),
         ((1,), {"node": deep(33)}, "'node' .* more than 32 deep"),
+        ((1,), {"point": {"x": 1, "z": 2}}, "'point' .* no field 'z'"),
         ((), {}, "missing a required argument: 'number'"),
         ((1,), {"other": 1}, "unexpected keyword argument 'other'"),
     ],
@@ -153,6 +154,8 @@ def test_words_of_a_command_line_are_parsed_by_the_annotations():
         "data": b"abcd",
         "node": None,
     }
+    with pytest.raises(TypeError, match="no field 'z'"):
+        method.parse_call(["1"], {"point": '{"x": 1, "z": 2}'})
     for text in ("five", "5.5", ""):
         with pytest.raises(TypeError, match=r"'number' of Kinds\.take must be int"):
             method.parse_call([text], {})

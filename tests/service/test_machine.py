@@ -3,7 +3,7 @@
 import builtins
 import signal
 import sys
-from decimal import Decimal
+from decimal import Decimal, localcontext
 from uuid import UUID
 
 import pytest
@@ -77,6 +77,10 @@ class Counter:
     def moment(self) -> tuple[int, int, float, float]:
         return current.slot, current.level, current.time, current.random.random()
 
+    @command
+    def third(self) -> Decimal:
+        return Decimal(1) / 3
+
     @query
     def time(self) -> float:
         return current.time
@@ -139,7 +143,7 @@ def test_arguments_that_cannot_travel_are_replaced():
 
 def test_only_what_comes_from_the_host_stops_a_replica():
     local = Local(Counter)
-    with pytest.raises(MemoryError):
+    with pytest.raises(MemoryError, match=r"Counter\.throw ran out of memory in slot 1"):
         local.result("throw", "MemoryError")
     assert local.result("throw_in_query", "MemoryError").name == "MemoryError"
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -178,6 +182,11 @@ def test_every_replica_has_the_same_room_on_its_stack():
     finally:
         sys.setrecursionlimit(limit)
     assert len(counts) == 1 and 980 < counts.pop() < 1000
+
+
+def test_a_command_does_not_see_the_precision_of_its_program():
+    with localcontext(prec=4):
+        assert str(Local(Counter)("third")) == "0." + "3" * 28
 
 
 def test_time_and_chance_come_from_the_log_also_after_a_restore():

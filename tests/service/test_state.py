@@ -2,12 +2,13 @@
 
 import json
 import sqlite3
+from dataclasses import make_dataclass
 
 import pytest
 
 from tests.service.local import Local
 from tests.service.test_codec import Tagged
-from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.machine import StateUnwritable, TooOld
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.encoding import pieces_in
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -73,8 +74,12 @@ def test_a_prepared_restore_is_used_only_for_its_own_bytes():
 @pytest.mark.parametrize(
     ("name", "value", "words"),
     [
-        ("total", None, "Shelves.total is not a int"),
-        ("order", [*range(PIECE_ITEMS), "a"], r"Shelves.order is not a list\[int\] \| None"),
+        ("total", None, "Shelves.total is not of the type int"),
+        (
+            "order",
+            [*range(PIECE_ITEMS), "a"],
+            r"order is not of the type list\[int\] \| None",
+        ),
         ("rows", {1: object()}, "Shelves.rows cannot be written"),
         ("cache", {}, "Shelves.cache has no annotation"),
     ],
@@ -173,3 +178,25 @@ def test_a_database_is_committed_after_every_command_and_restored_into_its_conne
         assert live.snapshot() == other.snapshot()
         other = other.restored()
     assert live("numbers") == other("numbers") == [2, 3, 5]
+
+
+def test_a_renamed_field_is_refused_in_a_snapshot_and_in_the_log():
+    def version(field):
+        job = make_dataclass("Job", [(field, str, "")])
+
+        class Jobs:
+            last: job | None = None
+
+            @command
+            def add(self, new: job) -> None:
+                self.last = new
+
+        return Local(Jobs)
+
+    old, new = version("owner"), version("user")
+    call = old.machine.service.methods["add"].encode_call([{"owner": "ann"}], {})
+    old.apply(call)
+    with pytest.raises(StateError, match=r"Jobs\.last .* no field 'owner'"):
+        new.machine.restore(old.snapshot())
+    with pytest.raises(TooOld, match="no field 'owner'"):
+        new.apply(call)

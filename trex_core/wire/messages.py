@@ -440,6 +440,8 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     """The sender's list of revoked certificates, if it keeps one (:class:`RevokeRequest`)."""
     is_settled: bool = False
     """Whether ``machine`` is known to be the cluster's, and not only what the sender runs."""
+    interface: tuple[int, ...] = ()
+    """Hashes of the commands, arguments and fields that the class of its service knows."""
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"

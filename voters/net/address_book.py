@@ -69,6 +69,10 @@ class AddressBook:
         levels."""
         self.service_levels: Final[dict[int, int]] = {}
         """The same for the level of the service; 0 without one."""
+        self.interface: frozenset[int] = frozenset()
+        """What the class of this voter's service knows (``SealTold.interface``)."""
+        self.lacking: Final[dict[int, frozenset[int]]] = {}
+        """For each voter that has reported another interface, what it lacks of this one."""
         self.use(eras)
 
     def use(self, eras: Eras | None) -> None:

@@ -256,6 +256,7 @@ class Transport:
             is_settled=self._seats.machine.is_settled,
             revoked=self._shared_revoked,
             service_level_known=self._seats.service_levels.get(self._me.id, 0),
+            interface=tuple(self._seats.interface),
         )
         return frame(self._identity, Channel.PEER, encode_body(told))
 
@@ -387,6 +388,9 @@ class Transport:
                 raise
             self._seats.levels[who.sender] = message.level_known
             self._seats.service_levels[who.sender] = message.service_level_known
+            self._seats.lacking.pop(who.sender, None)
+            if lacking := self._seats.interface.difference(message.interface):
+                self._seats.lacking[who.sender] = lacking
             self.revoked_by_peers.update(message.revoked)
             seat = message.seat
             if seat is not None and (seat.id, seat.incarnation) == (who.sender, who.incarnation):

@@ -57,6 +57,11 @@ class Replica(MachineReplica[Machine]):
             machine.preparation if isinstance(machine, MetadataMachine) else lambda *_: None
         )
         """As ``MetadataMachine.preparation``. A user's machine has none."""
+        self.interface: Final = (
+            machine.interface if isinstance(machine, ServiceMachine) else frozenset()
+        )
+        self.lacking: Callable[[], Mapping[int, frozenset[int]]] = dict
+        """What the classes of other voters lack of ``interface``, by voter."""
         self._leases: object = None
         self._lease_times: dict[int, int] = {}
 
@@ -91,7 +96,11 @@ class Replica(MachineReplica[Machine]):
         if level_of(command) <= 1 or not isinstance(self.machine, MetadataMachine):
             return ""
         if is_service(command):
-            return self.machine.why_no_call(command)
+            machine = self.machine
+            why = machine.why_no_call(command)
+            if not why and isinstance(machine, ServiceMachine) and (lacking := self.lacking()):
+                return machine.why_too_new(command, lacking)
+            return why
         if why := why_inadmissible(command):
             return why
         needed, level = level_of(command), self.level

@@ -79,6 +79,8 @@ class Codec:
             for part in parts
         ]
         """Equal for annotations whose values are encoded alike."""
+        self.fields: Final = tuple(sorted({name for _, names in self.shape for name in names}))
+        """The names of the fields of all objects within it."""
 
     def encode(self, value: object) -> bytes:
         """Encode a value. Equal values give equal bytes. Only :meth:`decode` checks the type."""
@@ -92,6 +94,24 @@ class Codec:
             if "got `ext`" not in str(error):
                 raise
         return msgspec.convert(decode_untyped(data), self.annotation, builtin_types=(bytes,))
+
+    def check_nothing_dropped(self, given: object, value: object) -> None:
+        """Raise ``ValueError`` if ``given``, the untyped form from which ``value`` was decoded, has
+        a field that its class lacks. msgspec would ignore it."""
+        kept = keys_in(decode_untyped(self.encode(value)))
+        if dropped := keys_in(given).difference(kept, self.fields):
+            raise ValueError(f"there is no field {min(dropped)[:100]!r}")
+
+
+def keys_in(untyped: object) -> set[str]:
+    """The keys, at any depth, that could be the names of fields."""
+    found: set[str] = set()
+    values = [untyped]
+    for value in values:  # the list grows meanwhile
+        if isinstance(value, dict):
+            found.update(key for key in value if isinstance(key, str) and key.isidentifier())
+        values += _items(value) or ()
+    return found
 
 
 def encode_unsorted(value: object) -> bytes:

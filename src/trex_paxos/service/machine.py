@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import Context
 from typing import Any, Final
+from zlib import crc32
 
 from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import (
@@ -64,6 +66,11 @@ class ServiceMachine(MetadataMachine):
         self.service: Final = service_of(cls)
         self.name = service_machine(self.service.name)
         self.shape: Final = self.service.shape
+        commands = (each for each in self.service.methods.values() if each.is_command)
+        self.interface: Final = frozenset(
+            crc32(name.encode()) for each in commands for name in each.names_in()
+        )
+        """Hashes of the commands, arguments and fields that the class knows, for other voters."""
         self.instance: Any = state.new_instance(self.service)
         """The user's object. A restore replaces it."""
         self.service_level = 1
@@ -85,6 +92,20 @@ class ServiceMachine(MetadataMachine):
             self._method(call, is_command=True).decode_call(call)
         except (CommandError, TypeError) as error:
             return str(error)
+        return ""
+
+    def why_too_new(self, command: bytes, lacking: Mapping[int, frozenset[int]]) -> str:
+        """Why a call that :meth:`why_no_call` has accepted would stop another voter; "" if it would
+        not. ``lacking`` has, by voter, what its class lacks of :attr:`interface`."""
+        call = decode_request(command)
+        assert isinstance(call, ServiceCall)
+        for name in self.service.methods[call.method].names_in(call):
+            for voter, hashes in lacking.items():
+                if crc32(name.encode()) in hashes:
+                    return (
+                        f"voter {voter} runs a version of {self.service.name} without {name}, and "
+                        "would stop at this call. Upgrade all voters first"
+                    )
         return ""
 
     def why_not_reached(self, method: str, level: int) -> str:
@@ -117,11 +138,16 @@ class ServiceMachine(MetadataMachine):
         except TypeError as error:  # the leader's class took it, so to go on would be to differ
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
         self._time_ms = max(self._time_ms, self.slot_time_ms())
-        token = MOMENT.set(CommandMoment(slot, self.service_level, self._time_ms))
+        context = Context()  # without the program's variables, such as the precision of decimals
+        context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
         try:
-            return encode_call_result(with_room(self._run, slot, method, args, kwargs))
-        finally:
-            MOMENT.reset(token)
+            return encode_call_result(with_room(context.run, self._run, slot, method, args, kwargs))
+        except MemoryError as error:
+            raise MemoryError(
+                f"{method.title} ran out of memory in slot {slot}, and runs again at the next "
+                "start. Give this replica more memory, or give all replicas a version of the class "
+                "that refuses this call"
+            ) from error
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
         """As for the metadata. A service's command has none."""

@@ -10,7 +10,7 @@ from typing import Any, Final, get_type_hints
 import msgspec
 
 from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_request
-from trex_paxos.service.codec import Codec, check_depth
+from trex_paxos.service.codec import Codec, check_depth, decode_untyped, keys_in
 from trex_paxos.service.marks import MethodMark, ServiceError
 
 _Parameter: Final = inspect.Parameter
@@ -92,6 +92,19 @@ class Method:
             tuple(self.parameters),
         )
 
+    def names_in(self, call: ServiceCall | None = None) -> list[str]:
+        """What a class must know to run ``call``: this method, and the arguments and their fields
+        that the call has. Without a call, all that this method knows."""
+        names = [self.name]
+        for name, codec in self.parameters.items():
+            if call is None or name in call.arguments:
+                fields = set(codec.fields)
+                if call is not None and fields:
+                    fields &= keys_in(decode_untyped(call.arguments[name]))
+                inner = [name, *(f"{name}.{field}" for field in sorted(fields))]
+                names += [f"{self.name}({each})" for each in inner]
+        return names
+
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """The request for a call with these arguments. Raises ``TypeError`` for a bad one."""
         arguments = {}
@@ -101,7 +114,7 @@ class Method:
                 if not codec.is_flat:
                     check_depth(value)
                 arguments[name] = data = codec.encode(value)
-                codec.decode(data)
+                _decoded(codec, data)
             except Exception as error:
                 raise self._bad(name, error) from error
         return encode_request(ServiceCall(self.name, self.level, arguments))
@@ -111,7 +124,7 @@ class Method:
         values = {}
         for name, text in self._bound(texts, named):
             try:
-                values[name] = _parsed(text, self.parameters[name].annotation)
+                values[name] = _parsed(text, self.parameters[name])
             except Exception as error:
                 raise self._bad(name, error) from error
         return self.encode_call(*self._split(values))
@@ -123,7 +136,7 @@ class Method:
             if (codec := self.parameters.get(name)) is None:
                 raise TypeError(f"{self.title} has no argument {name[:100]!r}")
             try:
-                values[name] = value = codec.decode(data)
+                values[name] = value = _decoded(codec, data)
                 if not codec.is_flat:
                     check_depth(value)
             except MemoryError:
@@ -151,16 +164,27 @@ class Method:
         return TypeError(f"the argument {name!r} of {self.title} must be {expected}: {error}")
 
 
-def _parsed(text: str, annotation: Any) -> object:  # noqa: ANN401 - any annotation
+def _decoded(codec: Codec, data: bytes) -> object:
+    value = codec.decode(data)
+    if codec.fields and codec.encode(value) != data:
+        codec.check_nothing_dropped(decode_untyped(data), value)
+    return value
+
+
+def _parsed(text: str, codec: Codec) -> object:
     """The value that a word of a command line stands for. It is the text itself where the type is
     written as text (also a date, UUID, decimal or enum), and else JSON."""
+    annotation = codec.annotation
     if annotation in (bytes, bytes | None):
         return text.encode()
     with suppress(msgspec.ValidationError):
         return msgspec.convert(text, annotation)
     try:
-        return msgspec.json.decode(text, type=annotation)
+        value = msgspec.json.decode(text, type=annotation)
     except msgspec.ValidationError:
         raise
     except msgspec.DecodeError:  # such as True or nan
         return msgspec.convert(text, annotation, strict=False)
+    if codec.fields:
+        codec.check_nothing_dropped(msgspec.json.decode(text), value)
+    return value

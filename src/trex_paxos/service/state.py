@@ -1,8 +1,9 @@
 """The state of a service's instance, and its bytes in a snapshot.
 
-The bytes are pieces (``metadata.encoding``), each a MessagePack array of an attribute's name and
-its encoded value. A large dict, list or set takes several pieces. Decoding one piece is quick, so a
-thread that decodes a state leaves the interpreter to the voter's loop in between.
+The bytes are pieces (``metadata.encoding``), each a MessagePack array of an attribute's name, its
+encoded value, and the names of the fields within its type. A large dict, list or set takes several
+pieces. Decoding one piece is quick, so a thread that decodes a state leaves the interpreter to the
+voter's loop in between.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ PIECE_ITEMS: Final = 1000
 Loaded: TypeAlias = dict[str, Any] | bytes
 """A decoded state: the values by attribute, or the bytes for a class's own ``restore``."""
 
-_piece: Final = msgspec.msgpack.Decoder(tuple[str, bytes])
+_piece: Final = msgspec.msgpack.Decoder(tuple[str, bytes, frozenset[str]])
 
 
 def new_instance(service: Service) -> Any:  # noqa: ANN401 - of the user's class
@@ -82,17 +83,20 @@ def captured(service: Service, instance: Any) -> Iterator[bytes]:  # noqa: ANN40
 
 
 def decoded(service: Service, data: bytes, *, is_newer: bool) -> Loaded:
-    """Decode a state, in any thread. If a newer version of the class wrote it, attributes that this
-    one lacks are ignored: no command of their level has run. Raises ``StateError``."""
+    """Decode a state, in any thread. If a newer version of the class wrote it, attributes and fields
+    that this one lacks are ignored: no command of their level has run. Raises
+    ``StateError``."""
     if service.has_own_snapshot:
         return data
     parts: dict[str, list[Any]] = {}
     name = "?"
     try:
         for piece in pieces_in(data):
-            name, part = _piece.decode(piece)
+            name, part, fields = _piece.decode(piece)
             if name in service.attributes:
                 codec = service.attributes[name]
+                if codec and not is_newer and (lost := fields.difference(codec.fields)):
+                    raise LookupError(f"its type has no field {min(lost)!r} any more")
                 parts.setdefault(name, []).append(_decode(codec, part) if codec else part)
             elif not is_newer:
                 raise LookupError("the class has no such attribute")
@@ -102,7 +106,7 @@ def decoded(service: Service, data: bytes, *, is_newer: bool) -> Loaded:
     except Exception as error:
         raise StateError(
             f"{service.cls.__name__}.{name} cannot be loaded from the snapshot: {error}. A new "
-            "version of the class must keep its attributes and their types"
+            "version of the class must keep its attributes, fields and types"
         ) from error
 
 
@@ -171,9 +175,9 @@ def _checked(service: Service, parts: dict[str, list[bytes]]) -> Iterator[bytes]
         codec = service.attributes[name]
         try:
             for part in _sorted(codec, encoded) if codec else map(scrubbed, encoded):
-                yield piece_of(encode_unsorted((name, part)))
+                yield piece_of(encode_unsorted((name, part, codec.fields if codec else ())))
         except Exception as error:
-            fault = f"is not a {codec.name}" if codec else "is damaged"
+            fault = f"is not of the type {codec.name}" if codec else "is damaged"
             raise _unwritable(service, name, fault, error) from error
 
 

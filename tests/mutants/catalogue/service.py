@@ -10,7 +10,33 @@ _EQUAL = _STATE + "equal_states_give_equal_bytes_and_come_back_whole"
 _DATABASE = _STATE + "a_database_is_committed_after_every_command_and_restored_into_its_connection"
 _UNLOADABLE = _STATE + "a_state_that_would_not_load_fails_in_the_writer_with_its_attribute"
 
+_RENAMED = _STATE + "a_renamed_field_is_refused_in_a_snapshot_and_in_the_log"
+
 _ROWS = (
+    (
+        "field-of-a-snapshot-is-dropped",
+        "a renamed field loses no data",
+        "state.py",
+        "if codec and not is_newer and (lost",
+        "if codec and is_newer and (lost",
+        _RENAMED,
+    ),
+    (
+        "field-of-a-call-is-dropped",
+        "a renamed field loses no data",
+        "methods.py",
+        "if codec.fields and codec.encode(value) != data:",
+        "if False:",
+        _RENAMED,
+    ),
+    (
+        "leader-stops-older-voters",
+        "a leader proposes no call that another voter's class cannot run",
+        "machine.py",
+        "if crc32(name.encode()) in hashes:",
+        "if False:",
+        "voters/server/test_service_levels.py::test_a_leader_refuses_a_call_that_would_stop_an_older_voter",
+    ),
     (
         "time-goes-back",
         "current.time never goes back",

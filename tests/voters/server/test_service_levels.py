@@ -152,3 +152,35 @@ async def test_both_levels_are_raised_or_neither(here):
         await here.until(lambda: levels(here) == {(LEVEL, 2)})
         status = await client.status(3)
         assert (status.service_level, status.service_level_known) == (2, 2)
+
+
+class Careless(First):
+    @command
+    def add(self, by: int = 1) -> int:
+        self.total += by
+        return self.total
+
+    @command
+    def reset(self) -> None:
+        self.total = 0
+
+
+def careless():
+    return ServiceMachine(Careless)
+
+
+@pytest.mark.parametrize("machines", [[careless, careless, first, careless]])
+async def test_a_leader_refuses_a_call_that_would_stop_an_older_voter(here):
+    await here.start()
+    opened = connect_service(Careless, here.cluster, folder(here.cluster), deadline_s=SOON_S)
+    async with opened as tally:
+        assert await tally.add() == 1
+        await here.until(lambda: all(3 in here.running[each]._seats.levels for each in (1, 2)))
+        await here.stop(3)  # so that a newer one leads
+        for call, name in ((tally.reset, "reset"), (lambda: tally.add(2), r"add\(by\)")):
+            with pytest.raises(Rejected, match=f"voter 3 runs a version of Tally without {name},"):
+                await call()
+        assert await tally.add() == 2
+        await here.start(3)
+        await here.until(lambda: not any(each._seats.lacking for each in here.running.values()))
+        assert await tally.add(2) == 4

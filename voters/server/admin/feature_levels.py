@@ -83,6 +83,8 @@ class LevelRaiser:
         """The ballot and level of the newest proposal for the service."""
         seats.levels[config.voter] = replica.level_known
         seats.service_levels[config.voter] = replica.service_level_known
+        seats.interface = replica.interface
+        replica.lacking = lambda: {v: each for v, each in seats.lacking.items() if v in seats.peers}
 
     # --- known levels -----------------------------------------------------------------------
 
