@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import time
 
+from trex_paxos.core.metadata.commands import Reason
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvOperation, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import config_key
+from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.etcd.store import answers, errors, requests
 from trex_paxos.etcd.store.events import key_value
 from trex_paxos.etcd.store.keyspace import Keyspace
-from trex_paxos.etcd.store.ranges import Parts, field_start
+from trex_paxos.etcd.store.ranges import field_start, joined
 from trex_paxos.etcd.store.slices import Slicer
 from trex_paxos.etcd.wire import messages
 
@@ -43,17 +45,25 @@ class _KvService:
         key = request.key
         entry = state.config.get(config_key(key) or "")
         if entry is None:
-            return self._headed(state.revision, [])
+            return self._header_at(state.revision)
         found = messages.RangeResponse(kvs=[key_value(state, key, entry)], count=1)
-        return self._headed(state.revision, [found.SerializeToString()])
+        data: bytes = found.SerializeToString()
+        return self._header_at(state.revision) + data
 
     async def put(self, request: Proto, caller: RpcCaller) -> bytes:
         command = requests.put_of(request)
         requests.check_size(request)
-        if request.prev_kv:
-            return await self._write(request, command, caller)
-        done = await self._keyspace.write(command, caller)
-        return self._headed(done.revision, [])
+        try:
+            if request.prev_kv:
+                return await self._write(request, command, caller)
+            done = await self._keyspace.write(command, caller)
+        except RpcError as error:
+            # Outside of a transaction, etcd looks for the lease before the key.
+            is_missing = command.lease and error.args == errors.of(Reason.NOT_FOUND).args
+            if is_missing and not lease_named(await self._keyspace.serializable(), command.lease):
+                raise errors.of(Reason.LEASE_NOT_FOUND) from None
+            raise
+        return self._header_at(done.revision)
 
     async def delete_range(self, request: Proto, caller: RpcCaller) -> bytes:
         command = requests.delete_of(request)
@@ -83,7 +93,7 @@ class _KvService:
 
     async def compact(self, request: Proto, caller: RpcCaller) -> bytes:
         done = await self._keyspace.write(KvCompact(request.revision), caller)
-        return self._headed(done.revision, [])
+        return self._header_at(done.revision)
 
     async def _read(self, request: Proto, command: KvOperation, reads: list[Proto]) -> bytes:
         keyspace, state = self._keyspace, None
@@ -92,8 +102,8 @@ class _KvService:
         # Another endpoint may have told a revision that is not here yet.
         if state is None or any(each.revision > state.revision for each in reads):
             state = await keyspace.linearizable()
-        parts = await self._slicer.run(answers.answer_read(self._history, state, request, command))
-        return self._headed(state.revision, parts)
+        work = answers.answer_read(self._history, state, request, command)
+        return await self._slicer.run(joined(self._header_at(state.revision), work))
 
     async def _write(
         self,
@@ -111,11 +121,11 @@ class _KvService:
                 work = answers.answer_write(history, request, command, done)
             else:
                 work = answers.answer_without_keys(history, request, done)
-            return self._headed(done.revision, await self._slicer.run(work))
+            return await self._slicer.run(joined(self._header_at(done.revision), work))
 
-    def _headed(self, revision: int, parts: Parts) -> bytes:
-        """A whole response. The header is the first field of each."""
+    def _header_at(self, revision: int) -> bytes:
+        """The header, encoded as the first field of a response."""
         if self._header[0] != revision:
             header = self._keyspace.header(revision).SerializeToString()
             self._header = revision, field_start(1, len(header)) + header
-        return b"".join([self._header[1], *parts])
+        return self._header[1]

@@ -22,24 +22,29 @@ _REJECTIONS: Final = {
 }
 
 
+def of(reason: str) -> RpcError:
+    """Etcd's error for a reason of the state machine."""
+    return etcd_error(*_REJECTIONS[reason])
+
+
 def rejected(result: RejectedResult) -> RpcError:
     """The error for a command that the state machine rejects."""
     if result.reason == Reason.QUOTA:  # etcd's text does not say which
         log_event(LOG, logging.WARNING, "etcd.quota.reached", {"why": result.detail})
     if result.reason in _REJECTIONS:
-        return etcd_error(*_REJECTIONS[result.reason])
+        return of(result.reason)
     code = Code.UNAVAILABLE if result.reason == Reason.LEVEL else Code.INVALID_ARGUMENT
     return etcd_error(code, result.detail)
 
 
 def compacted() -> RpcError:
     """The revision is older than the history."""
-    return etcd_error(*_REJECTIONS[Reason.COMPACTED])
+    return of(Reason.COMPACTED)
 
 
 def denied() -> RpcError:
     """A certificate does not allow the call."""
-    return etcd_error(*_REJECTIONS[Reason.DENIED])
+    return of(Reason.DENIED)
 
 
 def timed_out() -> RpcError:

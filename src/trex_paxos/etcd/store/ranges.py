@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import io
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter, itemgetter
@@ -10,7 +11,6 @@ from typing import Any, Final, TypeAlias
 
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX, ConfigEntry
 from trex_paxos.core.metadata.kv.keys import count_in, entries_in
-from trex_paxos.core.metadata.ordered import CHUNK_FILL
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.etcd.rpc import Code, Proto, RpcError, etcd_error
 from trex_paxos.etcd.store.events import key_value
@@ -28,6 +28,8 @@ SORT_TARGETS: Final = ("key", "version", "created", "slot", "raw")
 _DESCEND: Final = 2
 _ROW_BYTES: Final = 2048
 """Copying this many bytes counts as much as visiting a key."""
+_ROW_COUNTED: Final = 1024
+"""So does counting this many keys, which goes by chunks."""
 _SMALL_BYTES: Final = [bytes([number]) for number in range(128)]
 
 _Found: TypeAlias = tuple[bytes, ConfigEntry]
@@ -71,11 +73,25 @@ def field_start(number: int, size_bytes: int) -> bytes:
     return start + _SMALL_BYTES[size_bytes]
 
 
+def joined(start: bytes, work: Sliced[Parts]) -> Sliced[bytes]:
+    """``start`` and the parts that ``work`` makes, in one piece. Even copying them takes long."""
+    parts = yield from work
+    if sum(map(len, parts)) < SLICE_ROWS * _ROW_BYTES:
+        return b"".join([start, *parts])
+    whole, allowance = io.BytesIO(), Allowance()
+    whole.write(start)
+    parts.reverse()
+    while parts:
+        if allowance.spend(whole.write(parts.pop()) // _ROW_BYTES):
+            yield
+    return whole.getvalue()  # no copy
+
+
 def read_range(state: MetadataState, request: Proto, allowance: Allowance) -> Sliced[Parts]:
     """The ``RangeResponse`` to ``request`` in ``state``, without its header."""
     key, end, limit = request.key, request.range_end, max(0, request.limit)
     count = count_in(state, key, end)
-    if allowance.spend(1 + count // CHUNK_FILL):
+    if allowance.spend(1 + count // _ROW_COUNTED):
         yield
     if request.count_only:
         return [messages.RangeResponse(count=count).SerializeToString()]

@@ -119,7 +119,8 @@ class TxnPlan:
                 return delete_of(operation.request_delete_range)
             case "request_txn":
                 return self._txn(operation.request_txn, depth + 1)
-        raise invalid("key not found")
+            case _:
+                raise invalid("key not found")
 
 
 def _compare_of(compare: Proto) -> KvCompare:
