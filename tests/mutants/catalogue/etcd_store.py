@@ -1,0 +1,90 @@
+"""Mutants of an etcd endpoint's reads, writes and history."""
+
+from tests.mutants.tree import one
+
+KV = "src/trex_paxos/etcd/api/kv.py"
+KEYSPACE = "src/trex_paxos/etcd/store/keyspace.py"
+HISTORY = "src/trex_paxos/etcd/store/history.py"
+
+MUTANTS = (
+    one(
+        "etcd-read-without-barrier",
+        "a linearizable read passes the barrier",
+        KEYSPACE,
+        "await self.listener.barrier(self.request_s)",
+        "await self.listener.wait_ready(self.request_s)",
+        "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
+    ),
+    one(
+        "etcd-own-write-unseen",
+        "a serializable read sees the endpoint's writes",
+        KEYSPACE,
+        "self.applied(self._written, ",
+        "self.applied(0, ",
+        "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
+    ),
+    one(
+        "etcd-future-without-barrier",
+        "a revision is in the future only after a barrier",
+        KV,
+        "state is None or any(each.revision > state.revision for each in reads)",
+        "state is None",
+        "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
+    ),
+    one(
+        "etcd-unknown-is-no-leader",
+        "an unknown outcome is never reported as no leader",
+        KEYSPACE,
+        "if error.retry_safe else",
+        "if True else",
+        "etcd/test_kv.py::test_only_what_surely_was_not_done_is_no_leader",
+    ),
+    one(
+        "etcd-caller-unchecked",
+        "a write needs the caller's rights too",
+        KEYSPACE,
+        "grant_held_by(driver), caller.grant)",
+        "grant_held_by(driver))",
+        "etcd/test_kv.py::test_a_caller_has_what_both_certificates_allow",
+    ),
+    one(
+        "etcd-write-with-lost-read",
+        "a write that cannot be answered is not applied",
+        KV,
+        "requests.TxnPlan(request, refused)",
+        "plan",
+        "etcd/test_kv.py::test_a_write_with_a_read_beyond_the_history_is_not_applied",
+    ),
+    one(
+        "etcd-history-ignores-lag",
+        "a history begins again after skipped slots",
+        HISTORY,
+        "            self._begin_after(skipped, revisions)\n",
+        "            pass\n",
+        "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
+    ),
+    one(
+        "etcd-history-before-raise",
+        "changes below level 4 are compacted",
+        HISTORY,
+        "start if self._had_keys else 0",
+        "0",
+        "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
+    ),
+    one(
+        "etcd-snapshot-without-deletions",
+        "the last revision of a snapshot has its deletions",
+        HISTORY,
+        "(dict.fromkeys(deleted) | found)",
+        "found",
+        "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
+    ),
+    one(
+        "etcd-history-unpinned",
+        "a write's slot is kept until it is answered",
+        HISTORY,
+        "(may_pin and oldest.revision > pinned) or ",
+        "",
+        "etcd/test_kv.py::test_an_answer_is_of_its_slot_however_many_later_ones_were_applied",
+    ),
+)
