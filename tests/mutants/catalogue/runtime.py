@@ -34,7 +34,7 @@ MUTANTS = (
         "http-any-host",
         "a name that a web page has point here is not this machine",
         AUTH,
-        "        if self._is_local and self._host and not self._is_own(host):\n",
+        "        if self._is_local and self._host and not is_own_host(host, self._names):\n",
         "        if self._is_local and self._host and not host:\n",
         "listeners/http/test_service.py::test_no_web_page_reads_what_is_on_loopback",
     ),
