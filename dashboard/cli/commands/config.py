@@ -374,9 +374,9 @@ def config_import(
 ) -> None:
     """Write the keys and values that Consul or etcd exported.
 
-    It shows and writes the difference like `trex config apply`, and removes nothing. Values that are
-    not UTF-8 text need feature level 3 (`trex upgrade`), and such keys level 4. Otherwise nothing
-    is written, unless --skip-binary leaves those keys out.
+    It shows and writes the difference like `trex config apply`, and removes nothing. Values that
+    are not UTF-8 text need feature level 3 (`trex upgrade`), and such keys level 4. Otherwise
+    nothing is written, unless --skip-binary leaves those keys out.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import consul_etcd, formats
