@@ -7,15 +7,17 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from tests.dashboard.cli.test_cli import Ran
 from tests.dashboard.with_machine import Counter, running
 from tests.releases import SECOND, check_out, environment_of
 from tests.voters.here import SOON_S
 from tests.voters.server.test_voter import no_archive
-from trex_paxos.core.metadata.calls import ServiceCall, encode_request, split_state
+from trex_paxos.core.metadata.calls import ServiceCall, encode_request, joined_state, split_state
+from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.seed import decode_seed, split_seed
+from trex_paxos.core.seed import LIFE_SLOTS, decode_seed, split_seed
 from trex_paxos.core.snapshot import DIGEST_BYTES
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.service import command, current
@@ -69,6 +71,16 @@ NOTE = encode_request(ServiceCall("note", 1, {}))
 
 def state_in(path):
     return decode_seed("", path.read_bytes()).snapshot.machine
+
+
+def in_a_new_life(state):
+    """The ``state`` of a machine after a restore: only the revisions of a service begin anew."""
+    head, metadata, own = split_state(state)
+    if head is None:
+        return state
+    anew = dict.fromkeys(("slot", "revision", "compacted"), LIFE_SLOTS)
+    chunks = state_chunks(replace(state_from(metadata), **anew, deleted=()))
+    return b"".join(joined_state(head, chunks, [own]))
 
 
 def tail_of(seed):
@@ -135,7 +147,7 @@ def test_a_backup_of_a_service_is_restored_without_the_class(tmp_path):
     assert (saved["machine"], saved["keys"]) == ("service:Diary", 1)
     with running(tmp_path / "new", 1, diary, "--seed", str(backup), start=False) as new:
         assert f"run --config {new.config} --id N --service MODULE:Diary\n" in new.printed
-        assert state_in(tmp_path / "new" / "life.seed") == state_in(backup)
+        assert state_in(tmp_path / "new" / "life.seed") == in_a_new_life(state_in(backup))
         assert split_state(state_in(backup))[0].time_ms
         refuses_other_machines(new, MetadataMachine, Counter, lambda: ServiceMachine(Other))
         new.machine = diary
@@ -169,11 +181,11 @@ def test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped(
     assert "cannot be restored: the data is of" in refusal(tmp_path, "--seed", seed, *wrong)
     ran = Ran("init", str(tmp_path / "new"), "--voters", "1", "--seed", seed, *option)
     assert (ran.code, "no acknowledged write is lost" in ran.err) == (0, True), ran.err
-    assert state_in(tmp_path / "new" / "life.seed") == state
+    assert state_in(tmp_path / "new" / "life.seed") == in_a_new_life(state)
 
     seed = salvaged(old, machine=machine())  # then the restore needs no class
     assert Ran("init", str(tmp_path / "second"), "--voters", "1", "--seed", seed).code == 0
-    assert state_in(tmp_path / "second" / "life.seed") == state
+    assert state_in(tmp_path / "second" / "life.seed") == in_a_new_life(state)
 
 
 @pytest.mark.parametrize(("machine", "has_snapshot"), [(Counter, False), (Lookalike, True)])

@@ -25,6 +25,7 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     Txn,
 )
+from trex_paxos.core.metadata.kv.commands import KvGrant, KvPut
 from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.http import application, history, queries
 from trex_paxos.runtime.http import server
@@ -93,6 +94,27 @@ async def test_after_a_restart_the_events_are_those_that_a_connected_follower_go
                 assert here.listener.counters["resets"] == 1
                 again = (followed(here.web, f"since={seen}{each}", last) for each in asked)
                 assert await asyncio.gather(*again) == live
+
+
+async def test_etcds_writes_are_the_same_events_live_and_from_the_store(backbone, tmp_path):
+    large = "x" * (3 << 19)
+    seen = backbone.append(engine(LevelRaise(4)))
+    writes = (KvGrant(9 * 10**9, -7), *[KvPut(b"\xff", b"\xfe", -7), KvPut(b"a\0b", b"")] * 2)
+    last = backbone.append(*map(engine, (*writes, KvPut(b"large", large.encode()))))
+    async with storing(backbone, tmp_path) as (_, sql):
+        async with serving(backbone, tmp_path / "http", sql) as here:
+            live = await followed(here.web, f"since={seen}", last)
+            shown = {"key": "a\0b", "value": "", "slot": last - 1, "as_of": last}
+            assert (await here.web.ask("/v1/config/a%00b")).json == shown
+        cut_snapshot(backbone)
+        async with serving(backbone, tmp_path / "http", sql) as here:
+            assert here.listener.counters["resets"] == 1
+            assert await followed(here.web, f"since={seen}", last) == live
+    rows = [data["changes"][0]["new"] for _, _, data in live]
+    assert rows[0] == {"lease": seen + 1, "ttl_ms": 9 * 10**12}
+    binary = {"key": "trex/bytes/ff", "value": None, "value_base64": "/g==", "lease": seen + 1}
+    assert rows[3] == binary | {"slot": seen + 4}
+    assert rows[5] == {"key": "large", "value": large, "slot": last}
 
 
 async def test_more_followers_return_at_once_than_queries_may_wait(backbone, tmp_path, monkeypatch):

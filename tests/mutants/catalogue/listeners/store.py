@@ -196,4 +196,20 @@ MUTANTS = (
         "(oldest := 1)",
         "listeners/store/test_history_size.py::test_the_limit_holds_while_history_is_being_filled",
     ),
+    one(
+        "versions-are-not-stored",
+        "a store keeps the version of each key",
+        SCHEMA,
+        "if row.version == 1:",
+        "if True:",
+        "listeners/store/test_level_4.py::test_sql_shows_what_etcds_commands_wrote",
+    ),
+    one(
+        "deleted-keys-are-not-stored",
+        "a store keeps the keys that the newest revision deleted",
+        DATABASE,
+        "if metadata.revision > stored else",
+        "if not stored else",
+        "listeners/store/test_level_4.py::test_the_deleted_keys_stay_until_the_next_revision",
+    ),
 )

@@ -109,4 +109,12 @@ MUTANTS = (
         "",
         "voters/net/test_write_batching.py::test_any_other_client_ends_the_wait",
     ),
+    one(
+        "any-submit-may-be-large",
+        "only a command, whose level the leader checks, may be above 1 MiB",
+        CLIENTS,
+        "if submit.kind != Kind.COMMAND:",
+        "if False:",
+        "voters/net/test_clients.py::test_only_etcds_commands_have_the_higher_limit",
+    ),
 )

@@ -113,4 +113,12 @@ MUTANTS = (
         "driver.cluster.name)",
         "dashboard/admin/test_restore_machines.py::test_a_backup_of_a_machine_is_restored_without_being_understood[Lookalike]",
     ),
+    one(
+        "new-life-keeps-old-revisions",
+        "a restored cluster has compacted all revisions of the old one",
+        RESTORE,
+        " compacted=slot,",
+        "",
+        "voters/recovery/test_restore.py::test_a_new_life_has_no_revision_of_the_old_one",
+    ),
 )
