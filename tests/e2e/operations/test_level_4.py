@@ -100,7 +100,7 @@ async def test_values_of_1_5_mib_reach_every_replica_and_file(tmp_path):
         assert state_in(take_stored(config, tmp_path / "l", "l")) == saved
         await stop(cluster, "voter-2")
         assert run(cluster, "trex_paxos.voters", "salvage", "--id", "2", "--out", "seed")[0] == 0
-        assert trex(cluster, "init", "new", "--seed", "seed")[0] == 0
+        assert trex(cluster, "init", "new", "--seed", "seed", "--accept-loss")[0] == 0
     state = state_from(state_in((tmp_path / "new" / "life.seed").read_bytes()))
     assert (state.config["large"].raw, state.compacted, state.deleted) == (LARGE, LIFE_SLOTS, ())
 
