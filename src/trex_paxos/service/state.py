@@ -83,9 +83,8 @@ def captured(service: Service, instance: Any) -> Iterator[bytes]:  # noqa: ANN40
 
 
 def decoded(service: Service, data: bytes, *, is_newer: bool) -> Loaded:
-    """Decode a state, in any thread. If a newer version of the class wrote it, attributes and fields
-    that this one lacks are ignored: no command of their level has run. Raises
-    ``StateError``."""
+    """Decode a state, in any thread. Raises ``StateError``. If a newer version of the class wrote
+    it, attributes and fields that this one lacks are ignored: nothing has changed them yet."""
     if service.has_own_snapshot:
         return data
     parts: dict[str, list[Any]] = {}
