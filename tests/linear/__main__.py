@@ -17,14 +17,14 @@ from pathlib import Path
 
 import anyio
 
-from tests.linear import changes, clock, hosts, nemesis, service
+from tests.linear import changes, clock, endpoints, hosts, nemesis, service
 from tests.linear.machines import Machines
 from tests.linear.nemesis import Harm
 from tests.linear.trial import run_trial
 
 SLOW_ELECTIONS = {"election_ticks_min": 150, "election_ticks_max": 250}
 TRIAL_S = 120.0
-SORTS = ("processes", "resets", "networks", "clocks", "voters", "service")
+SORTS = ("processes", "resets", "networks", "clocks", "voters", "service", "etcd")
 
 
 async def _trial(folder: Path, name: str, voters: int, seed: int, until_s: float) -> None:
@@ -33,6 +33,13 @@ async def _trial(folder: Path, name: str, voters: int, seed: int, until_s: float
         with Machines(folder, voters, listeners=(), apart=apart, service=service.SERVICE) as served:
             chosen = service.ALL if apart else service.PROCESSES
             counts = await service.run_service_trial(served, chosen, seed=seed, until_s=until_s)
+        print(", ".join(f"{what} {count}" for what, count in counts.most_common()), flush=True)
+        return
+    if name == "etcd":
+        with Machines(folder, voters, listeners=()) as cluster:
+            counts = await endpoints.run_etcd_trial(
+                cluster, endpoints.ALL, seed=seed, until_s=until_s
+            )
         print(", ".join(f"{what} {count}" for what, count in counts.most_common()), flush=True)
         return
     harms: dict[str, tuple[Harm, ...]] = {
