@@ -155,7 +155,8 @@ async def _work(load: Load, endpoint: Endpoint, name: str) -> None:
             await _carry_out(load, endpoint, op)
         except grpc.aio.AioRpcError as error:
             load.trouble[f"error {error.code().name}"] += 1
-            assert error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED"), error
+            if error.code().name not in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+                raise
             if error.details() == "etcdserver: no leader":
                 history.end(op, "not_done")
             await anyio.sleep(0.1)  # as a client does before it tries again

@@ -1,4 +1,4 @@
-"""Watches of real clients, on the real port."""
+"""Watches of real clients, on the real port, and after a restore."""
 
 from __future__ import annotations
 
@@ -6,20 +6,17 @@ import asyncio
 import json
 import shutil
 import subprocess
-import sys
-from contextlib import closing
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import aetcd
 import anyio.to_thread
 import pytest
 
-from tests.etcd.here import PATIENT_S, open_here
-from tests.linear.endpoints import Endpoint
-from trex_paxos.core.access import Grant
-from trex_paxos.core.seed import LIFE_SLOTS
-from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.etcd.wire import messages
+from tests.dashboard.cli.test_cli import Ran
+from tests.etcd.here import PATIENT_S, Here, open_here
+from trex_paxos import open_listener, open_voter
+from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
+from trex_paxos.voters.driver.driver import open_driver
 
 pytestmark = pytest.mark.slow
 
@@ -66,3 +63,43 @@ async def test_aetcd_gets_large_events_for_many_watchers_of_one_stream():
                 assert [each.kv.mod_revision for each in got] == written
                 assert got[-1].prev_kv.value == got[-2].kv.value == b"\3" * 50_000
             assert here.endpoint.watches.watchers == 20
+
+
+@asynccontextmanager
+async def made(base, *options):
+    """The endpoint of a cluster that ``trex init`` makes with ``options``."""
+    await trex("init", str(base), "--voters", "1", "--format", *options)
+    config, credentials = base / "cluster.toml", base / "credentials"
+    async with (
+        open_voter(config, 1),
+        open_driver(config, credentials / "admin", deadline_s=PATIENT_S) as driver,
+        open_listener(config, credentials / "listener", name="etcd") as listener,
+        open_endpoint(listener, driver, EndpointOptions(request_s=PATIENT_S)) as endpoint,
+        AsyncExitStack() as stack,
+    ):
+        yield Here(None, endpoint, stack)
+
+
+async def trex(*words):
+    ran = await anyio.to_thread.run_sync(Ran, *words)
+    assert ran.code == 0, ran.err
+
+
+async def test_after_a_restore_no_watcher_goes_on_unaware(tmp_path):
+    backup, config = str(tmp_path / "backup"), str(tmp_path / "old" / "cluster.toml")
+    async with made(tmp_path / "old") as old:
+        kept = await old.put(b"a", b"kept")
+        await trex("snapshot", "save", backup, "--config", config)
+        undone = await old.put(b"a", b"undone")
+    async with made(tmp_path / "new", "--seed", backup) as new, new.stream("Watch") as stream:
+        for start in (kept, kept + 1, undone, undone + 1):
+            stream.ask(create_request={"key": b"a", "start_revision": start})
+            assert (await stream.answer()).created
+            ended = await stream.answer()
+            assert ended.canceled and ended.compact_revision > undone
+        found = await new.call("Range", key=b"a", revision=ended.compact_revision)
+        assert found.kvs[0].value == b"kept"
+        written = await new.put(b"a", b"new")
+        stream.ask(create_request={"key": b"a", "start_revision": ended.compact_revision})
+        assert (await stream.answer()).created
+        assert [each.kv.mod_revision for each in (await stream.answer()).events] == [written]

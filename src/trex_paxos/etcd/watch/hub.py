@@ -145,7 +145,7 @@ class WatchHub:
                     watcher.next = batch.events[0].revision
                     watcher.receiver.fall_behind(watcher)
                 else:
-                    watcher.receiver.deliver(watcher, batch, responses)
+                    watcher.receiver.deliver(watcher, responses)
 
 
 class _SharedBatches:
@@ -193,7 +193,7 @@ class Receiver(abc.ABC):
         """Wait until it can take events."""
 
     @abc.abstractmethod
-    def deliver(self, watcher: RangeWatcher, batch: EventBatch, responses: list[bytes]) -> None:
+    def deliver(self, watcher: RangeWatcher, responses: list[bytes]) -> None:
         """Take the next events of ``watcher``. It must neither wait nor raise."""
 
     @abc.abstractmethod
@@ -241,7 +241,7 @@ class Receiver(abc.ABC):
                 await pace.take(_SEND_STEPS)
                 batch, responses = shared.known(watcher) or await shared.made(watcher)
                 if watcher.index is behind and batch.events:
-                    self.deliver(watcher, batch, responses)
+                    self.deliver(watcher, responses)
         for watcher in served:
             if watcher.index is behind:
                 watcher.next = max(watcher.next, through + 1)

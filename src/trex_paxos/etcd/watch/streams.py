@@ -8,7 +8,7 @@ from typing import Final
 
 from trex_paxos.core.metadata.kv.commands import TO_LAST
 from trex_paxos.etcd.rpc import Handlers, Proto, RpcCaller, RpcStream
-from trex_paxos.etcd.watch.batches import EventBatch, WatchView
+from trex_paxos.etcd.watch.batches import WatchView
 from trex_paxos.etcd.watch.hub import RangeWatcher, Receiver, WatchHub
 from trex_paxos.etcd.wire import messages
 
@@ -177,7 +177,7 @@ class _WatchStream(Receiver):
     async def unblocked(self) -> None:
         await self._stream.unblocked()
 
-    def deliver(self, watcher: RangeWatcher, batch: EventBatch, responses: list[bytes]) -> None:  # noqa: ARG002
+    def deliver(self, watcher: RangeWatcher, responses: list[bytes]) -> None:
         watcher.is_quiet = False
         for response in responses:  # clients expect nothing between fragments
             self._stream.send(response + watcher.suffix)
