@@ -231,7 +231,7 @@ class Watching:
         self.starts.add(self.through + 1)
         is_asking = False
         for _ in range(draw.randrange(10, 600)):
-            with anyio.fail_after(SILENT_S):
+            async with asyncio.timeout(SILENT_S):  # grpc replaces anyio's cancellation with its own
                 if request is not None:
                     await call.write(request)
                 response, request = await call.read(), None
@@ -338,6 +338,7 @@ async def run_etcd_trial(
                         watcher.moved.clear()
                         await watcher.moved.wait()
             watching.cancel_scope.cancel()
+        assert all(watcher.through >= last for watcher in watchers), "the trial was cut short"
         await native.barrier(WAIT_S)
         for slot in iter(changes.take, None):
             events += _events_of(slot)
