@@ -27,7 +27,7 @@ from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.etcd.rpc import RpcError
 from trex_paxos.etcd.store.answers import answer_write
 from trex_paxos.etcd.store.events import key_value
-from trex_paxos.etcd.store.history import History
+from trex_paxos.etcd.store.history import KeyHistory
 from trex_paxos.etcd.store.slices import Slicer
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.changes import ChangeLog, Reset, SlotChanges, Subscription, Window
@@ -91,7 +91,7 @@ async def test_whatever_is_skipped_the_history_agrees_with_every_state(seed: int
     choose, checked = random.Random(seed), 0
     for _ in range(12):
         follower: Any = ScriptedFollower()
-        history = History(follower, events_max=choose.choice((5, 1000)))
+        history = KeyHistory(follower, events_max=choose.choice((5, 1000)))
         for _ in range(12):
             for _ in range(choose.randint(1, 2)):
                 commands = [a_command(choose) for _ in range(choose.choice((1, 2, 4, 4, 25)))]
@@ -102,7 +102,7 @@ async def test_whatever_is_skipped_the_history_agrees_with_every_state(seed: int
     assert checked > 100
 
 
-async def check(history: History, states: list[MetadataState]) -> int:
+async def check(history: KeyHistory, states: list[MetadataState]) -> int:
     assert history.first <= history.revision, "a watcher can start at the revision of a read"
     kept = {each.revision: each for each in history.since(0)}
     assert min(kept, default=history.first) >= history.first
@@ -131,7 +131,7 @@ async def check(history: History, states: list[MetadataState]) -> int:
 
 def test_it_keeps_the_newest_within_its_size_and_encodes_each_event_once() -> None:
     follower: Any = ScriptedFollower()
-    history = History(follower, bytes_max=7000)
+    history = KeyHistory(follower, bytes_max=7000)
     told: list[int] = []
     history.on_change.append(lambda: told.append(len([*history.since(0)])))
     follower.take([LevelRaise(4), *[KvPut(b"a", bytes(1000))] * 9])
@@ -148,7 +148,7 @@ def test_it_keeps_the_newest_within_its_size_and_encodes_each_event_once() -> No
 
 def test_a_restored_cluster_has_nothing_before_its_mark() -> None:
     follower: Any = ScriptedFollower()
-    history = History(follower)
+    history = KeyHistory(follower)
     follower.take([LevelRaise(4), KvPut(b"a", b""), KvGrant(60)], by_snapshot=True)
     follower.state = msgspec.structs.replace(follower.state, revision=3, compacted=3)
     follower.revisions_from = 3, ()
@@ -159,7 +159,7 @@ def test_a_restored_cluster_has_nothing_before_its_mark() -> None:
 @pytest.mark.parametrize("later", [0, 1])
 async def test_a_write_whose_slot_a_snapshot_skipped_has_timed_out(later: int) -> None:
     follower: Any = ScriptedFollower()
-    history, put = History(follower), KvPut(b"a", b"")
+    history, put = KeyHistory(follower), KvPut(b"a", b"")
     follower.take([LevelRaise(4), put])
     history.refresh()
     follower.take([put] * (1 + later), by_snapshot=True)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from trex_paxos.etcd.api import cluster, kv, leases, locks
 from trex_paxos.etcd.api.chores import Chores
 from trex_paxos.etcd.rpc import Handlers
-from trex_paxos.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, History
+from trex_paxos.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
 from trex_paxos.etcd.store.keyspace import REQUEST_S, Keyspace
 from trex_paxos.etcd.watch import streams
 from trex_paxos.etcd.watch.hub import WatchHub, open_hub
@@ -46,7 +46,7 @@ async def open_endpoint(
     now, so open it before the listener has caught up."""
     options = options or EndpointOptions()
     name = options.name or listener.name
-    history = History(listener, options.history_bytes, options.history_events)
+    history = KeyHistory(listener, options.history_bytes, options.history_events)
     keyspace = Keyspace(listener, driver, history, name, options.request_s)
     handlers = kv.handlers(keyspace)
     async with AsyncExitStack() as stack:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from trex_paxos.etcd.store.events import KeyEvent
-from trex_paxos.etcd.store.history import History
+from trex_paxos.etcd.store.history import KeyHistory
 
 INBOX_EVENTS_MAX: Final = 64
 """Maximum number of events in an inbox. Its reader then has to look at the state."""
@@ -39,7 +39,7 @@ class KeyInbox:
 class KeyInboxes:
     """The open inboxes of one history. An event costs nothing for inboxes of other keys."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: KeyHistory) -> None:
         self._history = history
         self._seen = history.revision
         self._open: dict[bytes, set[KeyInbox]] = {}

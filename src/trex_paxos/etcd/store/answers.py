@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.kv.transitions import KvWork
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.etcd.rpc import Code, Proto, RpcError
 from trex_paxos.etcd.store import errors
-from trex_paxos.etcd.store.history import History
+from trex_paxos.etcd.store.history import KeyHistory
 from trex_paxos.etcd.store.ranges import Allowance, Parts, field_start, key_values, read_range
 from trex_paxos.etcd.store.slices import Sliced
 from trex_paxos.etcd.wire import messages
@@ -35,7 +35,7 @@ _STEP_ROWS: Final = 16
 
 
 def answer_read(
-    history: History, state: MetadataState, request: Proto, command: KvOperation
+    history: KeyHistory, state: MetadataState, request: Proto, command: KvOperation
 ) -> Sliced[Parts]:
     """The response in ``state`` to a request without writes, but for its header."""
     try:
@@ -56,7 +56,7 @@ def needs_keys(request: Proto, done: KvDone) -> bool:
     return is_changed and isinstance(steps[0], messages.DeleteRangeRequest) and not done.deleted[0]
 
 
-def answer_without_keys(history: History, request: Proto, done: KvDone) -> Sliced[Parts]:
+def answer_without_keys(history: KeyHistory, request: Proto, done: KvDone) -> Sliced[Parts]:
     """The response to a write, but for its header, unless it :func:`needs_keys`."""
     answer = _Answer(history, Allowance(), done.revision, done.revision)
     answer.held, answer.deleted = iter(done.held), iter(done.deleted)
@@ -64,7 +64,7 @@ def answer_without_keys(history: History, request: Proto, done: KvDone) -> Slice
 
 
 def answer_write(
-    history: History, request: Proto, command: KvOperation, done: KvDone
+    history: KeyHistory, request: Proto, command: KvOperation, done: KvDone
 ) -> Sliced[Parts]:
     """The response to a write whose slot ``history`` has taken, but for its header. The write was
     applied, so if the history lacks what is needed, the error is "request timed out"."""
@@ -100,7 +100,9 @@ class _Answer:
     """A response in progress. Its steps report ``revision`` until one has changed a key, and then
     ``after``. Without :meth:`begin` it has no keys, and ``held`` and ``deleted`` must be set."""
 
-    def __init__(self, history: History, allowance: Allowance, revision: int, after: int) -> None:
+    def __init__(
+        self, history: KeyHistory, allowance: Allowance, revision: int, after: int
+    ) -> None:
         self.held: Iterator[bool] = iter(())
         self.deleted: Iterator[int] = iter(())
         self._history = history

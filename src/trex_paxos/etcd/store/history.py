@@ -39,7 +39,7 @@ OLD_STATES_KEPT: Final = 8
 _NUMBER: Final = attrgetter("revision")
 
 
-class History:
+class KeyHistory:
     """The revisions of the keys of ``listener``. Its attributes agree with each other. They
     change only across an await, or in :meth:`refresh`."""
 

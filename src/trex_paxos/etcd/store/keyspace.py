@@ -21,7 +21,7 @@ from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.wire.messages import Kind, Submit
 from trex_paxos.etcd.rpc import Code, Proto, RpcCaller, RpcError, etcd_error
 from trex_paxos.etcd.store import errors
-from trex_paxos.etcd.store.history import History
+from trex_paxos.etcd.store.history import KeyHistory
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.runtime.logs import log_event
@@ -48,7 +48,7 @@ class Keyspace:
         self,
         listener: Listener,
         driver: Driver | None,
-        history: History,
+        history: KeyHistory,
         name: str,
         request_s: float = REQUEST_S,
     ) -> None:
