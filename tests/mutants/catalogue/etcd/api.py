@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of etcd's leases and locks."""
 
 from tests.mutants.tree import one
