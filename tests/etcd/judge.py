@@ -308,6 +308,11 @@ class Judge:
             ),
         }
 
+    def _inner_range(self) -> Json:
+        """Only in a transaction does etcd take a revision below 0 for compacted, not for now."""
+        request = self._range()
+        return request | {"revision": max(0, request.get("revision", 0))}
+
     def _put(self) -> Json:
         return {
             "key": self._key(),
@@ -336,7 +341,7 @@ class Judge:
     def _txn(self, depth: int) -> Json:
         choose = self._random
         kinds: list[Callable[[], Json]] = [
-            lambda: {"request_range": self._range()},
+            lambda: {"request_range": self._inner_range()},
             lambda: {"request_put": self._put()},
             lambda: {"request_delete_range": self._delete()},
             lambda: {"request_txn": self._txn(depth + 1)},

@@ -213,7 +213,9 @@ async def test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier(h
             assert here.keyspace.header().revision == own > here.keyspace.state.revision
             waiting.append(asyncio.create_task(here.call("Range", key=b"c", serializable=True)))
             await other.put(b"d")
-        plain, old, compared, mine = await asyncio.gather(*waiting)
+        await asyncio.wait(waiting)
+    assert [each.exception() for each in waiting] == [None] * 4
+    plain, old, compared, mine = (each.result() for each in waiting)
     assert (plain.count, old.count, compared.succeeded, mine.count) == (1, 1, True, 1)
 
 
@@ -237,7 +239,9 @@ async def test_an_answer_is_of_its_slot_however_many_later_ones_were_applied(lat
         if later > 12:  # more than may be kept for it
             assert await refusal(call) == TIMED_OUT
         else:
-            written, read = (await call).responses
+            await asyncio.wait([call])
+            assert call.exception() is None
+            written, read = call.result().responses
             found = (written.response_put.prev_kv, *read.response_range.kvs)
             assert [(each.value, each.lease) for each in found] == [(b"before", 77), (b"then", 77)]
         assert here.history.events == 6
