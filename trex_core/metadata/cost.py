@@ -29,6 +29,8 @@ QUICK_ROWS: Final = 256
 """A command that touches at most this many rows takes a few milliseconds at most."""
 QUICK_BYTES: Final = 16 << 10
 """A longer transaction is not decoded for an estimate, because that alone may take long."""
+RANGE_ROWS: Final = 4
+"""Finding a range of level 4 takes about as long as touching this many rows."""
 _TAGS: Final = frozenset(
     bytes((tag,))
     for kind in (Txn, LeaseRevoke, LeaseExpire, ClaimEnd, KvTxn, KvDelete, KvRevoke)
@@ -73,7 +75,7 @@ def _further_rows(state: MetadataState, part: object) -> int:
             rows = len(state.held.get(lease, ())) + len(state.leased.get(lease, ())) + len(claims)
             return rows if rows > QUICK_ROWS else rows + sum(_grants(state, id_) for id_ in claims)
         case KvCompare() | KvDelete():
-            return count_in(state, part.key, part.end, QUICK_ROWS) if part.end else 0
+            return RANGE_ROWS + count_in(state, part.key, part.end, QUICK_ROWS) if part.end else 0
         case KvRevoke(lease=lease):
             return _further_rows(state, LeaseRevoke(lease_named(state, lease)))
         case ClaimEnd(id=id_) if id_ in state.claims.rows:

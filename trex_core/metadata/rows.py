@@ -6,7 +6,6 @@ Each function takes the state in the command's slot, and may raise ``Rejection``
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import count
 from typing import TypeAlias
 
 import msgspec
@@ -28,12 +27,18 @@ from trex_paxos.core.metadata.commands import (
     text_bytes,
 )
 from trex_paxos.core.metadata.kv.commands import SPARE_IDS
+from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.ordered import grouped, ungrouped
 from trex_paxos.core.metadata.quotas import tokens_of
 from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_KEY
 from trex_paxos.core.metadata.state import MetadataState, token_counts
 
 Applied: TypeAlias = tuple[MetadataState, tuple[Change, ...]]
+
+
+def value_of(entry: ConfigEntry) -> str | bytes:
+    """The value as it is stored. Unlike ``raw``, this copies nothing."""
+    return entry.raw if isinstance(entry, BytesEntry) else entry.value
 
 
 def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> Applied:
@@ -51,9 +56,8 @@ def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> 
             raise Rejection(Reason.QUOTA, f"over {limits.CONFIG_KEYS_MAX} configuration keys")
         keys = keys.edited((), (key,))
     else:  # same key, so only the size of the value differs
-        grown = text_bytes(value) - text_bytes(
-            old.raw if isinstance(old, BytesEntry) else old.value
-        )
+        held = value_of(old)
+        grown = 0 if value is held else text_bytes(value) - text_bytes(held)
         if old.lease:
             leased = ungrouped(leased, old.lease, (key,))
     if lease:
@@ -84,9 +88,9 @@ def with_lease(state: MetadataState, ttl_ms: int, alias: int = 0) -> Applied:
         raise Rejection(Reason.QUOTA, f"over {limits.LEASES_MAX} leases")
     slot, aliases = state.slot, state.aliases
     if not alias and slot in aliases:
-        alias = next(
-            each for each in count(SPARE_IDS + slot) if each not in aliases
-        )  # pragma: no branch
+        alias = SPARE_IDS + slot
+        while alias in aliases:
+            alias += 1
     new = AliasedLease(ttl_ms, slot, alias) if alias else Lease(ttl_ms, slot)
     after = msgspec.structs.replace(
         state,
@@ -117,8 +121,9 @@ def without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> Applied
         bytes_ -= row_bytes(old)
     names = [old.key for old in gone]
     keys = state.keys.edited(names, ())
+    strays = state.strays and state.strays.difference(names)
     after = msgspec.structs.replace(
-        state, config=config, keys=keys, leased=leased, row_bytes=bytes_
+        state, config=config, keys=keys, leased=leased, row_bytes=bytes_, strays=strays
     )
     if TOKENS_PER_WEIGHT_KEY in names:
         check_tokens(state, after)
@@ -165,7 +170,10 @@ def without_lease(state: MetadataState, lease: int) -> Applied:
     )
     changes = [Change("member", member.id, member, None) for member in gone]
     if lease in state.leased:
-        after, keys = without_keys(after, tuple(state.config[key] for key in state.leased[lease]))
+        names = list(state.leased[lease])
+        if state.level >= 4 and any(name.startswith(limits.BYTES_PREFIX) for name in names):
+            names.sort(key=lambda name: etcd_key(name) or name.encode())  # as etcd's events are
+        after, keys = without_keys(after, tuple(state.config[name] for name in names))
         changes += keys
     if lease in state.claims.on_lease:
         after, claims = without_claims(

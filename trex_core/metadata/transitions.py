@@ -50,6 +50,7 @@ from trex_paxos.core.metadata.commands import (
     text_or_bytes,
 )
 from trex_paxos.core.metadata.kv.commands import KvDone, Level4
+from trex_paxos.core.metadata.kv.keys import strays_in
 from trex_paxos.core.metadata.kv.transitions import apply_kv
 from trex_paxos.core.metadata.ring import (
     SETTING_PREFIX,
@@ -106,9 +107,11 @@ def _of_later_level(
     """As :func:`apply`, for a command that needs a level above 1. Raises :class:`Rejection`."""
     result = Done(state.slot)
     if isinstance(command, LevelRaise):
-        revision = state.slot if state.level < 4 <= command.level else state.revision
+        if state.level < 4 <= command.level:
+            strays = strays_in(state.keys)
+            state = msgspec.structs.replace(state, revision=state.slot, strays=strays)
         level = max(state.level, command.level)
-        return msgspec.structs.replace(state, level=level, revision=revision), result, ()
+        return msgspec.structs.replace(state, level=level), result, ()
     if needed > state.level:
         raise Rejection(
             Reason.LEVEL,

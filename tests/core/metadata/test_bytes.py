@@ -14,7 +14,6 @@ from trex_paxos.core.access import RESERVED_PREFIX, Grant, why_denied
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import (
     GRANTED,
-    LEVEL,
     BytesCas,
     BytesCompare,
     BytesEntry,
@@ -254,7 +253,7 @@ def test_the_state_of_a_cluster_below_level_3_has_no_byte_of_it():
     log.do(LevelRaise(3))
     after = b"".join(state_chunks(log.state))
     assert before[:7] == b"\0\0\0\x03\x92\x02\x02" and after[:7] == b"\0\0\0\x03\x92\x03\x03"
-    assert after[7:] == before[7:] and state_from(after).level == LEVEL
+    assert after[7:] == before[7:] and state_from(after).level == 3
     again = state_of(1, [BytesEntry("k", None, 1, RAW)], 3)
     assert state_from(b"".join(state_chunks(again))).config["k"].raw == RAW
 

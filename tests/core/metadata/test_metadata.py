@@ -473,8 +473,12 @@ def check(held):
     assert b"".join(state_chunks(back)) == data
     for field in ("slot", "config", "members", "leases", "held", "row_bytes", "weights"):
         assert getattr(back, field) == getattr(held, field), field
+    for field in ("revision", "compacted", "deleted", "aliases", "strays"):
+        assert getattr(back, field) == getattr(held, field), field
+    assert all(type(back.config[key]) is type(row) for key, row in held.config.items())
     again = state_of(held.slot, [decode_row(encode_row(row)) for row in rows], held.level)
-    assert b"".join(state_chunks(again)) == data
+    head = {name: getattr(held, name) for name in ("revision", "compacted", "deleted")}
+    assert b"".join(state_chunks(msgspec.structs.replace(again, **head))) == data
 
 
 names = st.sampled_from(["a", "b", "c", "ü", ""])

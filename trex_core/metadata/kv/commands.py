@@ -19,6 +19,11 @@ replicas differ in the depth at which decoding fails."""
 TTL_S_MIN: Final = 2
 """A lease that is granted for fewer seconds gets this many."""
 TTL_S_MAX: Final = 9_000_000_000
+REVOKE_PREFIXES_MAX: Final = 64
+"""Maximum number of prefixes in a :class:`KvRevoke`: those of two certificates."""
+COMPARED_ROW_BYTES: Final = 4096
+"""A comparison of values counts as one more row for each so many bytes of the shorter value (of a
+stored text: characters)."""
 SPARE_IDS: Final = 1 << 62
 """A lease whose slot is the alias of another gets the first free id from this plus its slot."""
 

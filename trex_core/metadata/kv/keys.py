@@ -10,11 +10,15 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import Final
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final
 
 from trex_paxos.core.metadata.commands import BYTES_PREFIX, ConfigEntry, prefix_end
 from trex_paxos.core.metadata.kv.commands import TO_LAST
-from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.metadata.ordered import Ordered
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.state import MetadataState
 
 HIDDEN: Final = ("ring-fetched/", "ring-plans/", "ring/", "trex/")
 """The prefixes of the cluster's own keys, ascending. This list is a part of level 4."""
@@ -43,6 +47,13 @@ def etcd_key(name: str) -> bytes | None:
     return key if config_key(key) == name else None
 
 
+def strays_in(keys: Ordered[str]) -> frozenset[str]:
+    """The keys below BYTES_PREFIX that stand for no key of etcd. An admin could write them before
+    level 4. They are hidden."""
+    below = takewhile(lambda name: name.startswith(BYTES_PREFIX), keys.since(BYTES_PREFIX))
+    return frozenset(name for name in below if etcd_key(name) is None)
+
+
 def is_within(key: bytes, start: bytes, end: bytes) -> bool:
     """Whether ``key`` is in the range of ``start`` and ``end``."""
     return key == start if not end else start <= key and (end == TO_LAST or key < end)
@@ -54,8 +65,7 @@ def entries_in(state: MetadataState, key: bytes, end: bytes) -> Iterator[tuple[b
         name = config_key(key)
         entry = None if name is None else state.config.get(name)
         return iter(() if entry is None else ((key, entry),))
-    binary, *texts = _spans(key, end)
-    found = _entries(state, texts)
+    binary, found = _binary_span(key, end), _entries(state, _text_spans(key, end))
     if not state.keys.count(*binary, 0):
         return found
     return heapq.merge(found, _entries(state, [binary]))
@@ -65,7 +75,10 @@ def count_in(state: MetadataState, key: bytes, end: bytes, enough: int = 1 << 62
     """The number of keys in a range, without visiting each. It may stop above ``enough``."""
     if not end:
         return sum(1 for _ in entries_in(state, key, end))
-    return sum(state.keys.count(low, high, enough) for low, high in _spans(key, end))
+    first, beyond = _binary_span(key, end)
+    strays = sum(first <= name < beyond for name in state.strays)
+    spans = [(first, beyond), *_text_spans(key, end)]
+    return sum(state.keys.count(low, high, enough + strays) for low, high in spans) - strays
 
 
 def _entries(
@@ -80,14 +93,15 @@ def _entries(
                 yield key, config[name]
 
 
-def _spans(key: bytes, end: bytes) -> list[tuple[str, str | None]]:
-    """The runs of configuration keys that make up a range: that of the keys that are not UTF-8,
-    then the others, ascending. Each excludes its end; None: it has none."""
-    is_open = end == TO_LAST
-    spans: list[tuple[str, str | None]] = [
-        (BYTES_PREFIX + key.hex(), BYTES_PREFIX + ("g" if is_open else end.hex()))
-    ]
-    low, high = _text_from(key), None if is_open else _text_from(end)
+def _binary_span(key: bytes, end: bytes) -> tuple[str, str]:
+    """The run of configuration keys that holds the keys of a range that are not UTF-8."""
+    return BYTES_PREFIX + key.hex(), BYTES_PREFIX + ("g" if end == TO_LAST else end.hex())
+
+
+def _text_spans(key: bytes, end: bytes) -> list[tuple[str, str | None]]:
+    """The runs that hold its other keys, ascending. Each excludes its end; None: it has none."""
+    spans: list[tuple[str, str | None]] = []
+    low, high = _text_from(key), None if end == TO_LAST else _text_from(end)
     if low is None:
         return spans
     for prefix in HIDDEN:

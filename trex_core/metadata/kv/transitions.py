@@ -16,6 +16,8 @@ from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata import rows
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Reason, Rejection
 from trex_paxos.core.metadata.kv.commands import (
+    COMPARED_ROW_BYTES,
+    REVOKE_PREFIXES_MAX,
     TTL_S_MAX,
     TTL_S_MIN,
     KvCompact,
@@ -92,6 +94,8 @@ class KvWork:
         checked first, then the reads."""
         if isinstance(operation, KvTxn):
             _check_size(operation)
+        elif isinstance(operation, KvPut) and operation.lease:
+            _lease(self.state, operation.lease)  # outside of a transaction, etcd checks this first
         steps = list(self._chosen(operation))
         for step in steps:
             if isinstance(step, KvPut):
@@ -129,8 +133,9 @@ class KvWork:
         for entry in self._entries(compare.key, compare.end):
             found = True
             if compare.target == "value":
-                self._count(len(entry.value or entry.raw) >> 12)  # large values take their time
-                if not related(entry.raw, compare.value):
+                head = rows.value_of(entry)[: len(compare.value) + 1]  # the rest decides nothing
+                self._count(min(len(head), len(compare.value)) // COMPARED_ROW_BYTES)
+                if not related(head.encode() if isinstance(head, str) else head, compare.value):
                     return False
             elif not related(self._number(entry, compare.target), compare.number):
                 return False
@@ -152,7 +157,7 @@ class KvWork:
         if old is None and (put.keeps_value or put.keeps_lease):
             raise Rejection(Reason.NOT_FOUND, "no such key")
         lease = _lease(self.state, put.lease) if put.lease else 0
-        value = limits.text_or_bytes(old.raw if old and put.keeps_value else put.value)
+        value = rows.value_of(old) if old and put.keeps_value else limits.text_or_bytes(put.value)
         return name, value, old.lease if old and put.keeps_lease else lease
 
     def _entries(self, key: bytes, end: bytes) -> Iterator[ConfigEntry]:
@@ -197,6 +202,8 @@ def _grant(state: MetadataState, grant: KvGrant) -> rows.Applied:
 
 
 def _revoke(state: MetadataState, revoke: KvRevoke) -> rows.Applied:
+    if len(revoke.prefixes) > REVOKE_PREFIXES_MAX:
+        raise Rejection(Reason.INVALID, f"a revocation has at most {REVOKE_PREFIXES_MAX} prefixes")
     lease = _lease(state, revoke.lease)
     if revoke.prefixes:
         prefixes = tuple(prefix.encode() for prefix in revoke.prefixes)

@@ -315,8 +315,8 @@ MUTANTS = (
         "rewritten-value-is-not-counted",
         "the quota of bytes counts what a value has grown by",
         ROWS,
-        "        grown = text_bytes(value) - text_bytes(",
-        "        grown = 0 * text_bytes(",
+        "text_bytes(value) - text_bytes(held)",
+        "0",
         "core/metadata/test_metadata.py::test_bytes_are_limited_what_shrinks_passes",
     ),
     one(

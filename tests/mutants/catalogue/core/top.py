@@ -22,8 +22,8 @@ MUTANTS = (
         "lock-of-anybody",
         "a writer with prefixes claims names under them only",
         ACCESS,
-        '    if kind in ("config", "member", "claim"):\n',
-        '    if kind == "claim":\n        return ""\n    if kind in ("config", "member"):\n',
+        '    if kind in ("config", "member", "claim", "kv"):\n',
+        '    if kind == "claim":\n        return ""\n    if kind in ("config", "member", "kv"):\n',
         "core/metadata/test_claims.py::test_who_may_write_names_may_claim_them",
     ),
     one(
