@@ -42,6 +42,7 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     encode_command,
 )
+from trex_paxos.core.metadata.kv.commands import KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.ring import TOKEN_MAX, Ring, moves
@@ -151,10 +152,13 @@ def bench_commands() -> None:
     queue = after(few, ClaimPut("lock", "a", lease), *[ClaimPut("lock", "a", other)] * WAITING)
     each = range(OPERATIONS)
     puts = [ConfigPut(f"service/{n}", VALUE) for n in each]
+    newest = after(full, LevelRaise(4))
     whole = f"with {KEYS_OF_A_LEASE} keys and a lock"
     long = f"{WAITING} wait for the lock"
     sorts: dict[str, tuple[MetadataState, Sequence[Command]]] = {
         "config put": (full, puts),
+        "config put, level 4": (newest, puts),
+        "etcd put": (newest, [KvPut(put.key.encode(), VALUE.encode()) for put in puts]),
         "config put, new key": (full, [ConfigPut(f"new/{n}", VALUE) for n in each]),
         "config cas": (
             full,
@@ -200,9 +204,22 @@ def bench_commands() -> None:
         rounds = max(9, 100 // len(data))
         us[name] = timed(partial(folded, state, data), rounds) / len(data) * 1e6
     us["config put in a session"] = in_session_us(full, [encode_command(put) for put in puts])
+    for level in (3, 4):
+        raised = after(full, LevelRaise(level), *puts)
+        data = [encode_command(put) for put in puts]
+        lap = timed(partial(through_machine, raised, data), 99)
+        us[f"config put by the machine, level {level}"] = lap / len(data) * 1e6
     cheapest = min(us.values())
     for name, figure in us.items():
         report(name, us=figure, ratio=figure / cheapest)
+
+
+def through_machine(state: MetadataState, commands: Sequence[bytes]) -> MetadataState:
+    """As :func:`folded`, but with the fast path that replicas use."""
+    machine = MetadataMachine(state)
+    for slot, command in enumerate(commands, state.slot + 1):
+        machine.apply(slot, command)
+    return machine.state
 
 
 def in_session_us(full: MetadataState, puts: Sequence[bytes]) -> float:

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.core.metadata.test_kv_model import exactly
 from tests.core.metadata.test_metadata import check
 from trex_paxos.core import sessions, sessions_fastpath
 from trex_paxos.core.metadata import commands, encoding, ordered, state, transitions
@@ -21,6 +22,7 @@ from trex_paxos.core.metadata.commands import (
     LeaseRevoke,
     encode_command,
 )
+from trex_paxos.core.metadata.kv.commands import KvDelete, KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos import algorithm
 from trex_paxos.core.sessions import NO_SESSIONS, deliver, next_sequence, why_not_owner
@@ -109,9 +111,9 @@ def test_sessions_at_a_limit(monkeypatch, limit, most):
 def test_metadata_at_a_limit(monkeypatch, limit, most):
     monkeypatch.setattr(commands, limit, most)
     monkeypatch.setattr("trex_paxos.core.metadata.machine.WRITTEN_MAX", 4)
-    keys = ["", "ring/replication_factor", "é", "éa", "éé", *"abcdefg"]
+    keys = ["", "ring/replication_factor", "trex/bytes/ff", "é", "éa", "éé", *"abcdefg"]
     for seed in range(20):
-        draw, expected, seen = random.Random(seed), replace(state.EMPTY, level=commands.LEVEL), []
+        draw, expected, seen = random.Random(seed), replace(state.EMPTY, level=3 + seed % 2), []
         machine = MetadataMachine(expected)
         for slot in range(1, 300):
             key, value = draw.choice(keys), draw.choice("2é") * draw.randrange(8)
@@ -122,11 +124,15 @@ def test_metadata_at_a_limit(monkeypatch, limit, most):
                 BytesPut(key, b"\xff", 0),
                 LeaseGrant(1000),
                 LeaseRevoke(lease),
+                KvPut(key.encode(), value.encode(), draw.choice((0, lease))),
+                KvDelete(key.encode()),
+                commands.LevelRaise(4 if slot > 150 else 3),
             )
             long_form = put[:4] + b"\xd9\x01a\xa0"
             command = draw.choice((*[put] * 20, put[:-1], long_form, *map(encode_command, others)))
             expected, result, changes = transitions.apply(expected, slot, command)
             assert (machine.apply(slot, command), machine.changes) == (result, changes)
+            assert exactly(machine.changes) == exactly(changes)
             assert machine.leases == expected.leases and len(machine._written) <= 4
             if draw.random() < 0.1:
                 seen.append((machine.snapshot(), machine.state, expected))

@@ -18,6 +18,8 @@ from msgspec import inspect
 CASE_BYTES_MAX: Final = 1 << 16
 """Longest case, in bytes: what explodes, explodes on less."""
 _ITEMS: Final = (0, 1, 1, 2, 3, 7)
+_DEPTH_MAX: Final = 5
+"""Lists within so many others are empty: a type may contain itself."""
 _NUMBERS: Final = (
     0, 1, 2, 3, 41, 127, 128, 255, 256, 65_535, 65_536, (1 << 31) - 1, 1 << 32, (1 << 53) + 1,
     (1 << 63) - 1,
@@ -58,7 +60,7 @@ def _info(of: Any) -> inspect.Type:
     return inspect.type_info(of)
 
 
-def _drawn(info: inspect.Type, chance: Random, wrong: list[int]) -> Any:
+def _drawn(info: inspect.Type, chance: Random, wrong: list[int], depth: int = 0) -> Any:
     """A plain value of the type; the part at which ``wrong`` counts down to 0 is another."""
     wrong[0] -= 1
     if wrong[0] == 0:
@@ -81,7 +83,8 @@ def _drawn(info: inspect.Type, chance: Random, wrong: list[int]) -> Any:
         case inspect.TupleType(item_types=items):
             return [_drawn(item, chance, wrong) for item in items]
         case inspect.VarTupleType(item_type=item) | inspect.ListType(item_type=item):
-            return [_drawn(item, chance, wrong) for _ in range(chance.choice(_ITEMS))]
+            count = chance.choice(_ITEMS) if depth < _DEPTH_MAX else 0
+            return [_drawn(item, chance, wrong, depth + 1) for _ in range(count)]
         case inspect.DictType(key_type=key, value_type=value):
             return {
                 _drawn(key, chance, [0]): _drawn(value, chance, wrong)
@@ -90,15 +93,15 @@ def _drawn(info: inspect.Type, chance: Random, wrong: list[int]) -> Any:
         case inspect.AnyType():
             return chance.choice((None, 1, "text", [1, [2]], {"a": None}))
         case inspect.UnionType(types=types):
-            return _drawn(chance.choice(types), chance, wrong)
+            return _drawn(chance.choice(types), chance, wrong, depth)
         case inspect.StructType():
-            return _struct(info, chance, wrong)
+            return _struct(info, chance, wrong, depth)
         case _:
             raise AssertionError(f"draw a {info} too")
 
 
-def _struct(info: inspect.StructType, chance: Random, wrong: list[int]) -> Any:
-    values = [_drawn(field.type, chance, wrong) for field in info.fields]
+def _struct(info: inspect.StructType, chance: Random, wrong: list[int], depth: int) -> Any:
+    values = [_drawn(field.type, chance, wrong, depth) for field in info.fields]
     if info.array_like:
         return ([] if info.tag is None else [info.tag]) + values
     named = {

@@ -76,6 +76,7 @@ AT_LEAST = {
     "spans_agreed": 2_000,
     "states_agreed": 1_700,
     "commands_answered": 6_000,
+    "commands_of_etcd": 2_000,
     "commands_of_the_newer_level": 150,
     "client_retries": 5_250,
     "refused_for_full_disks": 300,
