@@ -197,6 +197,14 @@ def test_replies_have_no_counts_and_equal_the_entries():
 # --- the raise
 
 
+@pytest.mark.parametrize("key", ["k", "trex/bytes/ff"])
+def test_below_level_4_nothing_is_counted_and_any_key_is_written(key):
+    machine = MetadataMachine(log_after(*[ConfigPut(key, "v")] * 2, level=3).state)
+    assert type(machine.state.config[key]) is ConfigEntry
+    machine.apply(4, encode_command(ConfigPut(key, "v")))
+    assert type(machine.state.config[key]) is ConfigEntry and machine.state.revision == 0
+
+
 def test_the_raise_is_the_first_revision_and_keys_count_from_their_last_write():
     log = log_after(ConfigPut("k", "1"), ConfigPut("k", "2"), level=3)
     assert log.state.revision == 0 and log.reason(KvPut(b"k", b"")) == "level"

@@ -15,7 +15,7 @@ TRANSITIONS = "trex_core/metadata/transitions.py"
 CASE = "core/metadata/test_kv.py::test_"
 RANGE = "core/metadata/test_kv_model.py::test_every_"
 MODEL = "core/metadata/test_kv_model.py::test_any_history_is_what_etcd_would_do"
-RELEASED = "core/metadata/test_released.py::test_older_levels_do_what_they_did"
+BELOW = CASE + "below_level_4_nothing_is_counted_and_any_key_is_written"
 
 MUTANTS = (
     one(
@@ -32,7 +32,7 @@ MUTANTS = (
         ROWS,
         "if old is None or state.level < 4:",
         "if old is None:",
-        RELEASED,
+        BELOW,
     ),
     one(
         "kv-quick-counted-below-level-4",
@@ -40,7 +40,7 @@ MUTANTS = (
         MACHINE,
         "if old is None or self._state.level < 4:",
         "if old is None:",
-        RELEASED,
+        BELOW,
     ),
     one(
         "kv-quick-created-anew",
@@ -72,7 +72,7 @@ MUTANTS = (
         TRANSITIONS,
         "if state.level >= 4 and key.startswith",
         "if key.startswith",
-        RELEASED,
+        BELOW,
     ),
     one(
         "kv-lease-is-a-revision",
