@@ -258,6 +258,12 @@ def test_a_lease_whose_slot_is_taken_gets_a_spare_id():
     assert sorted(log.state.leases) == [3, 4]
 
 
+def test_a_lease_is_compared_by_its_etcd_id():
+    log = log_after(KvGrant(5, 9), KvPut(b"k", b"", 9))
+    for lease, held in ((9, True), (2, False)):
+        assert log.do(KvTxn((KvCompare(b"k", b"", "lease", "=", lease),))).held == (held,)
+
+
 def test_the_keys_of_a_lease_end_in_the_order_of_bytes():
     keys = (b"a", b"a\xff", b"b", b"z", b"\xff")
     log = log_after(KvGrant(5), *(KvPut(key, b"", 2) for key in reversed(keys)), LeaseExpire(2))

@@ -176,7 +176,7 @@ MUTANTS = (
         KV,
         "self.state.leases[entry.lease].etcd_id",
         "entry.lease",
-        MODEL,
+        CASE + "a_lease_is_compared_by_its_etcd_id",
     ),
     one(
         "kv-aliased-lease-by-slot",
