@@ -12,8 +12,10 @@ import anyio
 import pytest
 
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
+from tests.listeners.store.test_level_4 import some
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.eras import first_eras
+from trex_paxos.core.metadata.commands import LevelRaise
 from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
@@ -169,8 +171,11 @@ async def filling(store: Store, log: Log, **options):
 
 
 @pytest.mark.slow
-async def test_a_jump_leaves_nothing_out_in_the_end(tmp_path):
+@pytest.mark.parametrize("level", [1, 4])
+async def test_a_jump_leaves_nothing_out_in_the_end(tmp_path, level):
     log = Log()
+    if level == 4:
+        log.add([log.feed.command(LevelRaise(4)), *(some(log.feed) for _ in range(60))])
     store = open_store(tmp_path / "a", fills=True)
     log.more(600)
     async with filling(store, log) as writer:
