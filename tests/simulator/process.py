@@ -77,6 +77,10 @@ class NoTls:
 
     client = None
 
+    @staticmethod
+    def refresh(*, same_name: bool) -> None:
+        """No certificate is ever renewed."""
+
 
 class _Task(asyncio.Task[Any]):
     """Sets of tasks have the same order each time."""
