@@ -43,7 +43,7 @@ FEATURES = {
     "renewal and rotation": "e2e/security/test_security.py::test_keys_rotate_under_load_and_nothing_stops",
     "status, doctor, cert show": "e2e/security/test_security.py::test_no_secret_is_in_any_log_or_listing",
     "trex-dash": "e2e/test_dash.py::test_a_cluster_is_watched_recorded_and_replayed",
-    "trex dev": "e2e/test_dev.py::test_two_run_at_once_and_their_commands_work_as_printed",
+    "trex dev, and etcd's API": "e2e/test_dev.py::test_two_run_at_once_and_their_commands_work_as_printed",
     "an embedded voter": "e2e/test_embedded_voter.py::test_a_machine_is_replicated_from_threads_and_survives_a_restart",
     "trex demo": "e2e/test_demo.py::test_nothing_is_left_running_when_the_demo_is_killed",
 }

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +18,7 @@ import pytest
 import trex_paxos
 from tests.e2e.harness import LocalCluster
 from tests.readme import API, blocks, run_block, shell_blocks
+from trex_paxos.dashboard.admin.ports import PortBlock
 
 VENV = Path(sys.executable).parent.parent
 ROOT = Path(__file__).parents[3]
@@ -28,15 +31,25 @@ def test_no_block_is_left_out():
 
 
 @pytest.mark.slow
-def test_the_service_of_the_first_screen(tmp_path):
+@pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
+def test_the_first_screen(tmp_path):
     program, (session,) = blocks("python")[0], blocks("console")
     assert len(program.splitlines()) <= 15
     (tmp_path / "accounts.py").write_text(program)
-    dev, call, shown = (line.removeprefix("$ ").partition("#")[0] for line in session.splitlines())
-    wait = "timeout 120 sh -c 'until [ -e bank/cluster.toml ]; do sleep 0.05; done'"
-    block = f"{dev} &\n{wait}\n{call} --deadline 60 >said\nkill $!; wait"
-    run_block(block, tmp_path, PATH=f"{VENV / 'bin'}:/usr/bin:/bin")
-    assert (tmp_path / "said").read_text().strip() == shown
+    lines = session.splitlines()
+    dev, *typed = (line[2:].partition("#")[0] for line in lines if line.startswith("$ "))
+    wait = "timeout 200 sh -c 'until grep -q Ctrl-C dev; do sleep 0.05; done'"
+    block = "\n".join(
+        (f"{dev} >dev &", wait, *(f"{each} >>said" for each in typed), "kill $!; wait")
+    )
+    with closing(PortBlock()) as free:
+        port, path = str(free.ports[0]), f"{VENV / 'bin'}:{os.environ['PATH']}"
+        patient = {"TREX_DEADLINE": "60", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+        run_block(
+            block.replace("2379", port), tmp_path, PATH=path, TREX_DEV_ETCD_PORT=port, **patient
+        )
+    shown = [line for line in lines if not line.startswith("$ ")]
+    assert [line.rstrip() for line in (tmp_path / "said").read_text().splitlines()] == shown
 
 
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
