@@ -93,6 +93,8 @@ class Options(msgspec.Struct, frozen=True):
     large: float = 0.0
     """Share of commands of several datagrams."""
     large_bytes: int = 4_000
+    etcd: bool = False
+    """Whether every third command is one of feature level 4."""
     levels: float = 0.0
     """Share of commands of a newer feature level, once a majority of the voters knows it."""
     silence_ms: int = 1_000
@@ -160,6 +162,7 @@ def draw(seed: int, events: int = 2_000) -> Options:
         reads=rng.choice((0.0, 0.2, 0.5)),
         large=some(0.3, 0.2),
         large_bytes=rng.choice((2_000, 8_000, 30_000)),
+        etcd=True,
         levels=levels,
         silence_ms=rng.choice((60, 200, 1_000)),
         retry_ms=rng.choice((10, 50)),
