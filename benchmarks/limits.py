@@ -30,7 +30,7 @@ import anyio
 
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import ClaimPut, Command, LeaseGrant, Txn
-from trex_paxos.core.metadata.quotas import QUOTAS
+from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.queries import SqlError

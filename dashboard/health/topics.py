@@ -15,7 +15,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.metadata.quotas import QUOTAS
+from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Status, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import divergence, rules

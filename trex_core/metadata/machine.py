@@ -24,9 +24,8 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.queries import KeptRing, answer
-from trex_paxos.core.metadata.quotas import used_by
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
-from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.core.metadata.state import EMPTY, MetadataState, used_by
 from trex_paxos.core.metadata.transitions import apply
 
 WRITTEN_MAX: Final = 1024
@@ -156,7 +155,7 @@ class MetadataMachine:
 
     @property
     def used(self) -> tuple[int, ...]:
-        """How much the state uses of each of ``quotas.QUOTAS``."""
+        """How much the state uses of each of ``state.QUOTAS``."""
         return used_by(self.state)
 
     @property

@@ -29,9 +29,8 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import SPARE_IDS
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.ordered import grouped, ungrouped
-from trex_paxos.core.metadata.quotas import tokens_of
 from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_KEY
-from trex_paxos.core.metadata.state import MetadataState, token_counts
+from trex_paxos.core.metadata.state import MetadataState, token_counts, tokens_of
 
 Applied: TypeAlias = tuple[MetadataState, tuple[Change, ...]]
 

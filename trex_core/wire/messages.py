@@ -622,7 +622,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``certificate_until_s``: when its certificate expires, in seconds since 1970; 0: not reported.
     - ``greets``: it sends every other voter a message each second. A voter that has not heard from
       it for longer is therefore disconnected from it.
-    - ``used``: how much its state uses of each of ``metadata.quotas.QUOTAS``. Empty: not reported.
+    - ``used``: how much its state uses of each of ``metadata.state.QUOTAS``. Empty: not reported.
     - ``left_out``: the newest slot that it has left out of the stream (0: none). A listener that
       lacks it uses catch-up at once.
     """

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.metadata.quotas import QUOTAS
+from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now

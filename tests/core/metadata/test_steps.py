@@ -42,8 +42,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.queries import ring_key, ring_of
-from trex_paxos.core.metadata.quotas import QUOTAS
-from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.metadata.state import EMPTY, QUOTAS
 
 MANY = cost.QUICK_ROWS + 1
 

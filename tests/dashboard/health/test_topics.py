@@ -19,7 +19,7 @@ from tests.dashboard.health.test_doctor import (
     view,
 )
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
-from trex_paxos.core.metadata.quotas import QUOTAS
+from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport
 from trex_paxos.dashboard.health import advice, doctor, rules, status_report, topics
 from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG, Place, Reply
