@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -272,6 +273,10 @@ async def test_without_voters_only_serializable_reads_are_answered(here: Here) -
         assert await refusal(keys(here)) == await refusal(keys(new, serializable=True)) == TIMED_OUT
         assert await refusal(here.put(b"b")) == await refusal(new.put(b"b")) == (14, "no leader")
         assert not new.keyspace.has_leader
+        new.keyspace._started_s = time.monotonic()
+        assert new.keyspace.may_have_leader(), "a watch that returns after a restart goes on"
+        new.keyspace._started_s -= 3
+        assert not new.keyspace.may_have_leader()
 
 
 async def test_a_write_without_an_answer_has_timed_out(here: Here) -> None:

@@ -95,7 +95,7 @@ async def _run(setup: EtcdSetup) -> None:
             sock,
             tls,
             EtcdGuard(listener, setup.host).admit,
-            has_leader=lambda: keyspace.has_leader,
+            has_leader=keyspace.may_have_leader,
             ended=counts.ended,
         ) as board:
             started()

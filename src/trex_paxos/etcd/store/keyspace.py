@@ -66,7 +66,8 @@ class Keyspace:
         self._told = 0
         self._written = 0
         """The newest slot of a write that was answered."""
-        self._answered_s = time.monotonic() - LEADERLESS_S
+        self._started_s = time.monotonic()
+        self._answered_s = self._started_s - LEADERLESS_S
 
     @property
     def state(self) -> MetadataState:
@@ -83,6 +84,11 @@ class Keyspace:
     def has_leader(self) -> bool:
         """Whether there was a sign of a leader in the last LEADERLESS_S seconds."""
         return time.monotonic() - max(self._replica.led_s, self._answered_s) < LEADERLESS_S
+
+    def may_have_leader(self) -> bool:
+        """As :attr:`has_leader`, but true while the endpoint is too new to have heard one. A client
+        that is told "no leader" ends its watch for good."""
+        return self.has_leader or time.monotonic() - self._started_s < LEADERLESS_S
 
     def header(self, revision: int | None = None) -> Proto:
         """A ``ResponseHeader``, by default with :attr:`revision`."""
