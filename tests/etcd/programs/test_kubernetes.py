@@ -236,9 +236,9 @@ def no_write_is_lost_with_the_leader(site, cached):
     since = version(site.get(path))
     with site.trex() as trex, ThreadPoolExecutor(2) as threads:
         watched = threads.submit(site.events, path, since, len(wanted))
+        leader = site.until(lambda: trex.status(1).leader)
         first_half = threads.map(lambda name: site.create(path, name), wanted[:20])
         next(first_half)
-        leader = site.until(lambda: trex.status(1).leader)
         site.stop(f"voter-{leader}")
         list(first_half)
         for name in wanted[20:]:
@@ -254,7 +254,7 @@ def pods_become(site, count):
 
 
 @pytest.mark.parametrize("cached", [True, False], ids=["watch cache", "no watch cache"])
-def test_a_control_plane_runs_and_outlives_the_leader(cached):
+def test_a_control_plane_runs_and_outlives_the_leader_and_the_endpoint(cached):
     with own_site(3) as site:
         site.start_endpoint()
         site.typed(KEYS)
@@ -271,8 +271,6 @@ def test_a_control_plane_runs_and_outlives_the_leader(cached):
         no_write_is_lost_with_the_leader(site, cached)
         site.typed("kubectl --kubeconfig admin.conf scale deployment web --replicas 5")
         pods_become(site, 5)
-        site.typed("kubectl --kubeconfig admin.conf delete deployment web")
-        pods_become(site, 0)
 
         site.until(
             lambda: site.ask("GET", MAPS, limit=10, **{"continue": token}).status_code == 410
@@ -280,7 +278,12 @@ def test_a_control_plane_runs_and_outlives_the_leader(cached):
         if not cached:  # the cache has a history of its own
             with pytest.raises(ExpiredError):
                 site.events(MAPS, old, 1)
+
+        site.stop("here")
+        site.start("here", ENDPOINT.splitlines()[-1]).wait_for_line("listener.etcd.ready", SOON_S)
         site.until(lambda: site.web.get("/readyz").is_success)
+        site.typed("kubectl --kubeconfig admin.conf delete deployment web")
+        pods_become(site, 0)
 
 
 @needs("etcd", "etcdctl")
