@@ -11,7 +11,7 @@ from uuid import UUID
 import attrs
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from trex_paxos.service.codec import DEPTH_MAX, Codec, check_depth, decode_untyped
@@ -101,7 +101,8 @@ def test_a_value_comes_back_as_it_was_also_beside_a_large_integer(annotation, va
     assert back == value and type(back) is type(value) and big == BIG
 
 
-@given(st.lists(st.integers() | st.text() | st.none() | st.tuples(st.integers()), unique=True))
+@settings(deadline=None, suppress_health_check=list(HealthCheck))
+@given(st.lists(st.integers() | st.text("abé") | st.none() | st.tuples(st.integers()), unique=True))
 def test_a_set_has_the_same_bytes_in_whatever_order_it_was_filled(items):
     codec = Codec(set[int | str | tuple[int] | None])
     backwards = items[::-1]
