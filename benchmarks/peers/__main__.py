@@ -1,6 +1,7 @@
 """TRex beside etcd and ZooKeeper: commits a second, latency, processor time, failover.
 
     just bench-peers [--clients 1 16 64 256] [--shared 64 256] [--rounds 3] [--tls] [--out FOLDER]
+    just bench-peers --only endpoint [--short] [--crowd 200]
 
 Each has five servers on this machine, with its default durability. They take turns of a second;
 each round starts a new cluster of each. A *client* is one connection with one write in flight, at
@@ -9,6 +10,9 @@ peers are compiled (Go, Java). TRex always has TLS, and the others with ``--tls`
 
 It prints JSON lines, then the medians of all rounds with the ratio of TRex to the better peer, and
 writes ``peers.jsonl``, ``peers.md`` and ``peers.svg`` into ``--out``.
+
+The second part, ``endpoint``, has TRex answer etcd's API, and writes ``endpoint.md``. It is
+described in ``endpoint.py``, runs only with etcd among ``--systems``, and never has TLS.
 """
 
 from __future__ import annotations
@@ -27,6 +31,8 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.latency import percentile
+from benchmarks.peers import endpoint
+from benchmarks.peers.endpoint_tables import endpoint_tables
 from benchmarks.peers.load import KEYS
 from benchmarks.peers.papers import make_papers
 from benchmarks.peers.plot import bars
@@ -166,7 +172,20 @@ def main() -> None:
     parser.add_argument("--tls", action="store_true", help="for etcd and ZooKeeper too")
     parser.add_argument("--dir", type=Path, help="where servers write (default: temp directory)")
     parser.add_argument("--out", type=Path, default=BUILD)
+    parser.add_argument("--only", choices=("commits", "endpoint"), help="one of the two parts")
+    parser.add_argument("--short", action="store_true", help="the endpoint in three minutes")
+    parser.add_argument("--pairs", type=int, help="turns of each load of the endpoint; 0: none")
+    parser.add_argument("--endpoints", type=int, default=50, help="whose writes are compared to 1")
+    parser.add_argument("--crowd", type=int, default=0, help="endpoints that all read, such as 200")
     asked = parser.parse_args()
+    if asked.pairs is None:
+        asked.pairs = endpoint.PAIRS_SHORT if asked.short else endpoint.PAIRS
+    if min(asked.pairs, asked.crowd, asked.endpoints - 2) < 0:
+        parser.error("--pairs and --crowd must be at least 0, and --endpoints at least 2")
+    has_commits = asked.only != "endpoint"
+    has_endpoint = asked.only == "endpoint" or (
+        not asked.only and {"trex", "etcd"} <= {*asked.systems}
+    )
     asked.systems = list(dict.fromkeys(asked.systems))
     if (
         min(asked.seconds, asked.warm_up, asked.rounds, asked.keys, *asked.clients, *asked.shared)
@@ -175,8 +194,8 @@ def main() -> None:
         parser.error("seconds, rounds, keys and numbers of clients must be above 0")
     for ending in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # leave no server behind
         signal.signal(ending, lambda number, _frame: sys.exit(128 + number))
-    if set(asked.systems) != {"trex"}:
-        build()
+    if has_endpoint or set(asked.systems) != {"trex"}:
+        build(zookeeper=has_commits and "zookeeper" in asked.systems)
     asked.out.mkdir(parents=True, exist_ok=True)
     rows: list[Row] = []
     with (asked.out / "peers.jsonl").open("w") as file:
@@ -187,14 +206,21 @@ def main() -> None:
             for stream in (file, sys.stdout):
                 print(json.dumps(short), file=stream, flush=True)
 
+        def show(name: str, text: str) -> None:
+            (asked.out / name).write_text(text)
+            print(f"\n{text}")
+
         try:
-            measure(asked, tell)
+            if has_commits:
+                measure(asked, tell)
+                (asked.out / "peers.svg").write_text(bars(rows, asked.systems))
+                show("peers.md", table(rows, asked.systems))
+            if has_endpoint:
+                rows.clear()
+                endpoint.measure(asked, tell)
+                show("endpoint.md", endpoint_tables(rows))
         except LoadError as error:
             sys.exit(str(error))
-    text = table(rows, asked.systems)
-    (asked.out / "peers.md").write_text(text)
-    (asked.out / "peers.svg").write_text(bars(rows, asked.systems))
-    print(f"\n{text}")
 
 
 if __name__ == "__main__":

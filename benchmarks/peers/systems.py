@@ -63,12 +63,14 @@ class System(Protocol):
         """Start it again."""
 
 
-def build() -> None:
-    """Install the peers and build their load programs, unless those are up to date."""
-    here, made = Path(__file__).parent, BUILD / "zkload" / "ZkLoad.class"
+def build(*, zookeeper: bool = False) -> None:
+    """Install etcd, or both peers, and build their load programs, unless those are up to date."""
+    here = Path(__file__).parent
+    made = BUILD / ("zkload/ZkLoad.class" if zookeeper else "etcdload")
     changed = max(source.stat().st_mtime for source in here.glob("*load/*"))
     if not made.exists() or made.stat().st_mtime < changed:
-        subprocess.run([here / "setup.sh", BUILD], check=True, stdout=sys.stderr)
+        command = [str(here / "setup.sh"), str(BUILD), *["zookeeper"] * zookeeper]
+        subprocess.run(command, check=True, stdout=sys.stderr)
 
 
 def within(seconds: float, ask: Callable[[], T]) -> T:
@@ -89,7 +91,7 @@ class Trex:
     def __init__(self, place: Path, opened: ExitStack, papers: Path | None) -> None:  # noqa: ARG002 - it always has TLS
         self._cluster = opened.enter_context(LocalCluster(place, SERVERS, name="benchmark"))
         self._cluster.start_voters()
-        self.load = (sys.executable, "-m", "benchmarks.peers.load")
+        self.load: Sequence[str] = (sys.executable, "-m", "benchmarks.peers.load")
         self.environment: dict[str, str] = {}
 
     def pids(self) -> list[int]:

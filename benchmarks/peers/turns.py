@@ -89,19 +89,21 @@ def run_load(system: System, *arguments: object, turn_s: float = 0.0) -> Row:
         return Load(system, arguments, opened, turn_s).measure()
 
 
-def _signal(pids: Iterable[int], number: signal.Signals) -> None:
+def send_signal(pids: Iterable[int], number: signal.Signals) -> None:
+    """Send it to those of the processes that still run."""
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
 
 
 @contextmanager
-def _stopped(pids: Sequence[int]) -> Iterator[None]:
+def stopped(pids: Sequence[int]) -> Iterator[None]:
+    """Stop these processes, and continue them when the block ends."""
     try:
-        _signal(pids, signal.SIGSTOP)
+        send_signal(pids, signal.SIGSTOP)
         yield
     finally:
-        _signal(pids, signal.SIGCONT)
+        send_signal(pids, signal.SIGCONT)
 
 
 def write_in_turns(systems: Mapping[str, System], turns: int, *arguments: object) -> dict[str, Row]:
@@ -115,13 +117,13 @@ def write_in_turns(systems: Mapping[str, System], turns: int, *arguments: object
             for name, system in systems.items()
         }
         pids = {name: [*system.pids(), loads[name].pid] for name, system in systems.items()}
-        with _stopped([pid for some in pids.values() for pid in some]):
+        with stopped([pid for some in pids.values() for pid in some]):
             for _ in range(turns):
                 for name, load in loads.items():
-                    _signal(pids[name], signal.SIGCONT)
+                    send_signal(pids[name], signal.SIGCONT)
                     with suppress(ProcessLookupError):  # said below
                         found[name] = load.measure()
-                    _signal(pids[name], signal.SIGSTOP)
+                    send_signal(pids[name], signal.SIGSTOP)
         for name, system in systems.items():
             if set(system.pids()) != set(pids[name][:-1]):
                 raise LoadError(f"a process of {name} ended under load. Check the free memory")

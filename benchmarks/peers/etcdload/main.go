@@ -3,6 +3,7 @@
 //	etcdload write ENDPOINTS CONNECTIONS WRITERS VALUE_BYTES SECONDS KEYS
 //	etcdload failover ENDPOINTS RATE SECONDS
 //	etcdload watch ENDPOINTS WATCHERS WRITES RATE
+//	etcdload calls ...: see calls.go
 //
 // Its input and output are those of load.py. With the
 // environment variable LOAD_TLS it connects by TLS: a folder with ca.pem, cert.pem and key.pem.
@@ -222,6 +223,8 @@ func main() {
 		write(endpoints, number(a[3]), number(a[4]), number(a[5]), fraction(a[6]), number(a[7]))
 	case "watch":
 		watch(endpoints, number(a[3]), number(a[4]), fraction(a[5]))
+	case "calls":
+		calls(endpoints, a[3], number(a[4]), number(a[5]), fraction(a[6]), number(a[7]), fraction(a[8]))
 	default:
 		failover(endpoints, fraction(a[3]), fraction(a[4]))
 	}
