@@ -1,14 +1,16 @@
 """The JSON gateway."""
 
+import asyncio
 import json
 from contextlib import asynccontextmanager
 
 import h11
+import msgspec
 import pytest
 
 from tests.etcd.wire.served import RANGE, WATCH, connected, staged, until
 from trex_paxos.etcd.rpc import Code, RpcError
-from trex_paxos.etcd.wire import calls, gateway, messages
+from trex_paxos.etcd.wire import calls, gateway, mapping, messages
 from trex_paxos.etcd.wire.mapping import JsonCutter, as_json
 
 WATCH_ONE = b'{"create_request": {"key": "YQ==", "watch_id": 7}}'
@@ -163,9 +165,56 @@ def test_a_response_has_the_names_of_etcd_and_no_defaults():
 async def test_bad_json_gets_a_clear_400(text, words):
     async with staged() as stage, http(stage) as client:
         status, answer = await client.ask("/v3/kv/range", text)
-        assert (status, answer["code"]) == (400, 3) and words in answer["error"]
+        assert (status, answer.get("code")) == (400, 3) and words in answer["error"]
         assert not stage.requests
         assert (await client.ask("/v3/kv/range"))[0] == 200
+
+
+def answering(stage, count):
+    """Have a transaction answer with ``count`` keys in a nested range. Returns that response."""
+    keys = [{"key": b"%d" % number, "value": bytes(100), "version": 1} for number in range(count)]
+    inner = [{"response_range": {"kvs": keys, "count": count}}, {"response_put": {}}]
+    response = messages.TxnResponse(
+        header={}, succeeded=True, responses=[{"response_txn": {"responses": inner}}]
+    )
+
+    async def txn(_request, _caller):
+        return response.SerializeToString()
+
+    stage.handlers["/etcdserverpb.KV/Txn"] = txn
+    return response
+
+
+async def test_a_large_response_becomes_json_in_many_turns(monkeypatch):
+    async with staged() as stage, http(stage) as client:
+        expected = msgspec.json.encode(as_json(answering(stage, 5000)))
+        in_turn, most = [], []
+
+        def noting(message):
+            if not in_turn:
+                asyncio.get_running_loop().call_soon(in_turn.clear)
+            in_turn.append(None)
+            most.append(len(in_turn))
+            return as_json(message)
+
+        monkeypatch.setattr(mapping, "as_json", noting)
+        monkeypatch.setattr(gateway, "as_json", noting)
+        mapping._writer.cache_clear()
+        try:
+            client.begin("/v3/kv/txn")
+            client.send(b"{}", end=True)
+            assert await client.rest() == expected
+        finally:
+            mapping._writer.cache_clear()
+        assert len(most) >= 5000 and max(most) < 500
+
+
+async def test_a_response_counts_as_unread_while_it_becomes_json(monkeypatch):
+    monkeypatch.setattr(calls, "QUEUED_BYTES_MAX", 100_000)
+    async with staged() as stage, http(stage) as client:
+        answering(stage, 2000)
+        status, answer = await client.ask("/v3/kv/txn", b"{}")
+        assert status == 429 and "QUEUED_BYTES_MAX" in answer["error"]
 
 
 async def test_the_size_of_a_request_is_limited_as_with_grpc():

@@ -252,6 +252,10 @@ class OpenCall(abc.ABC):
     async def turn(self) -> None:  # noqa: B027
         """Wait until a call that does not stream may be handled. May be overridden."""
 
+    async def reply(self, response: bytes) -> None:
+        """Queue the response of a call that does not stream. May be overridden."""
+        self.send(response)
+
     @property
     def has_request(self) -> bool:
         """Whether the handler has got a request."""
@@ -307,7 +311,7 @@ class OpenCall(abc.ABC):
             else:
                 request = await self.receive()
                 await self.turn()
-                self.send(await cast("Unary", handler)(request, caller))
+                await self.reply(await cast("Unary", handler)(request, caller))
             status = RpcError(Code.OK, "")
         except Exception as error:  # noqa: BLE001 - it ends this call only
             failure = _as_status(_alone(error), self.method.path)

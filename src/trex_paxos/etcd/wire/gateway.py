@@ -13,12 +13,14 @@ from starlette.types import Receive, Scope, Send
 
 from trex_paxos.etcd.rpc import Code, Proto, RpcError
 from trex_paxos.etcd.wire.calls import BLOCKED_BYTES, OpenCall, Switchboard, Visitor, url_of
-from trex_paxos.etcd.wire.mapping import JsonCutter, as_json
+from trex_paxos.etcd.wire.mapping import JsonCutter, as_json, json_pieces
 from trex_paxos.etcd.wire.messages import METHODS, RpcMethod, Unserved
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
 
 JSON_CALLS_MAX: Final = 2048
 """Maximum number of open calls by HTTP/1. Each has a connection."""
+SLICE_BYTES: Final = 64 << 10
+"""A larger response is turned into JSON in slices of about this size, between other calls."""
 PAGES: Final = {
     path: RpcMethod(path, (), Unserved, Unserved, streaming=False)
     for path in ("/version", "/health")
@@ -107,6 +109,23 @@ class _JsonCall(OpenCall):
             self.outbox += msgspec.json.encode({"result": fields}) + b"\n"
         else:
             self.outbox += msgspec.json.encode(fields)
+
+    async def reply(self, response: bytes) -> None:
+        if len(response) <= SLICE_BYTES or self.method.path in PAGES:
+            self.send(response)
+            return
+        text, pause_at, queued = bytearray(), 0, self._board.queued
+        try:
+            for piece in json_pieces(self.method.response.FromString(response)):
+                text += piece
+                if len(text) >= pause_at:
+                    pause_at = len(text) + SLICE_BYTES
+                    queued.hold(self, max(len(text), len(response)))
+                    await asyncio.sleep(0)
+            self.outbox = text
+            self.wake()
+        finally:
+            queued.hold(self, len(self.outbox))
 
     def want_more(self) -> None:
         self._wanted.set()

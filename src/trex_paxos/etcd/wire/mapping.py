@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import functools
 import re
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -182,6 +183,22 @@ def as_json(message: Proto) -> dict[str, object]:
         name, write, is_repeated = _writer(field)
         fields[name] = list(map(write, value)) if is_repeated else write(value)
     return fields
+
+
+def json_pieces(message: Proto) -> Iterator[bytes]:
+    """The JSON of ``message``, in pieces with at most one key and its value each."""
+    if message.DESCRIPTOR.name == "KeyValue":
+        yield msgspec.json.encode(as_json(message))
+        return
+    yield b"{"
+    for at, (field, value) in enumerate(message.ListFields()):
+        name, write, is_repeated = _writer(field)
+        yield b'%s"%s":%s' % (b"," * (at > 0), name.encode(), b"[" * is_repeated)
+        for number, item in enumerate(value if is_repeated else (value,)):
+            yield b"," * (number > 0)
+            yield from json_pieces(item) if write is as_json else [msgspec.json.encode(write(item))]
+        yield b"]" * is_repeated
+    yield b"}"
 
 
 @functools.cache
