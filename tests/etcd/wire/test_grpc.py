@@ -4,6 +4,7 @@ import asyncio
 import socket
 
 import grpc
+import hpack
 import pytest
 from hyperframe import frame as frames
 
@@ -220,11 +221,40 @@ async def test_who_is_no_longer_admitted_loses_open_calls_and_what_they_queued(r
         assert not stage.requests and not client.data
 
 
+async def test_the_answer_to_a_ping_joins_the_next_response_or_ping(monkeypatch):
+    monkeypatch.setattr(wire, "PING_S", 3600)
+    async with staged() as stage, raw(stage) as client:
+        assert await client.ask() == (0, "")
+        call = client.call(RANGE, framed(RangeRequest(key=b"wait")))
+        client.send(frames.PingFrame(0, b"first..."))
+        client.call(RANGE, framed(RangeRequest(key=b"wait")))
+        await until(lambda: stage.waiting == 2)
+        stage.release.set()
+        assert (await client.next_of(frames.PingFrame)).opaque_data == b"first..."
+        assert call in client.data
+        client.send(frames.PingFrame(0, b"second.."), frames.PingFrame(0, b"third..."))
+        for expected in (b"second..", b"third..."):
+            pong = await client.next_of(frames.PingFrame)
+            assert (pong.opaque_data, set(pong.flags)) == (expected, {"ACK"})
+
+
+async def test_the_same_bytes_are_other_headers_once_the_table_has_changed():
+    async with staged() as stage, raw(stage) as client:
+        for host in "abc":
+            client.encoder = hpack.Encoder()  # its new entries get the indexes of the last one's
+            for _ in range(3):
+                assert await client.ask({":authority": host}) == (0, "")
+                assert stage.visitors[-1].host == host
+
+
 async def test_a_response_that_was_dropped_is_not_ok():
     async with staged() as stage, raw(stage, window=0) as client:
         stream = client.call(RANGE, bytes(5))
         await until(lambda: stage.board.queued.total)
+        (call,) = stage.board.open
         stage.refusal = RpcError(Code.PERMISSION_DENIED, "revoked")
+        await until(lambda: not stage.board.queued.total)
+        assert call.status is stage.refusal
         assert await client.status(stream) == (7, "revoked")
 
 

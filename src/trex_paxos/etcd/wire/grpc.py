@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final, cast
+import re
+from collections.abc import Callable
+from typing import Any, Final, cast
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError
@@ -56,11 +58,19 @@ IDLE_FRAMES_PER_S: Final = 1000
 IDLE_FRAMES_BURST: Final = 16_384
 FRAMES_PER_RESPONSE: Final = 16
 """Frames that each response pays for: a call, its pings and its window updates."""
+PING_S: Final = 0.05
+"""The answer to a lone ping waits this long for a write that it can join. gRPC clients ping after
+each response, to size their windows, unless a ping is still open: so this halves the pings of a
+busy client, and saves a write for each."""
 
 _PREFACE_BYTES: Final = 24
 _FRAME_HEAD_BYTES: Final = 9
 _MESSAGE_HEAD_BYTES: Final = 5
-_DATA, _SETTINGS, _GOAWAY, _CONTINUATION = 0, 4, 7, 9
+_DATA, _SETTINGS, _PING, _GOAWAY, _CONTINUATION = 0, 4, 6, 7, 9
+_PONG_HEAD: Final = bytes([0, 0, 8, _PING, 1, 0, 0, 0, 0])
+_INDEXED: Final = re.compile(rb"[\x81-\xfe]{1,32}")
+"""Headers that only name entries of the decoder's table, and so leave it as it is."""
+_BLOCKS_KEPT: Final = 16
 _UNKNOWN: Final = RpcMethod("", (), Unserved, Unserved, streaming=False)
 _BEGIN: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK: Final = ((b"grpc-status", b"0"),)
@@ -104,11 +114,40 @@ def _trailers(status: RpcError) -> tuple[tuple[bytes, bytes], ...]:
     return (b"grpc-status", b"%d" % status.code), (b"grpc-message", text.encode())
 
 
+def _remembering(decode: Callable[..., object]) -> Callable[..., object]:
+    """``decode`` for the headers of one connection, which repeat from call to call."""
+    known: dict[bytes, object] = {}
+
+    def decoded(block: bytes, *, raw: bool) -> object:
+        if (headers := known.get(block)) is None:
+            is_indexed = _INDEXED.fullmatch(block)
+            if not is_indexed or len(known) >= _BLOCKS_KEPT:
+                known.clear()
+            headers = decode(block, raw=raw)
+            if is_indexed:
+                known[block] = headers
+        return headers
+
+    return decoded
+
+
 class _Http2(H2Connection):
-    """``h2``, with less to remember and to count."""
+    """``h2``, with less to remember, to count and to decode. It leaves pings to its owner."""
 
     MAX_CLOSED_STREAMS = 256
     _tidy_at = 0
+
+    def __init__(self) -> None:
+        super().__init__(_CONFIG)
+        self.decoder.decode = _remembering(self.decoder.decode)  # type: ignore[method-assign,assignment]
+        self.pongs: list[bytes] = []
+        """The answers to pings, which are still to be sent."""
+
+    def _receive_frame(self, frame: Any) -> list[events.Event]:  # noqa: ANN401 - of hyperframe
+        if frame.type == _PING and "ACK" not in frame.flags:
+            self.pongs.append(_PONG_HEAD + frame.opaque_data)
+            return []
+        return super()._receive_frame(frame)
 
     @property
     def open_inbound_streams(self) -> int:
@@ -162,7 +201,7 @@ class GrpcConnection(asyncio.Protocol):
         self._board = board
         self._connections = connections
         self._loop = asyncio.get_running_loop()
-        self._h2 = _Http2(_CONFIG)
+        self._h2 = _Http2()
         self._transport: asyncio.Transport
         self._calls: dict[int, _GrpcCall] = {}
         self._ready: dict[_GrpcCall, None] = {}  # they have something to send, in turn
@@ -174,6 +213,7 @@ class GrpcConnection(asyncio.Protocol):
         self._address = ("", "")  # the last :authority, and its URL
         self._reading: asyncio.Handle | None = None
         self._writing: asyncio.Handle | None = None
+        self._ponging: asyncio.Handle | None = None
         self._is_full = False
         self._is_closed = False
         self._backlog = 0
@@ -210,7 +250,7 @@ class GrpcConnection(asyncio.Protocol):
         self._connections.pop(self, None)
         for call in tuple(self._calls.values()):
             self._forget(call)
-        for handle in (self._reading, self._writing):
+        for handle in (self._reading, self._writing, self._ponging):
             if handle is not None:
                 handle.cancel()
 
@@ -412,10 +452,20 @@ class GrpcConnection(asyncio.Protocol):
         for call in tuple(self._ready):
             if not call.outbox or (room > 0 and self._h2.outbound_flow_control_window > 0):
                 room -= self._send(call, room)
-        if data := self._h2.data_to_send():
-            self._transport.write(data)
+        data, pongs = self._h2.data_to_send(), self._h2.pongs
+        if data or len(pongs) > 1:
+            self._transport.write(data + b"".join(pongs))
+            pongs.clear()
+        elif pongs and self._ponging is None:
+            self._ponging = self._loop.call_later(PING_S, self._pong)
         if self._ready and not self._is_full and self._h2.outbound_flow_control_window > 0:
             self._write_soon()
+
+    def _pong(self) -> None:
+        self._ponging = None
+        if self._h2.pongs and not self._transport.is_closing():
+            self._transport.write(b"".join(self._h2.pongs))
+            self._h2.pongs.clear()
 
     def _send(self, call: _GrpcCall, room: int) -> int:
         """Send what the windows allow of ``call``'s responses, about ``room`` bytes at most, and

@@ -64,4 +64,20 @@ MUTANTS = (
         "validate=False",
         "etcd/wire/test_gateway.py::test_bad_json_gets_a_clear_400",
     ),
+    one(
+        "etcd-wire-old-headers-are-used",
+        "remembered headers are forgotten when the decoder's table changes",
+        GRPC,
+        "            if not is_indexed or len(known) >= _BLOCKS_KEPT:",
+        "            if len(known) >= _BLOCKS_KEPT:",
+        TESTS + "test_the_same_bytes_are_other_headers_once_the_table_has_changed",
+    ),
+    one(
+        "etcd-wire-json-in-one-turn",
+        "other clients are served while a large response becomes JSON",
+        "src/trex_paxos/etcd/wire/gateway.py",
+        "        if len(response) <= SLICE_BYTES or self.method.path in PAGES:",
+        "        if True:",
+        "etcd/wire/test_gateway.py::test_a_large_response_becomes_json_in_many_turns",
+    ),
 )
