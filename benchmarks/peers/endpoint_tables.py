@@ -33,7 +33,7 @@ def _cost_us(unit: str, *, is_net: bool = False) -> Figure:
     """The servers' processor time for each ``unit``; ``is_net``: beyond that of the other load."""
 
     def cost(turn: Row, other: Row) -> float:
-        anyway_s = other["servers_s"] * turn["seconds"] / other["seconds"] if is_net else 0.0
+        anyway_s = other["servers_s"] if is_net else 0.0
         return _divided((turn["servers_s"] - anyway_s) * 1e6, turn[unit])
 
     return cost

@@ -145,7 +145,8 @@ func calls(endpoints []string, kind string, clients, watchers int, rate float64,
 	for more := begin(); more; more = input.Scan() {
 		start, took, failed := time.Now(), make([][]float64, clients), int64(0)
 		together(clients, func(i int) {
-			for n := i; call != nil && (n == i || time.Since(start) < length); n += clients {
+			// Writes at a rate are all made, even if late: turns with as many are compared.
+			for n := i; call != nil && (n == i || kind == "put" && rate > 0 || time.Since(start) < length); n += clients {
 				if rate > 0 {
 					due := time.Duration(float64(n) / rate * 1e9)
 					if due >= length {
