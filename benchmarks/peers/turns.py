@@ -65,7 +65,9 @@ class Load:
 
     def turn(self, meanwhile: Callable[[], None] = lambda: None) -> Any:  # noqa: ANN401 - JSON
         """Have it work once; what it prints then."""
-        print(file=self._process.stdin, flush=True)
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError):  # it has ended: said below
+            os.write(self._process.stdin.fileno(), b"\n")
         meanwhile()
         return json.loads(self._line())
 

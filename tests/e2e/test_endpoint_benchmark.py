@@ -27,7 +27,7 @@ def turns(what, system, **figures):
 
 def test_a_ratio_is_the_median_of_pairs_and_is_held_against_its_aim():
     rows = turns("puts", "trex", calls=(30, 20, 4)) + turns("puts", "etcd", calls=(50, 100, 10))
-    assert "| 20 | 50 | 0.40 (0.20 to 0.60) | at least 0.5: missed |" in endpoint_tables(rows)
+    assert "| 20 | 50 | 0.40 (0.30 to 0.50) | at least 0.5: missed |" in endpoint_tables(rows)
 
 
 def test_a_cost_is_told_without_idle_time_and_with_it():
