@@ -9,7 +9,7 @@ import pytest
 from tests.readme import README
 
 ROOT = README.parent
-MANUAL = sorted(ROOT.glob("docs/*.md"))
+MANUAL = sorted(ROOT.glob("docs/**/*.md"))
 
 
 def anchors(text: str) -> set[str]:
