@@ -264,7 +264,9 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_pa
     async with running(tmp_path, lambda: ServiceMachine(Shop), 1, **journal) as (here, driver):
         voter = here.running[1]
         await submit(driver, call("count", None), 1600)
-        with pytest.raises(TrexError, match=r"could not be written: Shop\.stock is not a dict"):
+        with pytest.raises(
+            TrexError, match=r"could not be written: Shop\.stock is not of the type dict"
+        ):
             await driver.snapshot_now(1, SOON_S)
         assert "Shop.stock" in voter.status().snapshot_error
         assert "Shop.stock" in voter._report.digest(voter.state, 0, (0, 0)).snapshot_error

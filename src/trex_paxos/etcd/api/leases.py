@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.etcd.api.chores import Chores
-from trex_paxos.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcStream, etcd_error
+from trex_paxos.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError, RpcStream, etcd_error
 from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.keyspace import READ_ONLY, Keyspace, error_of
 from trex_paxos.etcd.wire import messages
@@ -106,9 +106,13 @@ class LeaseService:
 
     async def keep_alive(self, stream: RpcStream, caller: RpcCaller) -> None:
         """LeaseKeepAlive. All requests that have come during one renewal share the next."""
-        if caller.grant is not None and caller.grant.role not in ("writer", "admin"):
-            raise errors.denied()
-        self._driver()
+        try:
+            if caller.grant is not None and caller.grant.role not in ("writer", "admin"):
+                raise errors.denied()
+            self._driver()
+        except RpcError:
+            await stream.receive()  # refused before it has sent, Go's client reports only "EOF"
+            raise
         asked: asyncio.Queue[int | Exception | None] = asyncio.Queue(KEEP_ALIVES_MAX)
         reader = asyncio.create_task(_read(stream, asked))
         try:
