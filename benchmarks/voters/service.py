@@ -115,7 +115,7 @@ class Running(NamedTuple):
 
 @asynccontextmanager
 async def running(objects: int, kind: type[LocalCluster] = LocalCluster) -> AsyncIterator[Running]:
-    """A new cluster with so many accounts."""
+    """A new cluster with this number of accounts."""
     extra = {"TREX_SERVICE": f"{Accounts.__module__}:Accounts", "PYTHONPATH": str(ROOT)}
     with tempfile.TemporaryDirectory() as folder, kind(Path(folder), VOTERS) as cluster:
         for voter in cluster.voter_ids:
@@ -221,7 +221,7 @@ def follow(path: Path, keys: Path, count: int, pipe: Connection) -> None:
 
 @asynccontextmanager
 async def followed(count: int) -> AsyncIterator[Running]:
-    """A new cluster with so many read replicas. At the end each must have all calls."""
+    """A new cluster with this many read replicas. At the end each must have all calls."""
     spawn, processes, pipes = multiprocessing.get_context("spawn"), min(PROCESSES, count), []
     async with running(1) as it, AsyncExitStack() as opened:
         for number in range(processes):

@@ -17,13 +17,13 @@ WATCHERS_MAX: Final = 200_000
 STREAM_WATCHERS_MAX: Final = 50_000
 """Maximum number of watchers on one stream."""
 PROGRESS_NOTIFY_S: Final = 5.0
-"""A watcher with ``progress_notify`` is told the revision after so many seconds without events."""
+"""A watcher with ``progress_notify`` gets the revision after this many seconds without events."""
 UNREAD_ANSWERS_MAX: Final = 256
 """The number of requests that are served while the client does not read. Further ones wait."""
 PROGRESS_REQUESTS_MAX: Final = 64
 """The number of progress requests that wait for an answer each. Older ones share it."""
 LOST_IDS_KEPT: Final = 1024
-"""As in etcd, the id of a compacted watcher is in use until the client cancels it: so many are."""
+"""Maximum number of compacted watchers whose ids stay in use until the client cancels them."""
 
 NO_ID: Final = -1
 EMPTY_RANGE: Final = "mvcc: watcher range is empty"
