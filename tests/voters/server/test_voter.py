@@ -745,7 +745,11 @@ async def test_everything_is_there_after_all_stopped_and_started(here):
 
 
 @pytest.mark.slow
-async def test_snapshots_are_cut_alike_and_a_voter_returns_through_one(tmp_path, caplog):
+async def test_snapshots_are_cut_alike_and_a_voter_returns_through_one(
+    tmp_path, caplog, monkeypatch
+):
+    # After a slow write a voter rests, and may skip a snapshot that the other one writes.
+    monkeypatch.setattr("trex_paxos.voters.server.snapshot_writer.REST_RATIO", 0)
     caplog.set_level(logging.INFO, "trex.voter")
     limits = {
         "snapshot_slots": 16,
