@@ -28,6 +28,7 @@ from starlette.datastructures import Headers
 from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
@@ -42,6 +43,14 @@ CLIENT_REQUESTS_MAX: Final = 64
 """The same limit per remote address or certificate, so that one client cannot use them all."""
 AGAIN_S: Final = 10.0
 """Seconds after which a client's access is checked again during a long response."""
+GRANT: Final = "trex.grant"
+"""The key of the caller's :class:`Grant` in the state of an ASGI scope."""
+
+
+def grant_in(scope: Scope) -> Grant | None:
+    """The grant of the caller's certificate; None for a caller without one, which is local or has a
+    token. A certificate counts even if a token is sent too."""
+    return cast("Grant | None", scope.get("state", {}).get(GRANT))
 
 
 class Guard:
@@ -150,7 +159,8 @@ class Guard:
         headers = Headers(scope=scope)
         session = connection.transport.get_extra_info("ssl_object")
         if session is not None and session.getpeercert(binary_form=True):
-            return await self._holder(session)
+            grant = scope["state"][GRANT] = await self._grant(session)
+            return f"{grant.role} {grant.name}"
         if self._is_local and self._tokens is None:
             return ""
         if self._tokens is None or not self._tokens.have(headers.get("authorization", "")):
@@ -162,15 +172,15 @@ class Guard:
         address, _ = scope["client"] or ("", 0)  # none if the connection has been reset already
         return "" if self._is_local else address
 
-    async def _holder(self, session: ssl.SSLObject) -> str:
-        """The role and name in the client's certificate. Any role may read."""
+    async def _grant(self, session: ssl.SSLObject) -> Grant:
+        """The grant in the client's certificate. The application decides what it allows."""
         try:
             holder = other_end(session, self._cluster_id)
         except ConfigError as error:
             raise RefusedError(403, "forbidden", str(error)) from error
         if holder.serial in await self._revoked():
             raise RefusedError(403, "forbidden", "your certificate was revoked")
-        return f"{holder.grant.role} {holder.grant.name}"
+        return holder.grant
 
 
 def is_own_host(host: str, names: Collection[str]) -> bool:
