@@ -71,6 +71,7 @@ from trex_paxos.core.wire.messages import (
     Eras,
     ListenerReport,
     RepairRequest,
+    Seat,
     SnapshotOffer,
     StreamRun,
     StreamTip,
@@ -331,6 +332,11 @@ class ListenerReplica:
     def plans(self) -> tuple[Plan, ...]:
         """The changes of the ring that are under way."""
         return self._plans.of(self.state)
+
+    @property
+    def seats(self) -> tuple[Seat, ...]:
+        """The voters of the current and the coming era according to the log, the newest last."""
+        return self._voters.seats
 
     @property
     def machine(self) -> str:
