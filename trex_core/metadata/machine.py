@@ -23,7 +23,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
-from trex_paxos.core.metadata.queries import KeptRing, answer
+from trex_paxos.core.metadata.queries import KeptRings, answer
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
 from trex_paxos.core.metadata.state import EMPTY, MetadataState, used_by
 from trex_paxos.core.metadata.transitions import apply
@@ -55,7 +55,8 @@ class MetadataMachine:
     def __init__(self, state: MetadataState = EMPTY) -> None:
         self.state = state
         self.changes: tuple[Change, ...] = ()
-        self.kept_ring: Final = KeptRing()
+        self.kept_rings: Final = KeptRings()
+        self.kept_ring: Final = self.kept_rings.default
         self._prepared: tuple[MetadataState, int, bytes, _Result] | None = None
         """The arguments and the result of :func:`apply`, from a :meth:`preparation`."""
         self._decoded: tuple[bytes, MetadataState] | None = None
@@ -134,7 +135,7 @@ class MetadataMachine:
             self.state, result, self.changes = prepared[3]
         else:
             self.state, result, self.changes = apply(state, slot, command)
-        self.kept_ring.note(self.changes)
+        self.kept_rings.note(self._state, self.changes)
         return result
 
     def why_no_call(self, command: bytes) -> str:  # noqa: ARG002 - a subclass looks at it
@@ -169,8 +170,15 @@ class MetadataMachine:
 
     @property
     def ring(self) -> Ring:
-        """The ring at the newest state."""
+        """The default ring at the newest state."""
         return self.kept_ring.of(self.state)
+
+    def ring_named(self, name: str) -> Ring:
+        """A ring at the newest state; "" is the default one. Raises ``KeyError``."""
+        kept = self.kept_rings.named(self.state, name)
+        if kept is None:
+            raise KeyError(name)
+        return kept.of(self.state)
 
     def query(self, query: bytes) -> bytes:
         """Answer an encoded question; total."""
@@ -190,4 +198,4 @@ class MetadataMachine:
         decoded, self._decoded = self._decoded, None
         self.state = decoded[1] if decoded is not None and decoded[0] is data else state_from(data)
         self.changes = ()
-        self.kept_ring.forget()
+        self.kept_rings.forget()

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final, TypeVar
 
+from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.claims import listed
 from trex_paxos.core.metadata.commands import (
@@ -37,15 +39,16 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.ring import (
-    SETTING_PREFIX,
+    STEP_MEMBERS,
     STEP_TOKENS,
     TOUCHED_SHARE,
     Ring,
     RingSettings,
     building,
     key_token,
-    settings_of,
 )
+from trex_paxos.core.metadata.rings.specs import changes_by_ring, members_of, settings_in
+from trex_paxos.core.metadata.rings.specs import ring_of as ring_of  # noqa: PLC0414 - its first home
 from trex_paxos.core.metadata.state import MetadataState, token_counts
 
 RING_CHANGES_MAX: Final = 4096
@@ -70,19 +73,8 @@ def version_of(state: MetadataState, kind: str, key: str) -> int:
     return claim.token or claim.id if claim is not None else 0
 
 
-def ring_of(state: MetadataState) -> Ring:
-    """Build the ring of a state from scratch (about 1 µs per token)."""
-    settings = settings_of(state.config)
-    return Ring.of(
-        state.members.values(),
-        settings.replication_factor,
-        settings.spread,
-        settings.tokens_per_weight,
-    )
-
-
 class KeptRing:
-    """A cache of the ring of a changing state, because a large ring is slow to build.
+    """A cache of the ring ``name`` of a changing state, because a large ring is slow to build.
 
     The ring is built on first use. Each later use applies the changes since the previous one (about
     10 µs for each token), or rebuilds the ring if that is cheaper. Changes cost almost nothing
@@ -90,7 +82,8 @@ class KeptRing:
     milliseconds of it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "") -> None:
+        self.name: Final = name
         self.ring: Ring | None = None
         """The ring of the state at ``slot``; None before it is built, and while it is updated."""
         self.slot = 0
@@ -104,17 +97,14 @@ class KeptRing:
         return self.ring is not None and self._changed == {}
 
     def note(self, changes: Iterable[Change]) -> None:
-        """Record changes of the state."""
+        """Record the changes that concern this ring, as ``changes_by_ring`` gives them."""
         if self._changed is None:
             return
         for change in changes:
-            if change.kind == "member" or (
-                change.kind == "config" and change.key.startswith(SETTING_PREFIX)
-            ):
-                self._changed[change.kind, change.key] = change
-                if len(self._changed) > RING_CHANGES_MAX:
-                    self.forget()
-                    return
+            self._changed[change.kind, change.key] = change
+            if len(self._changed) > RING_CHANGES_MAX:
+                self.forget()
+                return
 
     def forget(self) -> None:
         """Have the next use rebuild the ring, for example because the state was replaced."""
@@ -139,7 +129,7 @@ class KeptRing:
         self, state: MetadataState, changed: dict[tuple[str, str], Change] | None
     ) -> Iterator[None]:
         ring, self.ring = self.ring, None
-        settings = settings_of(state.config)
+        settings = settings_in(state, self.name)
         batches = None
         if ring is not None and changed is not None:
             batches = _batches(ring, settings, changed.values())
@@ -152,9 +142,46 @@ class KeptRing:
             while parts:
                 del parts[-PARTS_PER_STEP:]
                 yield
-            ring = yield from building(settings, state.members)
+            given = state.members
+            if state.rings:
+                given, members = Map(), members_of(state, self.name)
+                while some := {each.id: each for each in islice(members, STEP_MEMBERS)}:
+                    given = given.update(some)
+                    yield
+            ring = yield from building(settings, given)
         self.ring, self.slot = ring, state.slot
         yield
+
+
+class KeptRings:
+    """A :class:`KeptRing` for each ring of a changing state that has been used."""
+
+    def __init__(self) -> None:
+        self.default: Final = KeptRing()
+        self._kept: Final = {"": self.default}
+        self._specs: object = None
+
+    def named(self, state: MetadataState, name: str) -> KeptRing | None:
+        """The cache of a ring; None if ``state`` has no such ring."""
+        if name not in self._kept and name in state.rings:
+            self._kept[name] = KeptRing(name)
+        return self._kept.get(name)
+
+    def note(self, state: MetadataState, changes: Iterable[Change]) -> None:
+        """Record the ``changes`` that led to ``state``."""
+        for name, some in changes_by_ring(state.rings, changes).items():
+            if name in self._kept:
+                self._kept[name].note(some)
+        if state.rings is not self._specs:
+            self._specs = state.rings
+            for name in self._kept.keys() - {"", *state.rings}:
+                del self._kept[name]
+
+    def forget(self) -> None:
+        """As :meth:`KeptRing.forget`, for all rings."""
+        self.default.forget()
+        self._kept.clear()
+        self._kept[""] = self.default
 
 
 def _batches(

@@ -29,8 +29,9 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import SPARE_IDS
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.ordered import grouped, ungrouped
-from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_KEY
-from trex_paxos.core.metadata.state import MetadataState, token_counts, tokens_of
+from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.rules import with_rings
+from trex_paxos.core.metadata.state import MetadataState, reweighed, token_counts, tokens_of
 
 Applied: TypeAlias = tuple[MetadataState, tuple[Change, ...]]
 
@@ -68,7 +69,8 @@ def with_key(state: MetadataState, key: str, value: str | bytes, lease: int) -> 
         leased=leased,
         row_bytes=bytes_after(state, grown),
     )
-    if key == TOKENS_PER_WEIGHT_KEY:
+    if key.startswith(SETTING_PREFIX):
+        after = with_rings(after, (key,))
         check_tokens(state, after)
     return after, (Change("config", key, old, new),)
 
@@ -124,7 +126,8 @@ def without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> Applied
     after = msgspec.structs.replace(
         state, config=config, keys=keys, leased=leased, row_bytes=bytes_, strays=strays
     )
-    if TOKENS_PER_WEIGHT_KEY in names:
+    if settings := [name for name in names if name.startswith(SETTING_PREFIX)]:
+        after = with_rings(after, settings)
         check_tokens(state, after)
     return after, tuple([Change("config", old.key, old, None) for old in gone])
 
@@ -150,6 +153,7 @@ def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataS
         row_bytes=bytes_,
         weights=weights,
         given_tokens=given,
+        ring_weights=reweighed(state.rings, state.ring_weights, gone, ()),
     )
 
 

@@ -52,11 +52,9 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvDone, Level4
 from trex_paxos.core.metadata.kv.keys import strays_in
 from trex_paxos.core.metadata.kv.transitions import apply_kv
-from trex_paxos.core.metadata.ring import (
-    SETTING_PREFIX,
-    TOKEN_MAX,
-    setting_fault,
-)
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, TOKEN_MAX
+from trex_paxos.core.metadata.rings.rules import check_settings
+from trex_paxos.core.metadata.rings.specs import key_fault
 from trex_paxos.core.metadata.rows import (
     Applied,
     bytes_after,
@@ -69,7 +67,7 @@ from trex_paxos.core.metadata.rows import (
     without_lease,
     without_members,
 )
-from trex_paxos.core.metadata.state import MetadataState, token_counts
+from trex_paxos.core.metadata.state import MetadataState, reweighed, token_counts
 from trex_paxos.core.metadata.transactions import between, transact
 
 
@@ -93,9 +91,12 @@ def apply(
             after, done, changes = _of_later_level(before, command[1], decoded)
         else:
             done, (after, changes) = Done(slot), _apply_write(before, decoded)  # type: ignore[arg-type]
+        keys = [each for each in changes if each.kind == "config"]
+        if keys:
+            check_settings(after, [each.key for each in keys])
     except Rejection as rejection:
         return before, encode_result(rejection.result), ()
-    if after.level >= 4 and (keys := [each for each in changes if each.kind == "config"]):
+    if after.level >= 4 and keys:
         deleted = tuple([each.key for each in keys if each.new is None])
         after = msgspec.structs.replace(after, revision=slot, deleted=deleted)
     return after, encode_result(done), changes
@@ -186,7 +187,7 @@ def _config_put(state: MetadataState, key: str, given: str | bytes, lease: int =
                 Reason.INVALID, f"value: must be text for a key that begins with {named}"
             )
     elif key.startswith(SETTING_PREFIX):
-        fault = setting_fault(key, value)
+        fault = key_fault(key, value, state.level)
         if fault:
             raise Rejection(Reason.INVALID, f"{key}: {fault}")
     if state.level >= 4 and key.startswith(limits.BYTES_PREFIX):
@@ -301,6 +302,7 @@ def _member_written(state: MetadataState, old: Member | None, new: Member) -> Ap
         row_bytes=bytes_after(state, _grown(old, new)),
         weights=state.weights + weights - old_weights,
         given_tokens=state.given_tokens + given - old_given,
+        ring_weights=reweighed(state.rings, state.ring_weights, (old,) if old else (), (new,)),
     )
     check_tokens(state, after)
     return after, (Change("member", new.id, old, new),)

@@ -1,0 +1,31 @@
+"""Feature level 5: named rings. ``specs`` derives them from the state, and ``rules`` guards them.
+
+The members whose ids begin with a named ring's prefix form that ring. All others form the default
+ring, whose name is "".
+"""
+
+from trex_paxos.core.metadata.rings.specs import (
+    NO_RINGS,
+    RingSpec,
+    RingSpecs,
+    changes_by_ring,
+    changes_of,
+    members_of,
+    ring_name_of,
+    ring_of,
+    ring_specs,
+    settings_in,
+)
+
+__all__ = [
+    "NO_RINGS",
+    "RingSpec",
+    "RingSpecs",
+    "changes_by_ring",
+    "changes_of",
+    "members_of",
+    "ring_name_of",
+    "ring_of",
+    "ring_specs",
+    "settings_in",
+]

@@ -1,0 +1,231 @@
+"""Which named rings there are, and which members and changes belong to each ring.
+
+A named ring is a few configuration keys: ``ring/NAME/prefix`` makes it exist, and
+``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are its settings.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, prefix_end, text_bytes
+from trex_paxos.core.metadata.ring import (
+    SETTING_PREFIX,
+    Ring,
+    RingSettings,
+    built,
+    integer_fault,
+    setting_fault,
+    settings_of,
+    with_setting,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.state import MetadataState
+
+RINGS_LEVEL: Final = 5
+"""The feature level that named rings need."""
+NAMED_SETTINGS: Final = RingSettings(tokens_per_weight=384)
+"""The defaults of a named ring; a part of level 5. Of ten equal members, one owns over 1.5 times as
+much as another for 1 set of names in 100,000. With 256 tokens it would be 1 in 6,000."""
+SETTINGS: Final = RingSettings.__struct_fields__
+PREFIX: Final = "prefix"
+"""The last part of the key that makes a ring exist."""
+
+_NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_.-]{{0,{limits.RING_NAME_BYTES_MAX - 1}}}")
+
+
+class RingSpec(msgspec.Struct, frozen=True):
+    """A named ring: the members whose ids begin with ``prefix``, laid out by ``settings``."""
+
+    name: str
+    prefix: str
+    settings: RingSettings = NAMED_SETTINGS
+
+
+class RingSpecs(Mapping[str, RingSpec]):
+    """The named rings by name, ascending. It is immutable. No prefix begins with another."""
+
+    def __init__(self, specs: Iterable[RingSpec] = ()) -> None:
+        self.by_prefix: Final = sorted(specs, key=lambda spec: spec.prefix)
+        self.prefixes: Final = [spec.prefix for spec in self.by_prefix]
+        self._by_name: Final = dict(sorted({spec.name: spec for spec in self.by_prefix}.items()))
+
+    def __getitem__(self, name: str) -> RingSpec:
+        return self._by_name[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._by_name)
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def __repr__(self) -> str:
+        return f"RingSpecs({self.by_prefix})"
+
+
+NO_RINGS: Final = RingSpecs()
+
+
+# --- keys --------------------------------------------------------------------------------------
+
+
+def key_of(name: str, part: str = "") -> str:
+    """The key of a ring's prefix or setting. Without ``part``: how all keys of the ring begin."""
+    return f"{SETTING_PREFIX}{name}/{part}" if name else SETTING_PREFIX + part
+
+
+def parts_of(key: str) -> tuple[str, str] | None:
+    """The name and the last part of ``ring/NAME/PART``; None for any other key."""
+    if not key.startswith(SETTING_PREFIX):
+        return None
+    name, slash, part = key.removeprefix(SETTING_PREFIX).partition("/")
+    return (name, part) if slash else None
+
+
+def name_fault(name: str) -> str:
+    """What is wrong with ``name`` for a named ring; empty if nothing is."""
+    if name == "default":
+        return '"default" is the ring of all other members; choose another name'
+    if _NAME.fullmatch(name):
+        return ""
+    return (
+        f"the name of a ring has 1 to {limits.RING_NAME_BYTES_MAX} ASCII letters, digits, '-', '_' "
+        "and '.', and begins with a letter or digit"
+    )
+
+
+def key_fault(key: str, value: str, level: int) -> str:
+    """What is wrong with ``value`` for a ``key`` below ``ring/`` at a feature level, whatever else
+    the state holds; empty if nothing is."""
+    parts = parts_of(key)
+    if parts is None or level < RINGS_LEVEL:
+        return setting_fault(key, value)
+    name, part = parts
+    if fault := name_fault(name):
+        return fault
+    if part == PREFIX:
+        most = limits.NAME_BYTES_MAX
+        return "" if 0 < text_bytes(value) <= most else f"must have 1 to {most} bytes"
+    if part == "tokens_per_weight":
+        return integer_fault(value, limits.NAMED_TOKENS_PER_WEIGHT_MAX)
+    if part in SETTINGS:
+        return setting_fault(key_of("", part), value)
+    return f"no such setting; a named ring has {PREFIX}, {', '.join(SETTINGS)}"
+
+
+def spec_in(config: Mapping[str, ConfigEntry], name: str) -> RingSpec | None:
+    """The ring ``name`` as a configuration describes it; None if it has no such ring."""
+    prefix = config.get(key_of(name, PREFIX))
+    if prefix is None:
+        return None
+    settings = NAMED_SETTINGS
+    for part in SETTINGS:
+        if entry := config.get(key_of(name, part)):
+            settings = with_setting(settings, key_of("", part), entry)
+    return RingSpec(name, prefix.value, settings)
+
+
+def specs_in(config: Mapping[str, ConfigEntry], keys: Iterable[str]) -> RingSpecs:
+    """The rings of a configuration. ``keys`` must include those below ``ring/``."""
+    names = {parts[0] for key in keys if (parts := parts_of(key))}
+    return RingSpecs(spec for name in names if (spec := spec_in(config, name)))
+
+
+# --- the rings of a state ----------------------------------------------------------------------
+
+
+def ring_specs(state: MetadataState) -> RingSpecs:
+    """The named rings. States share this object until one of the rings' keys changes."""
+    return state.rings
+
+
+def ring_name_of(specs: RingSpecs, member_id: str) -> str:
+    """The name of the ring that a member belongs to, or would if it joined."""
+    at = bisect_right(specs.prefixes, member_id) - 1
+    return specs.by_prefix[at].name if at >= 0 and member_id.startswith(specs.prefixes[at]) else ""
+
+
+def settings_in(state: MetadataState, name: str = "") -> RingSettings:
+    """The settings of a ring. Raises ``KeyError`` if there is none of this name."""
+    return state.rings[name].settings if name else settings_of(state.config)
+
+
+def members_of(state: MetadataState, name: str = "") -> Iterator[Member]:
+    """The members of a ring in any state, by id. Raises ``KeyError`` as :func:`settings_in`."""
+    if name:
+        prefix = state.rings[name].prefix
+        ids: Iterator[str] = takewhile(lambda id_: id_.startswith(prefix), state.ids.since(prefix))
+    else:
+        ids = _outside(state)
+    return map(state.members.__getitem__, ids)
+
+
+def _outside(state: MetadataState) -> Iterator[str]:
+    """The ids that begin with no ring's prefix. The others are skipped without a visit."""
+    start = ""
+    for prefix in state.rings.prefixes:
+        yield from takewhile(prefix.__gt__, state.ids.since(start))
+        start = prefix_end(prefix)
+        if not start:
+            return
+    yield from state.ids.since(start)
+
+
+def ring_of(state: MetadataState, name: str = "") -> Ring:
+    """Build a ring from scratch (about 1 µs per token). Raises ``KeyError`` for an unknown name."""
+    return built(settings_in(state, name), members_of(state, name))
+
+
+# --- changes -----------------------------------------------------------------------------------
+
+
+def changes_of(specs: RingSpecs, name: str, changes: Iterable[Change]) -> list[Change]:
+    """What :func:`changes_by_ring` gives for one ring."""
+    return changes_by_ring(specs, changes).get(name, [])
+
+
+def changes_by_ring(specs: RingSpecs, changes: Iterable[Change]) -> dict[str, list[Change]]:
+    """``changes`` by the name of the ring that they concern, ready for ``Ring.updated``.
+
+    They are of one or more slots, in order, and ``specs`` are the rings after the last of them. A
+    ring that they create may be updated from ``EMPTY_RING``. One that they delete is left out.
+    """
+    found: dict[str, list[Change]] = {}
+    members: list[Change] = []
+    former: dict[str, str] = {}
+    for change in changes:
+        if change.kind == "member":
+            members.append(change)
+        elif change.kind == "config" and change.key.startswith(SETTING_PREFIX):
+            name, part = parts_of(change.key) or ("", "")
+            if not name:
+                found.setdefault("", []).append(change)
+            elif name in specs and name not in found:
+                found[name] = _as_changes(specs[name].settings)
+            if part == PREFIX:
+                old = change.old
+                former.setdefault(name, old.value if isinstance(old, ConfigEntry) else "")
+    before = specs
+    if former:
+        kept = [spec for spec in specs.by_prefix if spec.name not in former]
+        before = RingSpecs(kept + [RingSpec(*each) for each in former.items() if each[1]])
+    for change in members:
+        was, name = ring_name_of(before, change.key), ring_name_of(specs, change.key)
+        found.setdefault(name, []).append(change)
+        if was != name and (not was or was in specs):  # it left before the prefix changed hands
+            found.setdefault(was, []).append(Change("member", change.key, change.old, None))
+    return found
+
+
+def _as_changes(settings: RingSettings) -> list[Change]:
+    """The changes that give any ``Ring`` these settings."""
+    entries = (ConfigEntry(key_of("", part), str(getattr(settings, part)), 0) for part in SETTINGS)
+    return [Change("config", entry.key, None, entry) for entry in entries]
