@@ -139,6 +139,18 @@ def grant_held_by(driver: Driver) -> Grant:
     return driver._identity.grant  # noqa: SLF001 - not part of the public class
 
 
+def credentials_of(driver: Driver) -> Path:
+    """The folder of the credentials of ``driver``."""
+    return driver._identity.folder  # noqa: SLF001 - as above
+
+
+async def until_closed(driver: Driver) -> None:
+    """Wait until ``driver`` is closed. It sends nothing for this."""
+    record = driver._contact.states  # noqa: SLF001 - as above
+    while not record.closed:
+        await record.changed()
+
+
 async def lease_left_ms(driver: Driver, lease: int, deadline_s: float) -> int | None:
     """The milliseconds that ``lease`` has left by the leader's clock; None if it has ended. Raises
     Unavailable, NoQuorum, and Rejected below feature level 4."""
