@@ -469,3 +469,33 @@ async def test_at_shutdown_clients_are_told_streams_end_and_calls_finish(monkeyp
         assert len(client.data[call]) > 2 << 20
         await serving
         await client.reader.read()
+
+
+@pytest.mark.parametrize("by", ["guard", "handler", "no leader"])
+async def test_a_stream_is_refused_only_after_its_first_request(monkeypatch, by):
+    """Otherwise Go's client fails to send that request, and reports only "EOF"."""
+    refusal = RpcError(Code.PERMISSION_DENIED, "revoked")
+
+    async def refuse(*_):
+        raise refusal
+
+    monkeypatch.setattr(calls, "REFUSAL_S", 3600)
+    monkeypatch.setattr(calls, "AGAIN_S", 3600)
+    async with staged() as stage, raw(stage) as client:
+        stage.handlers[KEEP_ALIVE] = refuse
+        stage.refusal, stage.has_leader = refusal if by == "guard" else None, by != "no leader"
+        expected = NO_LEADER if by == "no leader" else (7, "revoked")
+
+        def opened():
+            head, _ = client.frames_of(KEEP_ALIVE, more={"hasleader": "true"})
+            client.send(head)
+            return head.stream_id
+
+        stream = opened()
+        await client.ask()
+        await client.ask()
+        assert not client.headers[stream]
+        client.send(*client.data_frames(stream, framed(LeaseKeepAliveRequest(ID=1))))
+        assert await client.status(stream) == expected
+        monkeypatch.setattr(calls, "REFUSAL_S", 0)
+        assert await client.status(opened()) == expected, "a silent client is told too"

@@ -36,6 +36,9 @@ BLOCKED_BYTES: Final = 64 << 10
 """A call is blocked while this much of its responses waits."""
 REQUEST_S: Final = 65.0
 """Seconds that the request of a call that does not stream may take to arrive."""
+REFUSAL_S: Final = 5.0
+"""Seconds that the refusal of a gRPC stream waits for the client's first request. If the stream
+ended before the client has sent it, Go's client would report only "EOF"."""
 AGAIN_S: Final = 0.5
 """Seconds between two checks of all open calls."""
 REQUESTS_PER_TURN: Final = 32
@@ -228,6 +231,9 @@ class OpenCall(abc.ABC):
         self._drained = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._deadline: asyncio.TimerHandle | None = None
+        self._may_refuse = not (method.streaming and visitor.is_grpc)
+        self._withheld: tuple[RpcError, asyncio.TimerHandle] | None = None
+        """An error that waits for the first request, and the end of that wait."""
 
     @abc.abstractmethod
     def cut(self) -> Proto | None:
@@ -271,7 +277,7 @@ class OpenCall(abc.ABC):
                 late = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
                 self._deadline = self._loop.call_later(seconds_of(timeout), self.end, late)
         except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
-            self.end(_as_status(error, "admit"))
+            self._conclude(_as_status(error, "admit"))
             return
         board.open.add(self)
         self._task = self._loop.create_task(self._run(handler, caller))
@@ -318,11 +324,21 @@ class OpenCall(abc.ABC):
             status = RpcError(failure.code, failure.text)  # without frames, which hold the request
         finally:
             self._task = None
+            self._conclude(status)
+
+    def _conclude(self, status: RpcError) -> None:
+        """As :meth:`finish`, but the refusal of a stream waits for its first request."""
+        if self._may_refuse or status.code is Code.OK or self.status is not None:
             self.finish(status)
+        else:
+            self._withheld = status, self._loop.call_later(REFUSAL_S, self.finish, status)
 
     def feed(self, data: bytes, *, is_last: bool = False) -> None:
         """Take bytes of requests from the client."""
         self.is_half_closed |= is_last
+        self._may_refuse = True
+        if self._withheld is not None:
+            self.finish(self._withheld[0])
         if self.status is None:
             self.inbox += data
             self._arrived.set()
@@ -404,6 +420,8 @@ class OpenCall(abc.ABC):
             self.end(RpcError(Code.CANCELLED, "context canceled"))
         if self._deadline is not None:
             self._deadline.cancel()
+        if self._withheld is not None:
+            self._withheld[1].cancel()
         self._board.forget(self)
         status = cast("RpcError", self.status)
         self._board.ended(self.method.path, status, self._loop.time() - self._began_s)
