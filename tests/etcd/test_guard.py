@@ -36,6 +36,7 @@ GRANTS = (
     Grant("wide", "writer", ("app/", "beyond/")),
     Grant("look", "reader"),
     Grant("gone", "writer"),
+    Grant("team", "writer", ("team/",), ("shared/",)),
 )
 
 
@@ -141,6 +142,33 @@ def test_roles_and_prefixes_hold_for_etcdctl(site):
 
 @pytest.mark.e2e
 @pytest.mark.slow
+@needs_etcdctl
+def test_a_limit_on_reading_holds_for_etcdctl_and_the_gateway(site, tmp_path):
+    ctl = site.etcdctl
+    lease = ctl("team", "lease grant 600").split()[1]
+    for key in ("secret", "shared/a", "team/a"):
+        assert ctl("all", f"put {key} 1 --lease={lease}") == "OK"
+    assert ctl("team", "get --from-key a") == "shared/a\n1\nteam/a\n1"
+    assert "attached keys([shared/a team/a])" in ctl("team", f"lease timetolive --keys {lease}")
+    assert ctl("team", "get secret") == DENIED
+    assert ctl("team", "txn", text='value("secret") = "1"\n\n\n\n') == DENIED
+    assert ctl("team", "watch secret") == DENIED
+    assert ctl("team", "lock team/lock echo held") == "held"
+    watch = Child("watch", site.command("team", "watch --rev=1 a z"), tmp_path / "watch", {})
+    try:
+        watch.wait_for_line("team/a", SOON_S)
+        assert "secret" not in watch.output
+    finally:
+        watch.kill()
+    with web(site, "team") as team:
+        everything = {"key": "AA==", "range_end": "AA==", "count_only": True}
+        assert team.post("/v3/kv/range", json=everything).json()["count"] == "2"
+        assert team.post("/v3/kv/range", json={"key": "c2VjcmV0"}).status_code == 403
+        assert team.post("/v3/election/observe", json={"name": "c2VjcmV0"}).status_code == 403
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
 def test_the_gateway_wants_a_certificate_and_holds_locks_to_its_prefixes(site):
     with web(site, "") as nobody, web(site, "app") as app:
         refused = nobody.post("/v3/kv/range", json={"key": "YXBwLw=="})
@@ -202,6 +230,7 @@ def test_a_revoked_certificate_ends_its_watches_and_keep_alives_and_no_others(si
             shown('trex_etcd_calls_total{code="PERMISSION_DENIED",method="Watch"}')
             shown("trex_etcd_streams 1.0")
         assert site.etcdctl("gone", "get seen") == DENIED
+        assert site.etcdctl("gone", f"lease keep-alive --once {lease}") == DENIED
         assert site.etcdctl("all", "put seen after") == "OK"
         other.wait_for_line("after", SOON_S)
     finally:

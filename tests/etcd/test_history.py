@@ -164,7 +164,9 @@ async def test_a_write_whose_slot_a_snapshot_skipped_has_timed_out(later: int) -
     history.refresh()
     follower.take([put] * (1 + later), by_snapshot=True)
     history.refresh()
-    work = answer_write(history, messages.PutRequest(key=b"a", prev_kv=True), put, KvDone(3, 3))
+    work = answer_write(
+        history, messages.PutRequest(key=b"a", prev_kv=True), put, KvDone(3, 3), None
+    )
     assert await refusal(Slicer(1).run(work)) == (14, "request timed out")
 
 

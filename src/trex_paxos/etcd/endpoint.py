@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from trex_paxos.etcd.api import cluster, kv, leases, locks
 from trex_paxos.etcd.api.chores import Chores
+from trex_paxos.etcd.api.gate import gated
 from trex_paxos.etcd.rpc import Handlers
 from trex_paxos.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
 from trex_paxos.etcd.store.keyspace import REQUEST_S, Keyspace
@@ -58,4 +59,4 @@ async def open_endpoint(
         handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
         handlers |= cluster.handlers(keyspace, name, options.advertise)
 
-        yield EtcdEndpoint(keyspace, handlers, watches)
+        yield EtcdEndpoint(keyspace, gated(keyspace, handlers), watches)

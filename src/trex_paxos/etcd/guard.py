@@ -9,7 +9,7 @@ TLS                 holders of a certificate of the cluster that is valid and no
 ==================  ===========================================================================
 
 The port asks again while a call is open, so a stream ends when its certificate does. What a caller
-may change is decided in ``store.keyspace``.
+may change is decided in ``store.keyspace``, and what it may read in ``api.gate``.
 """
 
 from __future__ import annotations

@@ -45,12 +45,18 @@ def etcd_error(code: Code, text: str) -> RpcError:
     return RpcError(code, f"etcdserver: {text}")
 
 
+Readable: TypeAlias = tuple[bytes, ...] | None
+"""The prefixes of the keys that a caller may read, ascending and not overlapping; None: all."""
+
+
 class RpcCaller(NamedTuple):
     """Who makes a call. ``grant`` is that of the client's certificate; None for a local caller
     without one. ``url`` is this endpoint as the caller has addressed it."""
 
     grant: Grant | None
     url: str
+    readable: Readable = None
+    """It is set by ``api.gate``."""
 
 
 class RpcStream(Protocol):

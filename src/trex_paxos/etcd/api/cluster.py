@@ -21,6 +21,8 @@ VERSION: Final = "3.5.21"
 CLUSTER_VERSION: Final = "3.5.0"
 HEALTH_S: Final = 1.0
 """How long ``/health`` waits for a read when no leader is heard, in seconds."""
+NO_SIZE: Final = 1
+"""Stands for a size that is not shown. It is not 0, because clients may divide by it."""
 
 _INSTEAD: Final = {
     "Cluster/": "`trex voters` changes the voters, and each `trex-listener run --etcd` is an "
@@ -73,10 +75,11 @@ class ClusterService:
         )
         return self._encoded(messages.MemberListResponse, members=[member])
 
-    async def status(self, _request: Proto, _caller: RpcCaller) -> bytes:
-        """Status."""
+    async def status(self, _request: Proto, caller: RpcCaller) -> bytes:
+        """Status. The size tells of all keys, so a caller with a limit on reading gets none."""
         keyspace = self._keyspace
-        led, size_bytes = keyspace.has_leader, keyspace.state.row_bytes
+        led = keyspace.has_leader
+        size_bytes = keyspace.state.row_bytes if caller.readable is None else NO_SIZE
         return self._encoded(
             messages.StatusResponse,
             version=VERSION,

@@ -13,6 +13,7 @@ from trex_paxos.etcd.store import answers, errors, requests
 from trex_paxos.etcd.store.events import key_value
 from trex_paxos.etcd.store.keyspace import Keyspace
 from trex_paxos.etcd.store.ranges import field_start, joined
+from trex_paxos.etcd.store.readable import check_key, check_txn
 from trex_paxos.etcd.store.slices import Slicer
 from trex_paxos.etcd.wire import messages
 
@@ -37,10 +38,12 @@ class _KvService:
         self._header = -1, b""
         """The last revision that was answered with, and the encoded field of its header."""
 
-    async def range(self, request: Proto, _: RpcCaller) -> bytes:
+    async def range(self, request: Proto, caller: RpcCaller) -> bytes:
         read, keyspace = requests.read_of(request), self._keyspace
+        if not request.range_end:
+            check_key(caller.readable, request.key)
         if len(request.ListFields()) > 1 + request.serializable:
-            return await self._read(request, read, [request])
+            return await self._read(request, read, [request], caller)
         state = await (keyspace.serializable() if request.serializable else keyspace.linearizable())
         key = request.key
         entry = state.config.get(config_key(key) or "")
@@ -72,8 +75,9 @@ class _KvService:
 
     async def txn(self, request: Proto, caller: RpcCaller) -> bytes:
         plan = requests.TxnPlan(request)
+        check_txn(caller.readable, plan.command, plan.reads)
         if not plan.writes:
-            return await self._read(request, plan.command, plan.reads)
+            return await self._read(request, plan.command, plan.reads, caller)
         requests.check_size(request)
         revisions = {each.revision for each in plan.reads if each.revision > 0}
         if not revisions:
@@ -95,14 +99,16 @@ class _KvService:
         done = await self._keyspace.write(KvCompact(request.revision), caller)
         return self._header_at(done.revision)
 
-    async def _read(self, request: Proto, command: KvOperation, reads: list[Proto]) -> bytes:
+    async def _read(
+        self, request: Proto, command: KvOperation, reads: list[Proto], caller: RpcCaller
+    ) -> bytes:
         keyspace, state = self._keyspace, None
         if reads and all(each.serializable for each in reads):
             state = await keyspace.serializable()
         # Another endpoint may have told a revision that is not here yet.
         if state is None or any(each.revision > state.revision for each in reads):
             state = await keyspace.linearizable()
-        work = answers.answer_read(self._history, state, request, command)
+        work = answers.answer_read(self._history, state, request, command, caller.readable)
         return await self._slicer.run(joined(self._header_at(state.revision), work))
 
     async def _write(
@@ -118,7 +124,7 @@ class _KvService:
             done = await keyspace.write(command, caller)
             if answers.needs_keys(request, done):
                 await keyspace.applied(done.slot, ends_s - time.monotonic())
-                work = answers.answer_write(history, request, command, done)
+                work = answers.answer_write(history, request, command, done, caller.readable)
             else:
                 work = answers.answer_without_keys(history, request, done)
             return await self._slicer.run(joined(self._header_at(done.revision), work))

@@ -7,7 +7,7 @@ after the request came, and as gone only if a linearizable state lacks it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from trex_paxos.core.metadata.commands import Lease
@@ -16,9 +16,10 @@ from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.etcd.api.chores import Chores
-from trex_paxos.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError, RpcStream, etcd_error
+from trex_paxos.etcd.rpc import Code, Handlers, Proto, Readable, RpcCaller, RpcStream, etcd_error
 from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.keyspace import READ_ONLY, Keyspace, error_of
+from trex_paxos.etcd.store.readable import is_readable
 from trex_paxos.etcd.wire import messages
 from trex_paxos.voters.driver.driver import Driver, lease_left_ms
 from trex_paxos.voters.driver.errors import TrexError
@@ -67,15 +68,18 @@ class LeaseService:
         done = await self._keyspace.write(KvRevoke(request.ID), caller)
         return _bytes(messages.LeaseRevokeResponse(header=self._keyspace.header(done.revision)))
 
-    async def leases(self, _request: Proto, _caller: RpcCaller) -> bytes:
-        """LeaseLeases."""
-        state = await self._keyspace.linearizable()
+    async def leases(self, _request: Proto, caller: RpcCaller) -> bytes:
+        """LeaseLeases. With a limit on reading, it lists those that hold a readable key."""
+        state, readable = await self._keyspace.linearizable(), caller.readable
         response = messages.LeaseLeasesResponse(header=self._keyspace.header(state.revision))
-        for etcd_id in sorted(lease.etcd_id for lease in state.leases.values()):
+        leases: Iterable[Lease] = state.leases.values()
+        if readable is not None:
+            leases = (each for each in leases if any(_keys_on(state, each, readable)))
+        for etcd_id in sorted(lease.etcd_id for lease in leases):
             response.leases.add(ID=etcd_id)
         return _bytes(response)
 
-    async def time_to_live(self, request: Proto, _caller: RpcCaller) -> bytes:
+    async def time_to_live(self, request: Proto, caller: RpcCaller) -> bytes:
         """LeaseTimeToLive."""
         keyspace = self._keyspace
         state = await keyspace.linearizable()
@@ -93,8 +97,7 @@ class LeaseService:
             response.TTL = max(0, left_ms - 1) // 1000  # as in etcd, never the whole time
             response.grantedTTL = _ttl_s(lease)
             if request.keys:
-                keys = map(etcd_key, state.leased.get(lease.id, ()))
-                response.keys.extend(sorted(filter(None, keys)))
+                response.keys.extend(sorted(_keys_on(state, lease, caller.readable)))
         return _bytes(response)
 
     def _driver(self) -> Driver:
@@ -106,13 +109,9 @@ class LeaseService:
 
     async def keep_alive(self, stream: RpcStream, caller: RpcCaller) -> None:
         """LeaseKeepAlive. All requests that have come during one renewal share the next."""
-        try:
-            if caller.grant is not None and caller.grant.role not in ("writer", "admin"):
-                raise errors.denied()
-            self._driver()
-        except RpcError:
-            await stream.receive()  # refused before it has sent, Go's client reports only "EOF"
-            raise
+        if caller.grant is not None and caller.grant.role not in ("writer", "admin"):
+            raise errors.denied()
+        self._driver()
         asked: asyncio.Queue[int | Exception | None] = asyncio.Queue(KEEP_ALIVES_MAX)
         reader = asyncio.create_task(_read(stream, asked))
         try:
@@ -190,6 +189,11 @@ def _lease(state: MetadataState, etcd_id: int) -> Lease | None:
 
 def _leases(state: MetadataState, ids: Iterable[int]) -> dict[int, Lease]:
     return {each: lease for each in ids if (lease := _lease(state, each)) is not None}
+
+
+def _keys_on(state: MetadataState, lease: Lease, readable: Readable) -> Iterator[bytes]:
+    keys = map(etcd_key, state.leased.get(lease.id, ()))
+    return (key for key in keys if key and is_readable(readable, key))
 
 
 def _ttl_s(lease: Lease) -> int:

@@ -26,6 +26,7 @@ from trex_paxos.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError, RpcS
 from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.events import key_value
 from trex_paxos.etcd.store.keyspace import Keyspace
+from trex_paxos.etcd.store.readable import check_key
 from trex_paxos.etcd.wire import messages
 
 SESSION_TTL_S: Final = 60
@@ -99,18 +100,20 @@ class LockService:
         done = await self._keyspace.write(_if(leader, KvDelete(leader.key)), caller)
         return self._encoded(messages.ResignResponse, done.revision)
 
-    async def leader(self, request: Proto, _caller: RpcCaller) -> bytes:
+    async def leader(self, request: Proto, caller: RpcCaller) -> bytes:
         """Leader."""
+        _check_queue(request.name, caller)
         state = await self._keyspace.linearizable()
         if (first := _first(state, request.name)) is None:
             raise RpcError(Code.UNKNOWN, "election: no leader")
         return self._encoded(messages.LeaderResponse, state.revision, kv=first)
 
-    async def observe(self, stream: RpcStream, _caller: RpcCaller) -> None:
+    async def observe(self, stream: RpcStream, caller: RpcCaller) -> None:
         """Observe: the leader, then each of its values, then the next leader. A client that does
         not keep up skips to the newest."""
         if (request := await stream.receive()) is None:
             return
+        _check_queue(request.name, caller)
         await self._keyspace.linearizable()
         sent = None
         while True:
@@ -140,6 +143,7 @@ class LockService:
     ) -> tuple[_QueuePlace, int]:
         """Join a queue, and wait to be its first. Returns the place and the revision that created
         its key. If the key is deleted before, the error has the text ``lost``."""
+        _check_queue(request.name, caller)
         joining = self._chores.start(self._join(request.name, request.lease, value, caller))
         try:
             place = await asyncio.shield(joining)
@@ -205,6 +209,11 @@ def _leaving(place: _QueuePlace, created: int) -> KvTxn:
 
 def _range_of(name: bytes) -> tuple[bytes, bytes]:
     return name + b"/", name + b"0"
+
+
+def _check_queue(name: bytes, caller: RpcCaller) -> None:
+    """The caller must be able to read all keys of a queue, not only its own."""
+    check_key(caller.readable, name + b"/")
 
 
 def _entry(state: MetadataState, key: bytes) -> ConfigEntry | None:

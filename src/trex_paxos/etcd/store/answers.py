@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.kv.commands import KvDelete, KvDone, KvOperation, 
 from trex_paxos.core.metadata.kv.keys import entries_in
 from trex_paxos.core.metadata.kv.transitions import KvWork
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.etcd.rpc import Code, Proto, RpcError
+from trex_paxos.etcd.rpc import Code, Proto, Readable, RpcError
 from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.history import KeyHistory
 from trex_paxos.etcd.store.ranges import Allowance, Parts, field_start, key_values, read_range
@@ -35,12 +35,16 @@ _STEP_ROWS: Final = 16
 
 
 def answer_read(
-    history: KeyHistory, state: MetadataState, request: Proto, command: KvOperation
+    history: KeyHistory,
+    state: MetadataState,
+    request: Proto,
+    command: KvOperation,
+    readable: Readable,
 ) -> Sliced[Parts]:
     """The response in ``state`` to a request without writes, but for its header."""
     try:
         answer = _Answer(history, Allowance(), state.revision, state.revision)
-        answer.begin(state, command)
+        answer.begin(state, command, readable)
     except Rejection as rejection:
         raise errors.rejected(rejection.result) from None
     return (yield from answer.to(request))
@@ -64,7 +68,7 @@ def answer_without_keys(history: KeyHistory, request: Proto, done: KvDone) -> Sl
 
 
 def answer_write(
-    history: KeyHistory, request: Proto, command: KvOperation, done: KvDone
+    history: KeyHistory, request: Proto, command: KvOperation, done: KvDone, readable: Readable
 ) -> Sliced[Parts]:
     """The response to a write whose slot ``history`` has taken, but for its header. The write was
     applied, so if the history lacks what is needed, the error is "request timed out"."""
@@ -79,7 +83,7 @@ def answer_write(
         answer = _Answer(history, allowance, revision, done.revision)
         checked = {"compacted": 0, "row_bytes": 0}  # by the voters, with the numbers of that time
         before = msgspec.structs.replace(state, slot=done.slot, revision=revision, **checked)
-        answer.begin(before, command)
+        answer.begin(before, command, readable)
         return (yield from answer.to(request))
     except Rejection:
         raise errors.timed_out() from None
@@ -109,12 +113,14 @@ class _Answer:
         self._allowance = allowance
         self._revision, self._after = revision, after
         self._work: KvWork | None = None
+        self._readable: Readable = ()
         self._steps: Iterator[KvPut | KvDelete | KvRead] = iter(())
         self._states: dict[int, MetadataState] = {}
         """The state before the command, and the last older one that was read, by revision."""
 
-    def begin(self, state: MetadataState, command: KvOperation) -> None:
-        """Run the comparisons of ``command`` in ``state``."""
+    def begin(self, state: MetadataState, command: KvOperation, readable: Readable) -> None:
+        """Run the comparisons of ``command`` in ``state``. Its reads are cut to ``readable``."""
+        self._readable = readable
         work = self._work = KvWork(state)
         self._steps = iter(work.steps_of(command))
         self.held, self.deleted = iter(work.held), iter(work.deleted)
@@ -130,7 +136,7 @@ class _Answer:
             if isinstance(step, KvRead):
                 if step.revision > 0:
                     state = yield from self._state_at(step.revision)
-                return (yield from read_range(state, request, allowance))
+                return (yield from read_range(state, request, allowance, self._readable))
             changes = work.run(step)
             if changes:
                 self._revision = self._after

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
+from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.access import Grant, why_denied
@@ -19,9 +20,10 @@ from trex_paxos.core.metadata.kv.commands import KvDone, KvRevoke, Level4
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.wire.messages import Kind, Submit
-from trex_paxos.etcd.rpc import Code, Proto, RpcCaller, RpcError, etcd_error
+from trex_paxos.etcd.rpc import Code, Proto, Readable, RpcCaller, RpcError, etcd_error
 from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.history import KeyHistory
+from trex_paxos.etcd.store.readable import readable_by, shared_prefixes
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.runtime.logs import log_event
@@ -53,7 +55,9 @@ class Keyspace:
         request_s: float = REQUEST_S,
     ) -> None:
         self.listener: Final = listener
-        self.driver = driver
+        self._driver = driver
+        self.on_new_driver: Final[set[Callable[[], None]]] = set()
+        """Called when :attr:`driver` was replaced. They must not raise."""
         self.reader: Driver | None = None
         """Asks the leader for the time of a lease while there is no :attr:`driver`."""
         self.history: Final = history
@@ -68,6 +72,21 @@ class Keyspace:
         """The newest slot of a write that was answered."""
         self._started_s = time.monotonic()
         self._answered_s = self._started_s - LEADERLESS_S
+
+    @property
+    def driver(self) -> Driver | None:
+        """The driver with the endpoint's own credentials."""
+        return self._driver
+
+    @driver.setter
+    def driver(self, driver: Driver | None) -> None:
+        self._driver = driver
+        for callback in tuple(self.on_new_driver):
+            callback()
+
+    def readable(self, grant: Grant | None) -> Readable:
+        """What a caller with ``grant`` may read here."""
+        return readable_by(grant, None if self._driver is None else grant_held_by(self._driver))
 
     @property
     def state(self) -> MetadataState:
@@ -196,10 +215,8 @@ def _allowed(command: Level4, *grants: Grant | None) -> Level4:
     if not limited:
         return command
     if isinstance(command, KvRevoke):
-        mine, theirs = (grant.prefixes or ("",) for grant in (limited[0], limited[-1]))
-        pairs = [sorted((one, other), key=len) for one in mine for other in theirs]
-        both = {long for short, long in pairs if long and long.startswith(short)}
-        command = KvRevoke(command.lease, tuple(sorted(both)))  # without any, it is denied below
+        both = shared_prefixes(*(grant.prefixes for grant in limited))
+        command = KvRevoke(command.lease, both)  # without any, it is denied below
     named, request = kv_changes(command), Submit(0, Kind.COMMAND, 0, 0, 0, b"")
     if any(why_denied(grant, request, lambda _: named) for grant in limited):
         raise errors.denied()

@@ -5,15 +5,16 @@ from __future__ import annotations
 import heapq
 import io
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeAlias
 
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX, ConfigEntry
 from trex_paxos.core.metadata.kv.keys import count_in, entries_in
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.etcd.rpc import Code, Proto, RpcError, etcd_error
+from trex_paxos.etcd.rpc import Code, Proto, Readable, RpcError, etcd_error
 from trex_paxos.etcd.store.events import key_value
+from trex_paxos.etcd.store.readable import parts_of
 from trex_paxos.etcd.store.slices import SLICE_ROWS, Sliced
 from trex_paxos.etcd.wire import messages
 
@@ -87,15 +88,18 @@ def joined(start: bytes, work: Sliced[Parts]) -> Sliced[bytes]:
     return whole.getvalue()  # no copy
 
 
-def read_range(state: MetadataState, request: Proto, allowance: Allowance) -> Sliced[Parts]:
-    """The ``RangeResponse`` to ``request`` in ``state``, without its header."""
-    key, end, limit = request.key, request.range_end, max(0, request.limit)
-    count = count_in(state, key, end)
-    if allowance.spend(1 + count // _ROW_COUNTED):
+def read_range(
+    state: MetadataState, request: Proto, allowance: Allowance, readable: Readable
+) -> Sliced[Parts]:
+    """The ``RangeResponse`` to ``request``, without its header, as if ``state`` had only the keys
+    that are ``readable``."""
+    spans, limit = parts_of(readable, request.key, request.range_end), max(0, request.limit)
+    count = sum([count_in(state, *span) for span in spans])
+    if allowance.spend(len(spans) + count // _ROW_COUNTED):
         yield
     if request.count_only:
         return [messages.RangeResponse(count=count).SerializeToString()]
-    found: Iterator[_Found] = entries_in(state, key, end)
+    found: Iterator[_Found] = chain.from_iterable(entries_in(state, *span) for span in spans)
     matches = count
     bounds = (
         request.min_mod_revision,

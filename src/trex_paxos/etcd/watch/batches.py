@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
+from trex_paxos.etcd.rpc import Readable
 from trex_paxos.etcd.store.events import KeyEvent, Revision
 from trex_paxos.etcd.store.keyspace import Keyspace
 from trex_paxos.etcd.watch.pace import TurnBudget
@@ -26,12 +27,13 @@ _ENCODE_STEPS: Final = 8
 
 
 class WatchView(NamedTuple):
-    """What a watcher wants of the events of its range."""
+    """What a watcher wants of the events of its range, and which it may see."""
 
     puts: bool = True
     deletes: bool = True
     prev_kv: bool = False
     fragment: bool = False
+    readable: Readable = None
 
 
 class EventBatch(NamedTuple):
@@ -69,6 +71,8 @@ def batch_of(events: list[KeyEvent], start: int, through: int, view: WatchView) 
             for event in events
             if event.revision >= start and (view.puts if event.new else view.deletes)
         ]
+    if view.readable is not None:
+        events = [event for event in events if event.key.startswith(view.readable)]
     return EventBatch(events, through, view)
 
 

@@ -7,7 +7,8 @@ from collections import deque
 from typing import Final
 
 from trex_paxos.core.metadata.kv.commands import TO_LAST
-from trex_paxos.etcd.rpc import Handlers, Proto, RpcCaller, RpcStream
+from trex_paxos.etcd.rpc import Handlers, Proto, Readable, RpcCaller, RpcStream
+from trex_paxos.etcd.store.readable import is_readable
 from trex_paxos.etcd.watch.batches import WatchView
 from trex_paxos.etcd.watch.hub import RangeWatcher, Receiver, WatchHub
 from trex_paxos.etcd.wire import messages
@@ -28,22 +29,24 @@ LOST_IDS_KEPT: Final = 1024
 NO_ID: Final = -1
 EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+DENIED: Final = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 _NOPUT, _NODELETE = 0, 1
 
 
 def handlers(hub: WatchHub) -> Handlers:
     """The handler of ``Watch``."""
 
-    async def watch(stream: RpcStream, _caller: RpcCaller) -> None:
-        await _WatchStream(hub, stream).serve()
+    async def watch(stream: RpcStream, caller: RpcCaller) -> None:
+        await _WatchStream(hub, stream, caller.readable).serve()
 
     return {"/etcdserverpb.Watch/Watch": watch}
 
 
 class _WatchStream(Receiver):
-    def __init__(self, hub: WatchHub, stream: RpcStream) -> None:
+    def __init__(self, hub: WatchHub, stream: RpcStream, readable: Readable) -> None:
         super().__init__(hub)
         self._stream = stream
+        self._readable = readable
         self._keyspace = hub.keyspace
         self._watchers: dict[int, RangeWatcher] = {}
         self._lost: dict[int, None] = {}
@@ -104,9 +107,8 @@ class _WatchStream(Receiver):
                 self._next_id += 1
             number, self._next_id = self._next_id, self._next_id + 1
         filters = set(request.filters)
-        view = WatchView(
-            _NOPUT not in filters, _NODELETE not in filters, request.prev_kv, request.fragment
-        )
+        puts, deletes = _NOPUT not in filters, _NODELETE not in filters
+        view = WatchView(puts, deletes, request.prev_kv, request.fragment, self._readable)
         watcher = RangeWatcher(self, (key, end), request.start_revision or revision + 1, view)
         watcher.id = number
         watcher.suffix = messages.WatchResponse(watch_id=number).SerializeToString()
@@ -124,6 +126,8 @@ class _WatchStream(Receiver):
             self._wind_timer()
 
     def _why_refused(self, key: bytes, end: bytes, number: int) -> str:
+        if not end and not is_readable(self._readable, key):
+            return DENIED
         if end not in (b"", TO_LAST) and key >= end:
             return EMPTY_RANGE
         if number and self._is_in_use(number):
