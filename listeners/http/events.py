@@ -21,9 +21,9 @@ from trex_paxos.listeners.changes import CompactedError, Lagged, Reset, SlotChan
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.history import NotStoredError, StoredChanges
 from trex_paxos.listeners.http.parameters import Since
-from trex_paxos.listeners.http.resources import beginning
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError
+from trex_paxos.runtime.http.sight import Sight
 
 EVENTS: Final = "text/event-stream"
 HEARTBEAT_S: Final = 15.0
@@ -39,39 +39,41 @@ escapes."""
 
 
 async def events(
-    watch: Watch, stored: StoredChanges, since: int, about: Since
+    watch: Watch, stored: StoredChanges, since: int, about: Since, sight: Sight | None = None
 ) -> AsyncIterator[bytes]:
     """An event stream of the changes after slot ``since`` (0: the whole state first) that match
-    ``about``. It ends when the listener is closed, and raises the error that stopped the listener.
+    ``about`` and are in ``sight``. It ends when the listener is closed, and raises the error that
+    stopped the listener.
 
     If the listener has just started, the stream itself waits for it, because a browser does not
     reconnect after an error response.
     """
+    sight = sight or Sight({})
     yield b"retry: %d\nid: %d\n\n" % (RETRY_MS, since)
     with suppress(ListenerStoppedError):
         while not await watch.is_ready():
             yield b": no voter was heard yet\n\n"
         while (is_ours := await watch.is_ours(since)) is None:
             yield b": the voters have not confirmed this slot yet\n\n"
-        async for piece in _following(watch, stored, since if is_ours else 0, about):
+        async for piece in _following(watch, stored, since if is_ours else 0, about, sight):
             yield piece
 
 
 async def _following(
-    watch: Watch, stored: StoredChanges, since: int, about: Since
+    watch: Watch, stored: StoredChanges, since: int, about: Since, sight: Sight
 ) -> AsyncIterator[bytes]:
     """The events and heartbeats after ``since``, a slot that the listener has reached."""
     listener, kind, prefix = watch.listener, about.kind, about.prefix
 
     def wanted(change: Change) -> bool:
-        return (kind is None or change.kind == kind) and change.key.startswith(prefix)
+        return kind in (None, change.kind) and change.key.startswith(prefix) and sight.shows(change)
 
     changes, gap = _resumed(listener, since) if since else (None, None)
     sent_s, looked, held = anyio.current_time(), 0, bytearray()
     while True:
         if changes is None:
             changes = listener.changes(listener.applied)
-            whole = map(responses.change, _whole(listener.state, kind, prefix))
+            whole = map(responses.change, _whole(listener.state, kind, prefix, sight))
             parts = event("reset", listener.applied, whole)
         else:
             delivery, gap = gap or changes.take(), None
@@ -88,7 +90,7 @@ async def _following(
                     continue
                 case Lagged():
                     try:
-                        async for page in stored.pages(delivery, about):
+                        async for page in stored.pages(delivery, about, sight):
                             held += b"".join(p for each in page for p in event("change", *each))
                             yield bytes(held)
                             held.clear()
@@ -136,11 +138,12 @@ def _in_one_line(piece: bytes) -> bytes:
     return piece
 
 
-def _whole(state: MetadataState, kind: str | None, prefix: str) -> Iterator[Change]:
-    """All rows of ``state``, as insertions."""
+def _whole(state: MetadataState, kind: str | None, prefix: str, sight: Sight) -> Iterator[Change]:
+    """All rows of ``state`` that are in ``sight``, as insertions."""
+    keys, ids = sight.names(state.keys, prefix), sight.names(state.ids, prefix)
     rows: tuple[tuple[RowKind, Callable[[], Iterable[tuple[str, Row]]]], ...] = (
-        ("config", lambda: ((key, state.config[key]) for key in beginning(state.keys, prefix))),
-        ("member", lambda: ((each, state.members[each]) for each in beginning(state.ids, prefix))),
+        ("config", lambda: ((key, state.config[key]) for key in keys)),
+        ("member", lambda: ((each, state.members[each]) for each in ids)),
         ("lease", lambda: ((str(each), state.leases[each]) for each in sorted(state.leases))),
         (
             "claim",
@@ -150,5 +153,5 @@ def _whole(state: MetadataState, kind: str | None, prefix: str) -> Iterator[Chan
     for name, all_of in rows:
         if kind in (None, name):
             for key, row in all_of():
-                if key.startswith(prefix):
-                    yield Change(name, key, None, row)
+                if key.startswith(prefix) and sight.shows(change := Change(name, key, None, row)):
+                    yield change

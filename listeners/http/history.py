@@ -20,6 +20,7 @@ from trex_paxos.listeners.http.parameters import Level, Since
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import SqlError
+from trex_paxos.runtime.http.sight import Sight
 
 GAP_SLOTS_MAX: Final = 100_000
 """The longest gap that is read from the store, in slots."""
@@ -63,9 +64,9 @@ class StoredChanges:
         self._sql = sql
         self._turn = anyio.Lock()
 
-    async def pages(self, gap: Lagged, about: Since) -> AsyncIterator[Page]:
-        """The changes of ``gap`` that match ``about``. Raises :class:`NotStoredError`, possibly
-        after some pages."""
+    async def pages(self, gap: Lagged, about: Since, sight: Sight) -> AsyncIterator[Page]:
+        """The changes of ``gap`` that match ``about`` and are in ``sight``. Raises
+        :class:`NotStoredError`, possibly after some pages."""
         first, last = gap.from_slot, gap.to_slot
         if last - first >= GAP_SLOTS_MAX:
             raise NotStoredError
@@ -77,7 +78,9 @@ class StoredChanges:
         if kept_from > first:
             raise NotStoredError
         for end in ends or ():
-            yield _page(await self._rows(_PAGE.format(first=first, last=end, wanted=wanted), end))
+            rows = await self._rows(_PAGE.format(first=first, last=end, wanted=wanted), end)
+            if shown := [row for row in rows if _is_in(sight, *row[1:])]:
+                yield _page(shown)
             first = end + 1
 
     async def _rows(self, sql: str, slot: int) -> Sequence[Sequence[Any]]:
@@ -92,6 +95,12 @@ class StoredChanges:
         if not rows:
             raise NotStoredError
         return rows
+
+
+def _is_in(
+    sight: Sight, kind: str, key: str, old: dict[str, Any] | None, new: dict[str, Any] | None
+) -> bool:
+    return sight.has_row(kind, (new or old or {}).get("name", "") if kind == "claim" else key)
 
 
 def _page(rows: Sequence[Sequence[Any]]) -> Page:
