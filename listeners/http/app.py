@@ -1,6 +1,7 @@
 """The HTTP API of a listener, as an ASGI application.
 
-It does no access control: see ``runtime.http.auth``.
+It authenticates nobody: see ``runtime.http.auth``. It keeps to the limit on reading of a
+certificate that was admitted there.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
+from trex_paxos.runtime.http.sight import Sight
 
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
@@ -56,9 +58,26 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
     else:
         if since is None:  # a listener that is not ready cannot tell which changes are new
             since = watch.listener.applied if await watch.is_ready() else 0
-        stream = events(watch, stored, since, about)
+        stream = events(watch, stored, since, about, Sight(request.scope))
     headers = {**PLAIN, **_UNBUFFERED, **slot_headers(watch.listener.applied)}
     return StreamingResponse(stream, 200, headers, EVENTS)
+
+
+_KEEP_TO_SIGHT: Final = {
+    "GET": ("/v1/changes", *(each.path for each in RESOURCES)),
+    "PUT": ("/v1/config/{key}", "/v1/members/{id}"),
+    "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
+    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew"),
+}
+"""The operations that keep to a limit on reading. Any other refuses a caller that has one."""
+
+
+async def _in_sight(
+    operation: Operation, answer: Answer, watch: Watch, request: Request
+) -> ASGIApp:
+    if operation.path not in _KEEP_TO_SIGHT.get(operation.method, ()):
+        Sight(request.scope).need("", f"{operation.path}, which may show anything")
+    return await answer(watch, request)
 
 
 class _Text(Convertor[str]):
@@ -128,6 +147,7 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
         ),
     ]
     described = document(operation for operation, _ in served)
+    served = [(each, partial(_in_sight, each, answer)) for each, answer in served]
 
     async def openapi(request: Request) -> Response:
         servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from itertools import takewhile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import anyio
@@ -18,13 +17,13 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.core.metadata.commands import Change, Member, Row
-from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, key_token
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import Anything, OfKey, OfMember, OfPrefix, asked
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
+from trex_paxos.runtime.http.sight import Sight
 
 _TAG: Final = re.compile(r'"([0-9]{1,19})"')
 
@@ -34,21 +33,21 @@ Content: TypeAlias = msgspec.Struct | Iterator[bytes]
 class Resource(NamedTuple):
     """A readable ``path``: the types of its parameters (``question``) and of its response
     (``answer``), a filter for the changes that affect it (``touches``), and the function that
-    builds the response (``content``). That function's docstring goes into the OpenAPI document."""
+    builds the response (``content``). That function's docstring goes into the OpenAPI document.
+
+    ``needs`` gives the name or prefix that a caller must be able to read, and words for it. By
+    default that is everything. With None all may ask, and ``content`` cuts to the caller's sight.
+    """
 
     path: str
     question: type[Anything]
     answer: Any
     touches: Callable[[Any], Touches]
-    content: Callable[[Listener, Any], Content]
+    content: Callable[[Listener, Any, Sight], Content]
+    needs: Callable[[Listener, Any], tuple[str, str]] | None = lambda *_: ("", "the whole state")
 
 
-def beginning(names: Ordered[str], prefix: str) -> Iterator[str]:
-    """Those of ``names`` that begin with ``prefix``."""
-    return takewhile(lambda name: name.startswith(prefix), names.since(prefix))
-
-
-def _config_key(listener: Listener, about: OfKey) -> Content:
+def _config_key(listener: Listener, about: OfKey, _sight: Sight) -> Content:
     """Read a configuration key."""
     found = listener.state.config.get(about.key)
     if found is None:
@@ -56,14 +55,14 @@ def _config_key(listener: Listener, about: OfKey) -> Content:
     return responses.entry_answer(found, listener.applied)
 
 
-def _config(listener: Listener, about: OfPrefix) -> Content:
+def _config(listener: Listener, about: OfPrefix, sight: Sight) -> Content:
     """Read all configuration keys with a prefix."""
     state = listener.state
-    rows = (responses.entry(state.config[key]) for key in beginning(state.keys, about.prefix))
+    rows = (responses.entry(state.config[key]) for key in sight.names(state.keys, about.prefix))
     return responses.listed(listener.applied, "entries", rows)
 
 
-def _member(listener: Listener, about: OfMember) -> Content:
+def _member(listener: Listener, about: OfMember, _sight: Sight) -> Content:
     """Read a member."""
     found = listener.state.members.get(about.id)
     if found is None:
@@ -71,21 +70,21 @@ def _member(listener: Listener, about: OfMember) -> Content:
     return responses.member_answer(found, listener.applied)
 
 
-def _members(listener: Listener, _about: Anything) -> Content:
+def _members(listener: Listener, _about: Anything, sight: Sight) -> Content:
     """Read all members."""
     state = listener.state
-    rows = (responses.member(state.members[each]) for each in state.ids)
+    rows = (responses.member(state.members[each]) for each in sight.names(state.ids))
     return responses.listed(listener.applied, "members", rows)
 
 
-def _ring(listener: Listener, _about: Anything) -> Content:
+def _ring(listener: Listener, _about: Anything, _sight: Sight) -> Content:
     """Read the whole ring: the token ranges and the members that hold them."""
     return responses.listed(
         listener.applied, "ranges", map(responses.ring_range, listener.ring.ranges())
     )
 
 
-def _owner(listener: Listener, about: OfKey) -> Content:
+def _owner(listener: Listener, about: OfKey, _sight: Sight) -> Content:
     """Find the members that hold a key of your application."""
     replicas = listener.ring.replicas(about.key)
     owner = replicas[0] if replicas else None
@@ -93,12 +92,11 @@ def _owner(listener: Listener, about: OfKey) -> Content:
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
 
 
-def _targets(listener: Listener, _about: Anything) -> Content:
+def _targets(listener: Listener, _about: Anything, sight: Sight) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
     state = listener.state
-    return responses.pieces(
-        b"[", responses.targets(state.members[each] for each in state.ids), b"]"
-    )
+    members = (state.members[each] for each in sight.names(state.ids))
+    return responses.pieces(b"[", responses.targets(members), b"]")
 
 
 def _of_members(change: Change) -> bool:
@@ -125,6 +123,7 @@ RESOURCES: Final = (
         responses.EntryAnswer,
         lambda about: lambda change: change.key == about.key and change.kind == "config",
         _config_key,
+        lambda _listener, about: (about.key, f"the key {about.key!r}"),
     ),
     Resource(
         "/v1/config",
@@ -134,6 +133,7 @@ RESOURCES: Final = (
             lambda change: change.kind == "config" and change.key.startswith(about.prefix)
         ),
         _config,
+        None,
     ),
     Resource(
         "/v1/members/{id}",
@@ -141,9 +141,10 @@ RESOURCES: Final = (
         responses.MemberAnswer,
         lambda about: lambda change: change.key == about.id and change.kind == "member",
         _member,
+        lambda _listener, about: (about.id, f"the member {about.id!r}"),
     ),
     Resource(
-        "/v1/members", Anything, responses.MembersAnswer, lambda _about: _of_members, _members
+        "/v1/members", Anything, responses.MembersAnswer, lambda _about: _of_members, _members, None
     ),
     Resource("/v1/ring", Anything, responses.RingAnswer, lambda _about: _of_ring, _ring),
     Resource("/v1/ring/owner", OfKey, responses.OwnerAnswer, lambda _about: _of_ring, _owner),
@@ -153,6 +154,7 @@ RESOURCES: Final = (
         tuple[responses.Targets, ...],
         lambda _about: _of_members,
         _targets,
+        None,
     ),
 )
 
@@ -162,17 +164,21 @@ RESOURCES: Final = (
 
 async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     """Answer a request for ``resource``."""
-    listener = watch.listener
+    listener, sight = watch.listener, Sight(request.scope)
     about = asked(request, resource.question)
     until_s = anyio.current_time() + about.wait_s
     await watch.reach(about, until_s)
     touches = resource.touches(about)
+    if resource.needs is None:
+        touches = sight.cut(touches)
+    _check(resource, listener, about, sight)
     if about.after is not None:
         changed = await watch.touched(about.after, touches, until_s)
         if not changed and listener.applied < about.after:
             raise watch.behind(f"slot {about.after} has not come in {about.wait}")
+        _check(resource, listener, about, sight)  # what a name stands for may have changed
     slot = listener.applied
-    content = resource.content(listener, about)
+    content = resource.content(listener, about, sight)
     tags = ",".join(request.headers.getlist("if-none-match"))
     if tags == "*":  # it exists
         return Response(None, 304, {**PLAIN, **slot_headers(slot)})
@@ -181,6 +187,11 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
             headers = {**PLAIN, **slot_headers(slot), "etag": f'"{tag}"'}  # the client's tag
             return Response(None, 304, headers)
     return answer(request, slot, content)
+
+
+def _check(resource: Resource, listener: Listener, about: Anything, sight: Sight) -> None:
+    if resource.needs is not None:
+        sight.need(*resource.needs(listener, about))
 
 
 def answer(request: Request, slot: int, content: Content) -> Response:
