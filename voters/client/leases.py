@@ -9,6 +9,7 @@ answer extends it.
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from collections.abc import AsyncIterator, Collection, Iterator
@@ -17,9 +18,13 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Fenced, TrexError
+
+LOG: Final = logging.getLogger("trex.client.leases")
+LOG.addFilter(spell_out)
 
 RENEW_AT: Final = 1 / 3
 """The fraction of its time to live after which a lease is renewed."""
@@ -45,6 +50,8 @@ class HeldLease:
         """False once its block has ended."""
         self.revocations = 0
         """The number of this client's unanswered commands that may end it."""
+        self.logs_loss = False
+        """False where a lock or a registration reports the loss in its own words."""
         self._lost: Final = anyio.Event()
         self._process = os.getpid()
         self._thread = threading.get_ident()
@@ -94,13 +101,25 @@ class LeaseKeeper:
                 f"lease_drift_ms, which is {self._margin_s * 1000:.0f}"
             )
 
+    def check_renewable(self, ttl_ms: int) -> None:
+        """Raises ``ValueError`` if such a lease would be lost before each renewal."""
+        least_ms = round(self._margin_s * 1000 / (1 - RENEW_AT))
+        if ttl_ms <= least_ms:
+            raise ValueError(
+                f"a lease of {ttl_ms} ms is too short to be renewed in time. With the cluster's "
+                f"lease_drift_ms, it must be longer than {least_ms} ms"
+            )
+
     @asynccontextmanager
-    async def keep(self, lease: int, ttl_ms: int, sent_s: float) -> AsyncIterator[HeldLease]:
+    async def keep(
+        self, lease: int, ttl_ms: int, sent_s: float, *, logs_loss: bool = False
+    ) -> AsyncIterator[HeldLease]:
         """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` from just before
         its grant or last renewal was requested. If that took long, because there was no leader, the
         lease is renewed first."""
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
+        held.logs_loss = logs_loss
         self._extend(held, sent_s)
         now_s = clock_s()
         if now_s >= held.renew_at_s:
@@ -186,4 +205,9 @@ class LeaseKeeper:
         lease.lost.set()
         if lease in self._held:  # else its block has ended
             self._held.remove(lease)
+            if lease.logs_loss:
+                why = "it has ended, or was not renewed in time. Its members and keys go with it"
+                log_event(
+                    LOG, logging.WARNING, "client.lease.lost", {"lease": lease.id, "why": why}
+                )
             self._driver.lose()

@@ -1,0 +1,419 @@
+"""Members that come back: a member on a lease, which joins again when that lease is lost.
+
+A registration only ever changes a member that is on one of its own leases. So two programs with the
+same id never take it from each other: the second one waits. The lease is granted by a command of
+its own, so that it is known before a join whose outcome may stay unknown.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import math
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import anyio
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import Member, MemberJoin, Operation, Reason
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.locks import RELEASE_S
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.errors import (
+    Fenced,
+    NotGranted,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unauthorized,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+    from trex_paxos.voters.client.blocking import BlockingClient
+
+PAUSE_S_MIN: Final = 0.02
+"""Seconds before the second attempt to join. Each further pause is twice as long."""
+PAUSE_S_MAX: Final = 0.5
+REFUSED_S: Final = 2.0
+"""Seconds before the next attempt if the cluster has refused the certificate or the member."""
+EXPIRY_S: Final = 2.0
+"""Seconds that the leader may need, beyond its time to live, to end a lease."""
+
+Callback: TypeAlias = Callable[["Registration"], object]
+BlockingCallback: TypeAlias = Callable[["BlockingRegistration"], object]
+
+
+class Registration:
+    """A member that this client keeps in the cluster. Created by :meth:`Client.registered`.
+
+    ``lease`` and ``slot`` are those of its latest join. ``losses`` counts how often it was lost.
+    ``error`` is the reason why it is not a member now, or None.
+    """
+
+    def __init__(self, member: str) -> None:
+        self.member: Final = member
+        self.lease = 0
+        self.slot = 0
+        self.losses = 0
+        self.error: TrexError | None = None
+        self._held: HeldLease | None = None
+        self._end = ""
+        """Why it will not join again; "" while it will."""
+        self._changed = anyio.Event()
+
+    @property
+    def joined(self) -> bool:
+        """Whether it is a member now: its lease is surely held, and no removal has been seen."""
+        held = self._held
+        return held is not None and held.held
+
+    async def wait_lost(self, losses: int = 0, *, deadline_s: float | None = None) -> int:
+        """Wait until it has been lost more than ``losses`` times, and return how often. So no loss
+        is missed, however short. At the deadline (None: no limit), return the number so far. Raises
+        Fenced if it was removed before, or its block has ended."""
+        with anyio.move_on_after(deadline_s):
+            while self.losses <= losses:
+                await self._next_change()
+        return self.losses
+
+    async def wait_joined(self, *, deadline_s: float | None = None) -> None:
+        """Wait until it is a member. Raises NotGranted at the deadline (None: no limit),
+        Unauthorized while the certificate is refused, and Fenced if it was removed or its block has
+        ended."""
+        with anyio.move_on_after(deadline_s):
+            while self._held is None or self._held.lost.is_set():
+                if isinstance(self.error, Unauthorized):
+                    raise Unauthorized(str(self.error))
+                await self._next_change()
+            return
+        raise NotGranted(
+            f"member {self.member!r} has not joined again within {deadline_s} s, and keeps trying. "
+            f"The reason: {self.error or 'its lease was lost'}"
+        )
+
+    async def _next_change(self) -> None:
+        if self._end:
+            raise Fenced(self._end)
+        await self._changed.wait()
+
+    def _set(self, held: HeldLease | None, error: TrexError | None, end: str = "") -> None:
+        self._held, self.error, self._end = held, error, self._end or end
+        self._changed.set()
+        self._changed = anyio.Event()
+
+
+class _Registrar:
+    """Joins, watches and removes the member of one :class:`Registration`."""
+
+    def __init__(
+        self,
+        client: Client,
+        keeper: LeaseKeeper,
+        join: MemberJoin,
+        ttl_ms: int,
+        deadline_s: float | None,
+        on_joined: Callback | None,
+        on_lost: Callback | None,
+    ) -> None:
+        self.registration: Final = Registration(join.id)
+        self.has_joined: Final = anyio.Event()
+        self._client = client
+        self._keeper = keeper
+        self._id = join.id
+        self._join = join
+        """The next join, with the fields that the member had last."""
+        self._begins_joining = join.state == "joining"
+        self._ttl_ms = ttl_ms
+        self._ends_s = None if deadline_s is None else anyio.current_time() + deadline_s
+        """The deadline of the first join, if one was given."""
+        self._on_joined, self._on_lost = on_joined, on_lost
+        self._leases: list[int] = []
+        """The own leases that the member may be on."""
+
+    def _left_s(self) -> float | None:
+        return None if self._ends_s is None else self._ends_s - anyio.current_time()
+
+    def _report(
+        self, level: int, event: str, error: TrexError | None, held: HeldLease | None = None
+    ) -> None:
+        fields: dict[str, object] = {"member": self._id}
+        log_event(LOG, level, event, fields | ({"lease": held.id} if held else {"why": str(error)}))
+        self.registration._set(held, error)  # noqa: SLF001 - not for the program
+
+    def end(self, why: str) -> None:
+        """Tell the program that the member will not join again."""
+        self.registration._set(None, self.registration.error, why)  # noqa: SLF001 - as above
+
+    async def run(self) -> None:
+        """Keep the member in the cluster until it is removed. Raises if the first join fails."""
+        pause_s = PAUSE_S_MIN
+        while True:
+            try:
+                loss, is_final = await self._be_member()
+            except TrexError as error:
+                is_race = isinstance(error, _Overtaken)
+                if not self.has_joined.is_set() and (not is_race or pause_s == PAUSE_S_MAX):
+                    raise
+                if not is_race and type(error) is not type(self.registration.error):
+                    self._report(logging.WARNING, "client.member.waiting", error)
+                is_refused = not is_race and isinstance(error, Rejected | Unauthorized)
+                await anyio.sleep(REFUSED_S if is_refused else pause_s)
+                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                continue
+            pause_s = PAUSE_S_MIN
+            self.registration.losses += 1
+            self._report(logging.WARNING, "client.member.lost", Fenced(loss))
+            if is_final:
+                self.end(loss)
+            await self._call(self._on_lost)
+            if is_final:
+                return
+
+    async def _be_member(self) -> tuple[str, bool]:
+        """Join on a new lease, and wait for the loss. Returns its reason, and whether it is
+        final."""
+        client = self._client
+        own = await self._own_or_none()
+        sent_s = clock_s()
+        lease = (await client.grant(self._ttl_ms, deadline_s=self._left_s())).slot
+        self._leases.append(lease)
+        async with self._keeper.keep(lease, self._ttl_ms, sent_s) as held:
+            slot = await self._put_on(lease, own)
+            self._leases, self._ends_s = [lease], None
+            self.registration.lease, self.registration.slot = lease, slot
+            level = logging.WARNING if self.has_joined.is_set() else logging.INFO
+            self._report(level, "client.member.joined", None, held)
+            loss = f"the lease of member {self._id!r} has ended, or was not renewed in time", False
+            async with anyio.create_task_group() as group:
+
+                async def watch() -> None:
+                    nonlocal loss
+                    loss = await self._watch(held, slot) or loss
+                    group.cancel_scope.cancel()
+
+                group.start_soon(self._call, self._on_joined)
+                group.start_soon(watch)
+                self.has_joined.set()
+                await held.lost.wait()
+                group.cancel_scope.cancel()
+        return loss
+
+    async def _own_or_none(self) -> Member | None:
+        """Wait until the id is free, or its member is on an own lease. Raises Rejected if the first
+        join must not wait any longer."""
+        client = self._client
+        awaited, until_s = None, math.inf
+        while True:
+            found = await client.member(self._id, deadline_s=self._left_s())
+            if found is None or found.lease in self._leases:
+                return found
+            taken, now_s = _taken(found), anyio.current_time()
+            if self.has_joined.is_set():
+                pass
+            elif not found.lease:
+                raise taken
+            elif self._ends_s is not None:
+                until_s = self._ends_s
+            elif awaited != client.driver.leader:  # a new leader gives each lease its full time
+                lease = await client.lease_info(found.lease)
+                until_s = now_s + (lease.ttl_ms / 1000 if lease else 0) + EXPIRY_S
+            if awaited is None:
+                self._report(logging.WARNING, "client.member.waiting", taken)
+            awaited, version = client.driver.leader, found.updated_slot
+            if (left_s := until_s - anyio.current_time()) > 0:
+                version = await client.driver.changed("member", self._id, version, left_s)
+            if version == found.updated_slot and (self._ends_s or awaited == client.driver.leader):
+                raise taken
+
+    async def _put_on(self, lease: int, own: Member | None) -> int:
+        """Join on ``lease``, or move the ``own`` member to it. Returns the slot."""
+        then: Operation
+        if own is None:
+            compare, then = when.member(self._id, exists=False), replace(self._join, lease=lease)
+        else:
+            self._remember(own)
+            compare, then = when.member(self._id, lease=own.lease), do.update(self._id, lease=lease)
+        try:
+            done = await self._client.txn(compare=[compare], then=[then], deadline_s=self._left_s())
+        except TrexError as error:
+            if not isinstance(error, OutcomeUnknown):
+                self._leases.remove(lease)  # nothing is on it, and it expires
+            if not isinstance(error, Rejected):
+                raise
+            if error.reason == Reason.LEASE_NOT_FOUND:
+                raise _Overtaken(error.reason, "the lease ended before the join came") from error
+            raise Rejected(error.reason, error.detail.removeprefix("then[0]: ")) from None
+        if not done.held:
+            self._leases.remove(lease)
+            raise _Overtaken(Reason.EXISTS, f"other clients keep changing member {self._id!r}")
+        return done.slot
+
+    def _remember(self, seen: Member) -> None:
+        """Keep changes for the next join, so that a member that was drained comes back drained. One
+        that began as joining has to fetch its data again."""
+        state = "joining" if self._begins_joining and seen.state == "up" else seen.state
+        self._join = MemberJoin(
+            seen.id, seen.address, seen.zone, seen.weight, state, seen.attributes, seen.tokens
+        )
+
+    async def _watch(self, held: HeldLease, version: int) -> tuple[str, bool] | None:
+        """Wait until the member is no longer on ``held``. Returns as :meth:`_be_member`, or None if
+        the lease is lost."""
+        client = self._client
+        while not held.lost.is_set():
+            try:
+                await client.driver.changed("member", self._id, version, math.inf)
+                found = await client.member(self._id)
+                if found is not None and found.lease == held.id:
+                    self._remember(found)
+                    version = found.updated_slot
+                elif await client.lease_info(held.id) is None:
+                    self._keeper.lose(held)
+                elif found is not None:
+                    return f"another client has taken member {self._id!r} off its lease", False
+                else:
+                    return f"member {self._id!r} was removed, so it does not join again", True
+            except TrexError:
+                await anyio.sleep(PAUSE_S_MAX)
+        return None
+
+    async def _call(self, callback: Callback | None) -> None:
+        try:
+            if callback is not None and inspect.isawaitable(result := callback(self.registration)):
+                await result
+        except Exception:  # noqa: BLE001 - whatever the program's code raises
+            fields = {"member": self._id}
+            LOG.exception("client.member.callback_failed", extra={"trex_fields": fields})
+
+    async def leave(self, deadline_s: float) -> None:
+        """Remove the member if it is on an own lease. A join whose outcome is unknown is applied
+        before this, or never. Without an answer, the lease is left to expire."""
+        client, ends_s = self._client, anyio.current_time() + deadline_s
+        self.registration.error = None
+        try:
+            for lease in self._leases:
+                try:
+                    with suppress(Rejected):  # it has ended already
+                        await client.revoke(lease, deadline_s=ends_s - anyio.current_time())
+                except Unauthorized:  # a writer that is limited to prefixes may not revoke
+                    await client.txn(
+                        compare=[when.member(self._id, lease=lease)],
+                        then=[do.leave(self._id)],
+                        deadline_s=ends_s - anyio.current_time(),
+                    )
+        except TrexError as error:
+            self._report(logging.WARNING, "client.member.not_left", error)
+        self._leases = []
+
+
+class _Overtaken(Rejected):
+    """The member or the lease changed between two steps of a join. It is tried again."""
+
+
+def _taken(found: Member) -> Rejected:
+    name = f"member {found.id!r}" + (f" at {found.address}" if found.address else "")
+    if found.lease:
+        why = (
+            f"{name} is on lease {found.lease} of another process. The id is free when that "
+            "process has stopped and its lease has ended. Give each process an id of its own"
+        )
+    else:
+        why = f"{name} exists without a lease. Remove it (`trex members leave`), or use another id"
+    return Rejected(Reason.EXISTS, why, found.updated_slot)
+
+
+@in_own_task
+async def registered(
+    client: Client,
+    keeper: LeaseKeeper,
+    join: MemberJoin,
+    ttl_ms: int,
+    deadline_s: float | None,
+    on_joined: Callback | None,
+    on_lost: Callback | None,
+) -> AsyncIterator[Registration]:
+    """See :meth:`Client.registered`."""
+    keeper.check_renewable(ttl_ms)
+    registrar = _Registrar(client, keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
+    ended = f"the block that kept member {join.id!r} has ended"
+    has_left = False
+    try:
+        async with anyio.create_task_group() as group:
+            group.start_soon(registrar.run)
+            await registrar.has_joined.wait()
+            yield registrar.registration
+            group.cancel_scope.cancel()
+        registrar.end(ended)
+        await registrar.leave(client.driver.deadline_s)
+        has_left = True
+    finally:
+        if not has_left:
+            registrar.end(ended)
+            with anyio.CancelScope(shield=True):
+                await registrar.leave(RELEASE_S)
+
+
+class BlockingRegistration:
+    """As :class:`Registration`, for programs with threads."""
+
+    def __init__(self, client: BlockingClient, registration: Registration) -> None:
+        self._run = client.run
+        self._of = registration
+        self.member: Final = registration.member
+
+    @property
+    def joined(self) -> bool:
+        """As :attr:`Registration.joined`."""
+        return self._of.joined
+
+    @property
+    def lease(self) -> int:
+        """The lease of its latest join."""
+        return self._of.lease
+
+    @property
+    def slot(self) -> int:
+        """The slot of its latest join."""
+        return self._of.slot
+
+    @property
+    def losses(self) -> int:
+        """How often it was lost."""
+        return self._of.losses
+
+    @property
+    def error(self) -> TrexError | None:
+        """The reason why it is not a member now, or None."""
+        return self._of.error
+
+    def wait_lost(self, losses: int = 0, *, deadline_s: float | None = None) -> int:
+        """As :meth:`Registration.wait_lost`."""
+        return self._run(lambda: self._of.wait_lost(losses, deadline_s=deadline_s))
+
+    def wait_joined(self, *, deadline_s: float | None = None) -> None:
+        """As :meth:`Registration.wait_joined`."""
+        self._run(lambda: self._of.wait_joined(deadline_s=deadline_s))
+
+
+def in_thread(client: BlockingClient, callback: BlockingCallback | None) -> Callback | None:
+    """``callback`` in a thread of its own, where it may block and call ``client``."""
+    if callback is None:
+        return None
+    return lambda registration: anyio.to_thread.run_sync(
+        callback, BlockingRegistration(client, registration), abandon_on_cancel=True
+    )
+
+
+@contextmanager
+def for_threads(
+    client: BlockingClient, block: AbstractContextManager[Registration]
+) -> Iterator[BlockingRegistration]:
+    """``block``, which yields a :class:`BlockingRegistration` instead."""
+    with block as registration:
+        yield BlockingRegistration(client, registration)
