@@ -3,7 +3,6 @@
 import json
 import sys
 import threading
-import time
 from contextlib import suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -56,6 +55,15 @@ def fetch() -> None:
         client.plans.fetched(plan, NAME)
 
 
+def take_share(_: object) -> None:
+    """Get ranges by a plan: at the start, and whenever this node has been out of the ring."""
+    if (member := client.member(NAME)) and member.state == "joining":
+        data.clear()  # it has missed writes
+        client.plans.join(NAME, wait_s=60)
+        client.plans.run(NAME)
+    print(NAME, "serves on port", server.server_port, "with", sorted(data), flush=True)
+
+
 class Handler(BaseHTTPRequestHandler):
     """Requests of users, and with the header Local, of other nodes."""
 
@@ -86,9 +94,7 @@ server = ThreadingHTTPServer(("127.0.0.1", PORT), Handler)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 threading.Thread(target=fetch, daemon=True).start()
 listener.wait_ready(30)
-with client.lease(10_000) as lease:  # if this process dies, it leaves the ring after 10 seconds
-    client.plans.join(NAME, address=f"127.0.0.1:{server.server_port}", lease=lease.id, wait_s=60)
-    client.plans.run(NAME)
-    print(NAME, "serves on port", server.server_port, "with", sorted(data), flush=True)
-    while lease.held:
-        time.sleep(1)
+address = f"127.0.0.1:{server.server_port}"
+# If this process dies or stalls, it leaves the ring after 10 seconds. If it goes on, it comes back.
+with client.registered(NAME, ttl_ms=10_000, address=address, state="joining", on_joined=take_share):
+    threading.Event().wait()

@@ -69,6 +69,7 @@ from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_vote
 from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, hold
 from trex_paxos.voters.client.recipes import Barrier, Counter
+from trex_paxos.voters.client.registration import Callback, Registration, registered
 from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
@@ -254,6 +255,34 @@ class Client:
         )
         return await self.execute(command, deadline_s=deadline_s)
 
+    def registered(
+        self,
+        member: str,
+        *,
+        ttl_ms: int = TTL_MS,
+        address: str | None = None,
+        zone: str | None = None,
+        weight: int = 1,
+        state: str = "up",
+        attributes: Mapping[str, str] | None = None,
+        tokens: tuple[int, ...] | None = None,
+        on_joined: Callback | None = None,
+        on_lost: Callback | None = None,
+        deadline_s: float | None = None,
+    ) -> AbstractAsyncContextManager[Registration]:
+        """Be ``member`` for the block: join on a lease, join again whenever that is lost, and leave
+        at the end. A member that another client removes stays out. The block is never cancelled.
+
+        ``on_lost`` is called after each loss, and the next join waits for it. ``on_joined`` is
+        called after each join. Both get the registration, and may be async.
+
+        If the id is on another lease, the first join waits for the end of that lease, or for
+        ``deadline_s``. Rejected: exists. Raises ``ValueError`` if ``ttl_ms`` is too short.
+        """
+        join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
+        _encoded(join, encode_command, decode_command)
+        return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
+
     async def update(
         self,
         member: str,
@@ -397,7 +426,7 @@ class Client:
                 raise Fenced(f"lease {lease} does not exist any more. Grant a new one")
             if (granted := await self.lease_info(lease)) is not None:
                 ttl_ms = min(ttl_ms, granted.ttl_ms)
-        async with self._keeper.keep(lease, ttl_ms, sent_s) as held:
+        async with self._keeper.keep(lease, ttl_ms, sent_s, logs_loss=True) as held:
             yield held
 
     # --- locks and elections ----------------------------------------------------------------

@@ -6,7 +6,7 @@ import functools
 import os
 import threading
 import weakref
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from types import TracebackType
@@ -31,6 +31,12 @@ from trex_paxos.voters.client.api import Client, T, connect
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import TTL_MS
 from trex_paxos.voters.client.recipes import BlockingBarrier, BlockingCounter
+from trex_paxos.voters.client.registration import (
+    BlockingCallback,
+    BlockingRegistration,
+    for_threads,
+    in_thread,
+)
 from trex_paxos.voters.driver.connection_state import ConnectionState, States
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
 from trex_paxos.voters.driver.errors import (
@@ -238,6 +244,38 @@ class BlockingClient(Threaded[Client]):
         """As :meth:`Client.lease`. Check ``held`` or call ``ensure()`` on the lease."""
         thread = self._thread()
         return thread.within(thread.value.lease(ttl_ms, deadline_s=deadline_s))
+
+    def registered(
+        self,
+        member: str,
+        *,
+        ttl_ms: int = TTL_MS,
+        address: str | None = None,
+        zone: str | None = None,
+        weight: int = 1,
+        state: str = "up",
+        attributes: Mapping[str, str] | None = None,
+        tokens: tuple[int, ...] | None = None,
+        on_joined: BlockingCallback | None = None,
+        on_lost: BlockingCallback | None = None,
+        deadline_s: float | None = None,
+    ) -> AbstractContextManager[BlockingRegistration]:
+        """As :meth:`Client.registered`. Each callback runs in a thread of its own."""
+        thread = self._thread()
+        block = thread.value.registered(
+            member,
+            ttl_ms=ttl_ms,
+            address=address,
+            zone=zone,
+            weight=weight,
+            state=state,
+            attributes=attributes,
+            tokens=tokens,
+            on_joined=in_thread(self, on_joined),
+            on_lost=in_thread(self, on_lost),
+            deadline_s=deadline_s,
+        )
+        return for_threads(self, thread.within(block))
 
     def keep_alive(self, lease: int, ttl_ms: int) -> AbstractContextManager[HeldLease]:
         """As :meth:`Client.keep_alive`."""
