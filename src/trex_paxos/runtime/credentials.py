@@ -139,11 +139,11 @@ class Credentials:
             ) from error
 
 
-def etcd_hosts(folder: Path) -> tuple[str, ...] | None:
+def etcd_hosts(folder: Path, file: str = CERTIFICATE_FILE) -> tuple[str, ...] | None:
     """The hosts that the certificate in ``folder`` names; None unless it has one that was issued
     for etcd's clients."""
     try:
-        read = x509.load_pem_x509_certificate(read_regular(folder / CERTIFICATE_FILE)[0])
+        read = x509.load_pem_x509_certificate(read_regular(folder / file)[0])
         names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, ValueError, x509.ExtensionNotFound):
         return None
