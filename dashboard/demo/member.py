@@ -2,8 +2,7 @@
 
 It embeds a listener without a store, and joins the ring with a lease that it keeps renewing. It
 reports to its parent, one JSON object a line: ``joined`` (id, slot, lease) each time it joins, and
-``members`` (slot, members) each time they change. On SIGTERM it revokes its lease, so that it
-leaves at once, and exits.
+``members`` (slot, members) each time they change. On SIGTERM it leaves at once, and exits.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ import signal
 import anyio
 
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.core.metadata.commands import Done
 from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges
 from trex_paxos.listeners.listener import Listener, open_listener
 from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.voters.client import Client, Rejected, connect
+from trex_paxos.voters.client import Client, connect
+from trex_paxos.voters.client.registration import Registration
 
 ZONE = "demo"
 """The zone of all members of the demo."""
@@ -38,40 +37,14 @@ def report(event: str, **fields: object) -> None:
     print(json.dumps({"event": event, **fields}), flush=True)
 
 
-async def first_of(*events: anyio.Event) -> None:
-    """Wait until one of ``events`` is set."""
-
-    async def end_with(event: anyio.Event) -> None:
-        await event.wait()
-        group.cancel_scope.cancel()
-
-    async with anyio.create_task_group() as group:
-        for event in events:
-            group.start_soon(end_with, event)
-
-
-async def join(client: Client, name: str, lease: int) -> Done:
-    """Join the ring on ``lease``. If the member still exists, move it to that lease."""
-    try:
-        return await client.join(name, zone=ZONE, lease=lease)
-    except Rejected as error:
-        if error.reason != "exists":
-            raise
-    return await client.update(name, lease=lease)
-
-
 async def be_member(client: Client, name: str, lease_ms: int, stop: anyio.Event) -> None:
-    """Stay a member of the ring until ``stop``. A lost lease is replaced."""
-    while not stop.is_set():
-        async with client.lease(lease_ms) as held:
-            try:
-                done = await join(client, name, held.id)
-            except Rejected as error:
-                if error.reason not in ("lease_not_found", "not_found"):
-                    raise
-                continue  # the new lease or the old one has just lapsed
-            report("joined", id=name, slot=done.slot, lease=held.id)
-            await first_of(held.lost, stop)
+    """Stay a member of the ring until ``stop``."""
+
+    def joined(member: Registration) -> None:
+        report("joined", id=name, slot=member.slot, lease=member.lease)
+
+    async with client.registered(name, ttl_ms=lease_ms, zone=ZONE, on_joined=joined):
+        await stop.wait()
 
 
 async def watch_members(listener: Listener) -> None:

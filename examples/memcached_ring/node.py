@@ -19,17 +19,22 @@ DRAIN_S = 0.5
 
 
 async def main(name: str, address: str) -> None:
-    """Join the ring, and leave it after a signal, or if the server or the lease is lost."""
+    """Be in the ring until a signal comes, or the server ends."""
     host, port = address.split(":")
+
+    async def flush(_: object = None) -> None:
+        """Empty the server before each join: it may hold old values of keys that moved."""
+        async with await anyio.connect_tcp(host, int(port)) as connection:
+            await connection.send(b"flush_all\r\n")
+            await connection.receive()
+
     with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        await flush()
         async with (
             await anyio.connect_tcp(host, int(port)) as server,
             connect() as client,
-            client.lease(LEASE_MS) as held,
+            client.registered(name, ttl_ms=LEASE_MS, address=address, on_lost=flush) as member,
         ):
-            await server.send(b"flush_all\r\n")  # it may hold old values of keys that moved
-            await server.receive()
-            await client.join(name, address=address, lease=held.id)
             print(name, "has joined", flush=True)
             async with anyio.create_task_group() as tasks:
 
@@ -38,10 +43,11 @@ async def main(name: str, address: str) -> None:
                         await end()
                     tasks.cancel_scope.cancel()
 
-                for end in (signals.__anext__, server.receive, held.lost.wait):
+                for end in (signals.__anext__, server.receive):
                     tasks.start_soon(until, end)
-            await client.update(name, state="draining")
-            await anyio.sleep(DRAIN_S)
+            if member.joined:
+                await client.update(name, state="draining")
+                await anyio.sleep(DRAIN_S)
 
 
 if __name__ == "__main__":

@@ -7,18 +7,28 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    UNKNOWN,
+    USAGE,
     Call,
     Local,
     Rows,
+    end,
     on_cluster,
+    reader_may_leave,
+    say,
 )
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.commands import Member
     from trex_paxos.voters.client import Client
+    from trex_paxos.voters.client.registration import Registration
 
 members_app = typer.Typer(help="List and change the members.")
 
+TTL_S: Final = 10.0
+"""The default of `members join --ttl`."""
 
 MemberId = Annotated[str, typer.Argument(metavar="MEMBER")]
 
@@ -82,8 +92,8 @@ async def members_list(client: Client, call: Call, local: Local = False) -> None
 
 @members_app.command("join")
 @on_cluster()
-async def members_join(
-    client: Client,
+def members_join(
+    call: Call,
     member: MemberId,
     address: Annotated[str | None, flag("address")] = None,
     zone: Annotated[str | None, flag("zone")] = None,
@@ -92,19 +102,118 @@ async def members_join(
     attribute: Annotated[list[str] | None, flag("attribute")] = None,
     token: Annotated[list[int] | None, flag("token")] = None,
     lease: Annotated[int | None, flag("lease")] = None,
-) -> Rows:
-    """Add MEMBER, by default in state up with weight 1."""
-    done = await client.join(
-        member,
-        address=address,
-        zone=zone,
-        weight=1 if weight is None else weight,
-        state=state or "up",
-        attributes=attributes(attribute),
-        tokens=tuple(token) if token else None,
-        lease=lease or 0,
-    )
-    return [{"member": member, "slot": done.slot}]
+    keep: Annotated[
+        bool,
+        typer.Option(
+            "--keep",
+            envvar="TREX_MEMBERS_JOIN_KEEP",
+            help="Keep it on a lease until Ctrl-C or SIGTERM, then remove it.",
+        ),
+    ] = False,
+    ttl: Annotated[
+        float | None,
+        typer.Option(
+            "--ttl",
+            envvar="TREX_MEMBERS_JOIN_TTL",
+            help="With --keep: seconds until the member leaves if this machine fails "
+            f"(default: {TTL_S:g}).",
+        ),
+    ] = None,
+) -> None:
+    """Add MEMBER, by default in state up with weight 1.
+
+    With --keep, it joins again whenever its lease was lost, and prints a row for each join. If an
+    earlier process left MEMBER behind, it first waits for the end of that lease.
+
+    Exit code with --keep: 0: it has left after a signal; 1: the id is in use, another client
+    removed the member, or the certificate is refused; 4 or 5: too few voters answered to join at
+    first, or to leave.
+    """
+    if keep and lease:
+        end(USAGE, "--keep grants its own leases. Omit --lease")
+    if ttl is not None and not keep:
+        end(USAGE, "--ttl is for a member that this command keeps. Add --keep")
+    if ttl is not None and not 0 < ttl < float("inf"):
+        end(USAGE, "--ttl must be a number of seconds above 0")
+    fields: dict[str, Any] = {
+        "address": address,
+        "zone": zone,
+        "weight": 1 if weight is None else weight,
+        "state": state or "up",
+        "attributes": attributes(attribute),
+        "tokens": tuple(token) if token else None,
+    }
+
+    async def join(client: Client) -> Rows:
+        done = await client.join(member, lease=lease or 0, **fields)
+        return [{"member": member, "slot": done.slot}]
+
+    ttl_ms = round((ttl or TTL_S) * 1000)
+    call.run((lambda client: _keep(client, call, member, ttl_ms, fields)) if keep else join)
+
+
+async def _keep(
+    client: Client, call: Call, member: str, ttl_ms: int, fields: dict[str, Any]
+) -> None:
+    """Keep ``member`` in the cluster until a signal comes."""
+    import logging
+    import signal
+
+    import anyio
+
+    from trex_paxos.runtime.logs import fields_of
+    from trex_paxos.voters.client.leases import LOG
+    from trex_paxos.voters.driver.errors import Fenced, TrexError, Unauthorized
+
+    class Reasons(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            if why := fields_of(record).get("why"):
+                say(f"trex: {why}")
+
+    kept: Registration | None = None
+    failure: Exception | None = None
+
+    async def stay() -> None:
+        nonlocal kept, failure
+        try:
+            async with client.registered(member, ttl_ms=ttl_ms, **fields) as kept:
+                with staying:
+                    while True:
+                        losses = kept.losses
+                        with reader_may_leave():
+                            call.show([{"member": member, "slot": kept.slot, "lease": kept.lease}])
+                        await kept.wait_lost(losses)
+                        await kept.wait_joined()
+        except (TrexError, ValueError, OverflowError, OSError) as error:
+            failure = error
+        group.cancel_scope.cancel()
+
+    ends = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+        ends.append(signal.SIGHUP)
+    staying, reasons = anyio.CancelScope(), Reasons(logging.WARNING)
+    LOG.addHandler(reasons)
+    try:
+        with anyio.open_signal_receiver(*ends) as signals:
+            async with anyio.create_task_group() as group:
+                group.start_soon(stay)
+                await anext(signals)
+                if kept is not None:
+                    staying.cancel()
+                    await anext(signals)  # a second one cuts the wait for the voters short
+                group.cancel_scope.cancel()
+    finally:
+        LOG.removeHandler(reasons)
+    if isinstance(failure, Fenced):
+        raise typer.Exit(REFUSED)  # the reason has been printed
+    if type(failure) is ValueError:
+        end(USAGE, f"--ttl: {failure}")
+    if failure is not None:
+        raise failure
+    if kept is not None and kept.error is not None:
+        code = NO_QUORUM if kept.error.retry_safe else UNKNOWN
+        code = REFUSED if isinstance(kept.error, Unauthorized) else code
+        end(code, f"member {member!r} may not have left yet. It leaves when its lease ends")
 
 
 @members_app.command("update")

@@ -1,0 +1,65 @@
+"""`trex members join --keep`, as a real process."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.dashboard.cli.test_cli import Ran
+
+SOON_S = 60
+ID = "cache/7"
+KEEP = ("members", "join", ID, "--keep", "--json", "--deadline", "60", "--address", "a:1")
+
+
+@contextmanager
+def kept(ttl):
+    """The process, and the row of its first join."""
+    command = [sys.executable, "-m", "trex_paxos.dashboard.cli", *KEEP, "--ttl", ttl]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, text=True, **pipes) as child:
+        try:
+            yield child, json.loads(child.stdout.readline())[0]
+        finally:
+            child.kill()
+
+
+@pytest.mark.slow
+def test_a_process_that_was_stopped_for_longer_than_its_lease_comes_back(trex_client):
+    with kept("1") as (child, first):
+        child.send_signal(signal.SIGSTOP)
+        while member := trex_client.member(ID):
+            trex_client.wait_changed(ID, member.updated_slot, table="member")
+        gone = trex_client.slot
+        child.send_signal(signal.SIGCONT)
+        while (row := json.loads(child.stdout.readline())[0])["slot"] <= gone:
+            pass
+        assert row["member"] == ID and row["lease"] > first["lease"]
+        child.terminate()
+        assert child.wait(SOON_S) == 0
+        assert "was not renewed in time" in child.stderr.read()
+    assert trex_client.member(ID) is None
+
+
+@pytest.mark.slow
+def test_it_ends_with_1_when_an_operator_removes_the_member(trex_client):
+    with kept("600") as (child, first):
+        member = trex_client.member(ID)
+        assert (member.address, member.lease) == ("a:1", first["lease"])
+        trex_client.leave(ID)
+        assert child.wait(SOON_S) == 1
+        assert child.stderr.read().startswith(f"trex: member {ID!r} was removed, so it does not")
+
+
+def test_bad_options_and_an_id_in_use_are_refused(trex_client):
+    for more in (("--lease", "5"), ("--ttl", "0.6"), ("--ttl", "nan"), ("--ttl", "1e300")):
+        assert Ran(*KEEP, *more).code == 2, more
+    assert Ran("members", "join", ID, "--ttl", "5").code == 2
+    trex_client.join(ID)
+    ran = Ran(*KEEP)
+    assert (ran.code, ran.out) == (1, "") and "exists without a lease" in ran.err
