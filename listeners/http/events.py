@@ -39,7 +39,7 @@ escapes."""
 
 
 async def events(
-    watch: Watch, stored: StoredChanges, since: int, about: Since, sight: Sight | None = None
+    watch: Watch, stored: StoredChanges, since: int, about: Since, sight: Sight
 ) -> AsyncIterator[bytes]:
     """An event stream of the changes after slot ``since`` (0: the whole state first) that match
     ``about`` and are in ``sight``. It ends when the listener is closed, and raises the error that
@@ -48,7 +48,6 @@ async def events(
     If the listener has just started, the stream itself waits for it, because a browser does not
     reconnect after an error response.
     """
-    sight = sight or Sight({})
     yield b"retry: %d\nid: %d\n\n" % (RETRY_MS, since)
     with suppress(ListenerStoppedError):
         while not await watch.is_ready():

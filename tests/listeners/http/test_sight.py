@@ -1,0 +1,197 @@
+"""Limits on reading over HTTP, with real certificates."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from tests.credentials import folder, issue, papers
+from tests.etcd.wire.served import until
+from tests.listeners.http.test_history import followed, storing
+from tests.listeners.http.test_http import DEADLINE_S, Here, backbone
+from tests.listeners.http.test_service import TOKEN, token_file
+from tests.listeners.test_listener import cut_snapshot
+from tests.listeners.web import Web, listening
+from tests.listeners.workload import engine, put
+from trex_paxos.core.access import Grant
+from trex_paxos.core.metadata.commands import (
+    ClaimPut,
+    ConfigPut,
+    KeyPut,
+    LeaseGrant,
+    LeaseRevoke,
+    LevelRaise,
+    MemberJoin,
+    Txn,
+)
+from trex_paxos.listeners import open_listener
+from trex_paxos.listeners.http import app, resources, service, watch
+from trex_paxos.listeners.http.launcher import HttpSetup
+from trex_paxos.listeners.http.parameters import Anything
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.credentials import Tls, Tokens
+
+__all__ = ["backbone"]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+APP = Grant("sight-app", "writer", ("app/",), ("pub/",))
+SEEN = ["app/a", "app/b", "pub/a"]
+HIDDEN = ["a-hidden", "app0-hidden", "hidden", "z-hidden"]
+FORBIDDEN = (403, "forbidden")
+
+
+@asynccontextmanager
+async def limited(backbone, tmp_path, sql=None):
+    """A service on TLS that also takes a token, and a client with the certificate of APP."""
+    cluster, sock = backbone.cluster, listening()
+    where = folder(cluster, "listener")
+    setup = HttpSetup(cluster, where, "web", sql or tmp_path / "sql")
+    proofs = Tokens(token_file(tmp_path, TOKEN)), Tls(papers(cluster, "listener"), None)
+    client = Credentials(issue(cluster, APP), cluster.cluster_id_bytes).client
+    web = Web(sock.getsockname()[1], client)
+    async with (
+        open_listener(cluster, where, name="web") as listener,
+        service.guarded(listener, setup, sock, *proofs),
+    ):
+        await listener.wait_applied(backbone.tip, DEADLINE_S)
+        yield Here(backbone, listener, web)
+
+
+def rows(*names):
+    """A slot with a key and a member for each name."""
+    keys = (ConfigPut(name, name) for name in names)
+    return engine(Txn(then=(*keys, *(MemberJoin(name, address=f"{name}:1") for name in names))))
+
+
+@pytest.fixture
+async def here(backbone, tmp_path):
+    backbone.append(engine(LevelRaise(3)), rows(*SEEN, *HIDDEN))
+    async with limited(backbone, tmp_path) as made:
+        yield made
+
+
+async def test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_not(here):
+    ask = here.web.ask
+    for prefix in ("", "a", "app", "app/", "app/a", "p", "hidden"):
+        entries = (await ask(f"/v1/config?prefix={prefix}")).json["entries"]
+        assert [each["key"] for each in entries] == [key for key in SEEN if key.startswith(prefix)]
+    assert [each["id"] for each in (await ask("/v1/members")).json["members"]] == SEEN
+    targets = (await ask("/v1/prometheus/targets")).json
+    assert [each["targets"] for each in targets] == [[f"{name}:1"] for name in SEEN]
+    for kind in ("config", "members"):
+        assert (await ask(f"/v1/{kind}/pub%2Fa")).status == 200
+        assert (await ask(f"/v1/{kind}/pub%2Fmissing")).status == 404
+        for name in ("hidden", "missing", "app", "trex%2Frevoked"):
+            path = f"/v1/{kind}/{name}"
+            assert (await ask(path)).error == FORBIDDEN
+            assert (await ask(path, "HEAD", if_none_match="*")).status == 403
+            assert (await ask(f"{path}?after={here.backbone.tip}&wait=10m")).error == FORBIDDEN
+    for path in ("/v1/ring", "/v1/ring/owner?key=app%2Fa"):
+        assert (await ask(path)).error == FORBIDDEN
+    refused = await here.web.sql("SELECT 1")
+    assert refused.error == FORBIDDEN
+    assert "'app/', 'pub/'" in refused.json["message"]
+    assert "--read-prefix" in refused.json["message"]
+
+
+async def test_a_token_does_not_lift_the_limit_of_a_certificate(here):
+    token = {"authorization": f"Bearer {TOKEN}"}
+    assert (await here.web.ask("/v1/config/hidden", **token)).error == FORBIDDEN
+    unlimited = replace(here.web, tls=papers(here.backbone.cluster).client)
+    assert (await unlimited.ask("/v1/config/hidden", **token)).status == 200
+
+
+async def test_hidden_changes_neither_change_a_tag_nor_end_a_wait(here, monkeypatch):
+    paths, since = ("/v1/config", "/v1/members", "/v1/prometheus/targets"), here.backbone.tip
+    waits, wait_for_change = [], watch.Watch.wait_for_change
+    monkeypatch.setattr(
+        watch.Watch, "wait_for_change", lambda *its: waits.append(1) or wait_for_change(*its)
+    )
+    await here.add(rows("hidden-2"))
+    for path in paths:
+        answer = await here.web.ask(path, if_none_match=f'"{since}"')
+        assert (answer.status, answer.headers["etag"]) == (304, f'"{since}"')
+    waits.clear()
+    asked = asyncio.gather(*(here.web.ask(f"{path}?after={since}&wait=10m") for path in paths))
+    await until(lambda: len(waits) == len(paths) or asked.done())
+    await here.add(rows(*(f"hidden/{number}" for number in range(watch.LOOKED_MAX))))
+    await until(lambda: len(waits) == 2 * len(paths) or asked.done())  # all have looked again
+    await here.add(rows("app/new"))
+    assert all(b"app/new" in answer.body for answer in await asked)
+    for path in paths:
+        assert (await here.web.ask(path, if_none_match=f'"{since}"')).status == 200
+
+
+def named(events):
+    return [
+        (
+            name,
+            [
+                (each["kind"], (each["new"] or each["old"]).get("name", each["key"]))
+                for each in data["changes"]
+            ],
+        )
+        for name, _, data in events
+    ]
+
+
+async def test_changes_are_cut_live_in_a_reset_and_from_the_store(backbone, tmp_path):
+    seen = backbone.append(engine(LevelRaise(3)))
+    lease = backbone.append(engine(LeaseGrant(60_000)))
+    backbone.append(
+        rows("hidden"),
+        rows("z-hidden", "pub/a"),
+        *(engine(KeyPut(key, "", lease)) for key in ("hidden", "app/leased")),
+        *(engine(ClaimPut("lock", name, lease)) for name in ("hidden", "app/lock")),
+    )
+    both = [("config", "pub/a"), ("member", "pub/a")]
+    key, lock = ("config", "app/leased"), ("claim", "app/lock")
+    async with storing(backbone, tmp_path) as (store, sql):
+        async with limited(backbone, tmp_path, sql) as here:
+            assert named(await followed(here.web, "since=0", 0)) == [("reset", [key, *both, lock])]
+            for kind, changes in (("lease", []), ("claim", [lock])):
+                reset = await followed(here.web, f"since=0&kind={kind}", 0)
+                assert named(reset) == [("reset", changes)]
+            cut = await here.add(engine(LeaseRevoke(lease)), put("hidden", "again"))
+            await store.wait_stored(cut, DEADLINE_S)
+            cut_snapshot(backbone)
+            last = await here.add(put("app/end", ""))
+            live = await followed(here.web, f"since={seen}", last)
+        expected = (both, [key], [lock], [lock, key], [("config", "app/end")])
+        assert [sorted(changes) for _, changes in named(live)] == list(expected)
+        async with limited(backbone, tmp_path, sql) as here:
+            assert here.listener.counters["resets"] == 1
+            assert await followed(here.web, f"since={seen}", last) == live
+
+
+async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
+    backbone, tmp_path, monkeypatch
+):
+    backbone.append(engine(LevelRaise(3)), rows(*SEEN, *HIDDEN))
+    whole = next(each for each in resources.RESOURCES if each.path == "/v1/ring")
+    new = resources.Resource("/v1/new", Anything, *whole[2:5])
+    monkeypatch.setattr(app, "RESOURCES", (*resources.RESOURCES, new))
+    statuses = {}
+    async with limited(backbone, tmp_path) as here:
+        for path, methods in (await here.web.ask("/v1/openapi.json")).json["paths"].items():
+            for method, described in methods.items():
+                needed = [each for each in described["parameters"] if each["required"]]
+                query = "&".join(f"{each['name']}=a" for each in needed if each["in"] == "query")
+                if path == "/v1/changes":
+                    body, status = str(await followed(here.web, "since=0", 0)).encode(), 200
+                else:
+                    url = f"{path.format(key='hidden', id='hidden')}?{query}"
+                    answer = await here.web.ask(url, method.upper())
+                    body, status = answer.body, answer.status
+                assert b"-hidden" not in body, path
+                statuses[path] = status
+    assert set(statuses.values()) == {200, 403}
+    assert {path for path, status in statuses.items() if status == 200} == {
+        "/v1/config",
+        "/v1/members",
+        "/v1/prometheus/targets",
+        "/v1/changes",
+    }
+    assert statuses["/v1/new"] == 403

@@ -1,0 +1,61 @@
+"""Mutants of the limits on reading over HTTP."""
+
+from tests.mutants.tree import one
+
+SIGHT = "src/trex_paxos/runtime/http/sight.py"
+RESOURCES = "listeners/http/resources.py"
+EVENTS = "listeners/http/events.py"
+LISTS = "test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_not"
+CHANGES = "test_changes_are_cut_live_in_a_reset_and_from_the_store"
+
+
+def _of(name, rule, file, old, new, test):
+    return one(f"http-limit-{name}", rule, file, old, new, f"listeners/http/test_sight.py::{test}")
+
+
+MUTANTS = (
+    _of("named", "a named thing is checked", SIGHT, "and not self.has(name):", "and False:", LISTS),
+    _of("list", "a list is cut", SIGHT, "or self.has(prefix):", "or True:", LISTS),
+    _of(
+        "sql",
+        "SQL is refused",
+        "listeners/http/app.py",
+        'Sight(request.scope).need("", ',
+        "print(",
+        LISTS,
+    ),
+    _of(
+        "wait",
+        "a hidden change ends no wait",
+        RESOURCES,
+        "touches = sight.cut(touches)",
+        "pass",
+        "test_hidden_changes_neither_change_a_tag_nor_end_a_wait",
+    ),
+    _of(
+        "new-resource",
+        "a new resource is closed",
+        RESOURCES,
+        'lambda *_: ("", "the whole state")',
+        "None",
+        "test_no_route_shows_anything_hidden_and_a_new_one_is_closed",
+    ),
+    _of("events", "live changes are cut", EVENTS, " and sight.shows(change)\n", "\n", CHANGES),
+    _of("reset", "a reset is cut", EVENTS, "and sight.shows(change :=", "and (change :=", CHANGES),
+    _of(
+        "stored",
+        "stored changes are cut",
+        "listeners/http/history.py",
+        " if _is_in(sight, *row[1:])",
+        "",
+        CHANGES,
+    ),
+    _of(
+        "lease",
+        "leases are not shown",
+        SIGHT,
+        "return self.has(name if",
+        'return kind == "lease" or self.has(name if',
+        CHANGES,
+    ),
+)
