@@ -182,7 +182,7 @@ class MetadataMachine:
 
     def query(self, query: bytes) -> bytes:
         """Answer an encoded question; total."""
-        return answer(self.state, query, self.kept_ring)
+        return answer(self.state, query, self.kept_rings)
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state. The chunks may be read later."""

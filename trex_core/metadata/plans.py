@@ -14,6 +14,9 @@ slot:
 The moves are recorded instead of derived again, because a member that has fetched a range must keep
 it until the plan is deleted, whatever happens to the ring meanwhile. A plan can be finished only if
 the ring would still change in exactly the recorded way.
+
+A plan of a named ring moves thousands of ranges, so its key holds them packed: ``holders`` lists
+the members once, and each of ``packed`` is (start, end, before, after) with positions in that list.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from operator import attrgetter
-from typing import Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -49,6 +52,7 @@ PLAN_BYTES_MAX: Final = 512 << 10
 
 ChangeKind: TypeAlias = Literal["join", "leave", "move"]
 Step: TypeAlias = Literal["prepared", "started"]
+_Position: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class PlanError(ValueError):
@@ -58,7 +62,8 @@ class PlanError(ValueError):
 class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     """A ring change in progress: ``member`` joins, leaves, or moves to another ``weight``, ``zone``
     or ``tokens``. None means unchanged, an empty zone means no zone, and empty tokens mean derived
-    ones. ``slot`` is the slot that last wrote the plan."""
+    ones. ``slot`` is the slot that last wrote the plan, and ``ring`` names the member's
+    ring."""
 
     change: ChangeKind
     step: Step
@@ -73,6 +78,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     """The member's lease. The plan is deleted when it ends."""
     member: str = ""
     slot: int = 0
+    ring: str = ""
 
     @property
     def key(self) -> str:
@@ -110,6 +116,13 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         return ring.effect([Change("member", old.id, old, member_after(old, self.last))])
 
 
+class _Packed(msgspec.Struct, frozen=True):
+    """What the key of a named ring's plan has in place of ``moves``."""
+
+    holders: tuple[str, ...]
+    packed: tuple[tuple[int, int, tuple[_Position, ...], tuple[_Position, ...]], ...]
+
+
 def member_after(
     member: Member | None, command: MemberJoin | MemberUpdate | MemberLeave
 ) -> Member | None:
@@ -128,8 +141,8 @@ def member_after(
 def plan_of(entry: ConfigEntry) -> Plan:
     """The plan that a configuration key holds. Raises :class:`PlanError`."""
     try:
-        plan = msgspec.json.decode(entry.raw, type=Plan)
-    except ValueError as error:
+        plan = _decoded(entry.raw)
+    except (ValueError, IndexError, RecursionError) as error:
         raise PlanError(
             f"{entry.key!r} holds no plan that this version can read ({error}). Upgrade, or delete "
             "the key"
@@ -138,15 +151,41 @@ def plan_of(entry: ConfigEntry) -> Plan:
     return msgspec.structs.replace(plan, member=member, slot=entry.slot)
 
 
+def _decoded(text: bytes) -> Plan:
+    fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+    if "packed" not in fields:
+        return msgspec.json.decode(text, type=Plan)
+    given = msgspec.json.decode(text, type=_Packed)
+    name = given.holders.__getitem__
+    moves = tuple(
+        Move(start, end, (*map(name, before),), (*map(name, after),))
+        for start, end, before, after in given.packed
+    )
+    plan = msgspec.json.decode(msgspec.json.encode({**fields, "moves": ()}), type=Plan)
+    return msgspec.structs.replace(plan, moves=moves)
+
+
 def plan_text(plan: Plan) -> str:
     """The plan as JSON, to be stored in its key."""
-    return msgspec.json.encode(msgspec.structs.replace(plan, member="", slot=0)).decode()
+    stored = msgspec.structs.replace(plan, member="", slot=0)
+    if not plan.ring:
+        return msgspec.json.encode(stored).decode()
+    holders = sorted({member for move in plan.moves for member in (*move.before, *move.after)})
+    at = {member: position for position, member in enumerate(holders)}.__getitem__
+    fields = msgspec.to_builtins(msgspec.structs.replace(stored, moves=()))
+    del fields["moves"]  # so a version that does not know named rings cannot misread the plan
+    packed = [
+        (move.start, move.end, [*map(at, move.before)], [*map(at, move.after)])
+        for move in plan.moves
+    ]
+    return msgspec.json.encode({**fields, "holders": holders, "packed": packed}).decode()
 
 
 def fetched_prefix(plan: Plan) -> str:
     """The prefix of the keys with which members report that they have fetched their ranges, for
-    this exact version of the plan."""
-    return f"{FETCHED_PREFIX}{plan.slot}/"
+    this exact version of the plan. In a named ring it has the member's id, so that a certificate
+    can be limited to the reports of one ring."""
+    return FETCHED_PREFIX + (f"{plan.member}@{plan.slot}/" if plan.ring else f"{plan.slot}/")
 
 
 def fetched_key(plan: Plan, member: str) -> str:

@@ -28,10 +28,14 @@ from trex_paxos.core.metadata.commands import (
     MemberGet,
     MemberList,
     MemberPage,
+    NamedOwner,
     Placement,
     Question,
     Reply,
+    RingList,
+    RingMembers,
     RingOwner,
+    RingPage,
     Unreadable,
     decode_question,
     encode_reply,
@@ -47,7 +51,7 @@ from trex_paxos.core.metadata.ring import (
     building,
     key_token,
 )
-from trex_paxos.core.metadata.rings.specs import changes_by_ring, members_of, settings_in
+from trex_paxos.core.metadata.rings.specs import changes_by_ring, infos_of, members_of, settings_in
 from trex_paxos.core.metadata.rings.specs import ring_of as ring_of  # noqa: PLC0414 - its first home
 from trex_paxos.core.metadata.state import MetadataState, token_counts
 
@@ -209,13 +213,15 @@ def _batches(
     return batches
 
 
-def ring_key(question: bytes) -> str | None:
-    """The key of an encoded :class:`RingOwner`; None for any other bytes."""
+def ring_key(question: bytes) -> tuple[str, str] | None:
+    """The ring's name and the key of an encoded question for an owner; None for any other bytes."""
     try:
         decoded = decode_question(question)
     except CommandError:
         return None
-    return decoded.key if isinstance(decoded, RingOwner) else None
+    if isinstance(decoded, NamedOwner):
+        return decoded.ring, decoded.key
+    return ("", decoded.key) if isinstance(decoded, RingOwner) else None
 
 
 def placement(ring: Ring, key: str) -> Placement:
@@ -224,17 +230,17 @@ def placement(ring: Ring, key: str) -> Placement:
     return Placement(key, token, ring.replicas_at(token))
 
 
-def answer(state: MetadataState, question: bytes, ring: KeptRing | None = None) -> bytes:
-    """The encoded reply to an encoded query; :class:`Unreadable` for invalid bytes. ``ring`` is the
-    caller's ring cache for this state, if it has one."""
+def answer(state: MetadataState, question: bytes, rings: KeptRings | None = None) -> bytes:
+    """The encoded reply to an encoded query; :class:`Unreadable` for invalid bytes. ``rings`` is
+    the caller's cache for this state, if it has one."""
     try:
         decoded = decode_question(question)
     except CommandError as error:
         return encode_reply(Unreadable(str(error)))
-    return encode_reply(_reply(state, decoded, ring))
+    return encode_reply(_reply(state, decoded, rings))
 
 
-def _reply(state: MetadataState, question: Question, ring: KeptRing | None) -> Reply:
+def _reply(state: MetadataState, question: Question, rings: KeptRings | None) -> Reply:
     match question:
         case ConfigGet(key=key):
             return state.config.get(key)
@@ -259,8 +265,17 @@ def _reply(state: MetadataState, question: Question, ring: KeptRing | None) -> R
         case ClaimList(limit=limit):
             claims, more = _page(listed(state.claims, question), limit)
             return ClaimPage(claims, more)
-        case RingOwner(key=key):  # pragma: no branch - there is no other question
-            return placement((ring or KeptRing()).of(state), key)
+        case RingList():
+            return RingPage(infos_of(state))
+        case RingMembers(ring=name, after=after, limit=limit):
+            if name and name not in state.rings:
+                return None
+            later = (each for each in members_of(state, name, after) if each.id != after)
+            return MemberPage(*_page(later, limit))
+        case RingOwner() | NamedOwner():  # pragma: no branch - there is no other question
+            name = question.ring if isinstance(question, NamedOwner) else ""
+            kept = (rings or KeptRings()).named(state, name)
+            return None if kept is None else placement(kept.of(state), question.key)
 
 
 def _after(names: Ordered[str], first: str, after: str) -> Iterator[str]:

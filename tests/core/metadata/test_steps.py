@@ -154,7 +154,7 @@ def test_no_step_of_a_ring_grows_with_the_ring():
 
 def test_only_a_question_for_an_owner_has_a_key_of_the_ring():
     asked = (encode_question(RingOwner("k")), encode_question(ConfigGet("k")), b"nonsense")
-    assert [ring_key(each) for each in asked] == ["k", None, None]
+    assert [ring_key(each) for each in asked] == [("", "k"), None, None]
 
 
 @pytest.fixture(scope="module")

@@ -9,13 +9,20 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from trex_paxos.core.metadata import commands as limits
-from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, prefix_end, text_bytes
+from trex_paxos.core.metadata.commands import (
+    Change,
+    ConfigEntry,
+    Member,
+    RingInfo,
+    prefix_end,
+    text_bytes,
+)
 from trex_paxos.core.metadata.ring import (
     SETTING_PREFIX,
     Ring,
@@ -28,6 +35,7 @@ from trex_paxos.core.metadata.ring import (
 )
 
 if TYPE_CHECKING:
+    from trex_paxos.core.metadata.ordered import Ordered
     from trex_paxos.core.metadata.state import MetadataState
 
 RINGS_LEVEL: Final = 5
@@ -158,25 +166,57 @@ def settings_in(state: MetadataState, name: str = "") -> RingSettings:
     return state.rings[name].settings if name else settings_of(state.config)
 
 
-def members_of(state: MetadataState, name: str = "") -> Iterator[Member]:
-    """The members of a ring in any state, by id. Raises ``KeyError`` as :func:`settings_in`."""
-    if name:
-        prefix = state.rings[name].prefix
-        ids: Iterator[str] = takewhile(lambda id_: id_.startswith(prefix), state.ids.since(prefix))
-    else:
-        ids = _outside(state)
+def members_of(state: MetadataState, name: str = "", first: str = "") -> Iterator[Member]:
+    """The members of a ring in any state, by id from ``first`` on. Raises ``KeyError`` as
+    :func:`settings_in`."""
+    spans = spans_of(state.rings, name)
+    ids = chain.from_iterable(_between(state.ids, max(start, first), end) for start, end in spans)
     return map(state.members.__getitem__, ids)
 
 
-def _outside(state: MetadataState) -> Iterator[str]:
-    """The ids that begin with no ring's prefix. The others are skipped without a visit."""
-    start = ""
-    for prefix in state.rings.prefixes:
-        yield from takewhile(prefix.__gt__, state.ids.since(start))
+def _between(ids: Ordered[str], start: str, end: str) -> Iterator[str]:
+    return takewhile(end.__gt__, ids.since(start)) if end else ids.since(start)
+
+
+def spans_of(specs: RingSpecs, name: str) -> list[tuple[str, str]]:
+    """The ids that belong to a ring, as ascending (start, end). An end is excluded; "" is none."""
+    if name:
+        return [(specs[name].prefix, prefix_end(specs[name].prefix))]
+    spans, start = [], ""
+    for prefix in specs.prefixes:
+        spans.append((start, prefix))
         start = prefix_end(prefix)
         if not start:
-            return
-    yield from state.ids.since(start)
+            return spans
+    return [*spans, (start, "")]
+
+
+def infos_of(state: MetadataState) -> tuple[RingInfo, ...]:
+    """All rings, the default one first."""
+    named = []
+    for name, spec in state.rings.items():
+        count = state.ids.count(spec.prefix, prefix_end(spec.prefix) or None, limits.MEMBERS_MAX)
+        named.append(info_of(state.config, name, spec.prefix, spec.settings, count))
+    others = len(state.members) - sum(info.members for info in named)
+    return (info_of(state.config, "", "", settings_in(state), others), *named)
+
+
+def info_of(
+    config: Mapping[str, ConfigEntry], name: str, prefix: str, settings: RingSettings, members: int
+) -> RingInfo:
+    """What a client is told about a ring."""
+    entries = (config.get(key_of(name, part)) for part in (PREFIX, *SETTINGS))
+    versions = {entry.key: entry.slot for entry in entries if entry is not None}
+    factor, spread, tokens = msgspec.structs.astuple(settings)
+    return RingInfo(name, prefix, factor, spread, tokens, members, versions)
+
+
+def no_ring(name: str) -> str:
+    """The message for a ring that does not exist."""
+    return (
+        f"There is no ring named {name!r:.100}. `trex ring list` shows the rings, and `trex ring "
+        "create` adds one. For the default ring, give no name"
+    )
 
 
 def ring_of(state: MetadataState, name: str = "") -> Ring:

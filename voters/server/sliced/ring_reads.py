@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from trex_paxos.core.metadata.commands import encode_reply
+from trex_paxos.core.metadata.commands import Placement, encode_reply
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import placement, ring_key
 from trex_paxos.core.wire.messages import Answer, Query, RefusalReason
@@ -33,13 +33,14 @@ class _RingRead(msgspec.Struct):
 
     caller: Caller
     id: int
+    ring: str
     key: str
     applied: int
     slot: int
 
 
 class RingReads:
-    """The queries that wait for the ring of ``replica``."""
+    """The queries that wait for a ring of ``replica``."""
 
     def __init__(self, replica: Replica, refuse: Refuse) -> None:
         self.waiting: Final[deque[_RingRead]] = deque()
@@ -50,16 +51,19 @@ class RingReads:
     def take(self, caller: Caller, request: Query) -> bool:
         """Queue or refuse a query that needs work on the ring. Returns False for any other."""
         machine = self._replica.machine
-        if not isinstance(machine, MetadataMachine) or machine.kept_ring.is_current:
+        asked = ring_key(request.query) if isinstance(machine, MetadataMachine) else None
+        if asked is None:
             return False
-        key = ring_key(request.query)
-        if key is None:
+        assert isinstance(machine, MetadataMachine)
+        name, key = asked
+        kept = machine.kept_rings.named(machine.state, name)
+        if kept is None or kept.is_current:
             return False
         if len(self.waiting) >= RING_READS_MAX or self._bytes + len(key) > RING_READS_BYTES_MAX:
             self._refuse(caller, request.id, RefusalReason.BUSY, "the ring is being built")
         else:
             applied, slot = self._replica.applied, machine.state.slot
-            self.waiting.append(_RingRead(caller, request.id, key, applied, slot))
+            self.waiting.append(_RingRead(caller, request.id, name, key, applied, slot))
             self._bytes += len(key)
         return True
 
@@ -68,16 +72,21 @@ class RingReads:
         another turn is needed."""
         machine = self._replica.machine
         assert isinstance(machine, MetadataMachine), "only its queries wait"
-        kept = machine.kept_ring
         while self.waiting:
             read = self.waiting[0]
-            if kept.ring is None or kept.slot < read.slot:
+            kept = machine.kept_rings.named(machine.state, read.ring)
+            if kept is None:  # the ring was deleted meanwhile
+                self._reply(self._replica.applied, None)
+            elif kept.ring is None or kept.slot < read.slot:
                 kept.step(machine.state)
             else:
-                self.waiting.popleft()
-                self._bytes -= len(read.key)
-                body = encode_reply(placement(kept.ring, read.key))
-                read.caller.reply(Answer(read.id, max(read.applied, kept.slot), body))
+                self._reply(max(read.applied, kept.slot), placement(kept.ring, read.key))
             if enough():
                 break
         return bool(self.waiting)
+
+    def _reply(self, slot: int, reply: Placement | None) -> None:
+        """Answer the oldest query."""
+        read = self.waiting.popleft()
+        self._bytes -= len(read.key)
+        read.caller.reply(Answer(read.id, slot, encode_reply(reply)))

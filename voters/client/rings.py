@@ -1,0 +1,154 @@
+"""Named rings, on the client's side: creating, listing and deleting them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from trex_paxos.core.maps import Map
+from trex_paxos.core.metadata.commands import (
+    Done,
+    Reason,
+    RingInfo,
+    RingList,
+    RingPage,
+)
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, settings_of
+from trex_paxos.core.metadata.rings.specs import (
+    PREFIX,
+    RINGS_LEVEL,
+    info_of,
+    key_fault,
+    key_of,
+    name_fault,
+    no_ring,
+)
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client.blocking import BlockingClient, blocking
+from trex_paxos.voters.driver.errors import Rejected
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client, Rows
+
+
+class Rings:
+    """The rings of the cluster. Get it from :attr:`Client.rings`."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def create(
+        self,
+        name: str,
+        *,
+        prefix: str,
+        replicas: int | None = None,
+        spread: str | None = None,
+        tokens_per_weight: int | None = None,
+        deadline_s: float | None = None,
+    ) -> Done:
+        """Create a ring of the members whose ids begin with ``prefix``. Rejected: level (below
+        feature level 5), exists, invalid (also while there are such members), quota."""
+        _check_name(name)
+        if not isinstance(prefix, str):
+            raise TypeError(f"prefix must be str, not {prefix!r:.100}")
+        given = {
+            PREFIX: prefix,
+            "replication_factor": replicas,
+            "spread": spread,
+            "tokens_per_weight": tokens_per_weight,
+        }
+        values = {key_of(name, part): str(each) for part, each in given.items() if each is not None}
+        for key, value in values.items():
+            if fault := key_fault(key, value, RINGS_LEVEL):
+                raise Rejected(Reason.INVALID, f"{key}: {fault}")
+        try:
+            result = await self._client.txn(
+                compare=[when.config(key_of(name, PREFIX), exists=False)],
+                then=[do.put(key, value) for key, value in values.items()],
+                deadline_s=deadline_s,
+            )
+        except Rejected as error:
+            # The keys are valid, so only a lower level does not know them.
+            if error.reason == Reason.LEVEL or "no such setting" in error.detail:
+                raise Rejected(
+                    Reason.LEVEL,
+                    f"Named rings need feature level {RINGS_LEVEL}, because older nodes would name "
+                    "other owners. Upgrade all voters and listeners (`trex upgrade` lists them), "
+                    "then run `trex upgrade raise`",
+                ) from error
+            raise _of_ring(error, f"The ring {name} was not created") from error
+        if not result.held:
+            raise Rejected(Reason.EXISTS, f"The ring {name} exists. `trex ring list` shows it")
+        return Done(result.slot)
+
+    async def delete(self, name: str, *, deadline_s: float | None = None) -> Done:
+        """Delete a ring with its settings. Rejected: not_found; invalid while it has members."""
+        _check_name(name)
+        try:
+            result = await self._client.txn(
+                compare=[when.config(key_of(name, PREFIX), exists=True)],
+                then=[do.delete_all(key_of(name))],
+                deadline_s=deadline_s,
+            )
+        except Rejected as error:
+            if error.reason == Reason.LEVEL:
+                raise unknown_ring(name) from error
+            raise _of_ring(error, f"The ring {name} was not deleted") from error
+        if not result.held:
+            raise unknown_ring(name)
+        return Done(result.slot)
+
+    async def list(
+        self, *, linearizable: bool = True, deadline_s: float | None = None
+    ) -> Rows[RingInfo]:
+        """The rings whose members this client may read, by name. The default one is named ""."""
+        from trex_paxos.voters.client.api import Rows
+
+        client = self._client
+        try:
+            page, slot = await client._ask(RingList(), deadline_s, linearizable=linearizable)  # noqa: SLF001
+        except Rejected as error:
+            if error.reason != Reason.MALFORMED:
+                raise
+            # The voter is too old for the question, so there is only the default ring.
+            keys = await client.list(
+                SETTING_PREFIX, linearizable=linearizable, deadline_s=deadline_s
+            )
+            members = await client.members(linearizable=linearizable, deadline_s=deadline_s)
+            config = Map({entry.key: entry for entry in keys})
+            return Rows(keys.slot, (info_of(config, "", "", settings_of(config), len(members)),))
+        assert isinstance(page, RingPage)
+        return Rows(slot, page.rings)
+
+
+def unknown_ring(name: str) -> Rejected:
+    """The error for a ring that does not exist."""
+    return Rejected(Reason.NOT_FOUND, no_ring(name))
+
+
+def _check_name(name: str) -> None:
+    if not isinstance(name, str):
+        raise TypeError(f"name must be str, not {name!r:.100}")
+    if fault := name_fault(name):
+        raise Rejected(Reason.INVALID, f"{name!r:.100} cannot be a named ring: {fault}")
+
+
+def _of_ring(error: Rejected, what: str) -> Rejected:
+    """``error`` without the position in the transaction, which the caller did not write."""
+    if not error.detail.startswith("then["):
+        return error
+    return Rejected(error.reason, f"{what}: {error.detail.partition(': ')[2]}")
+
+
+class BlockingRings:
+    """As :class:`Rings`, for threaded programs. Get it from :attr:`BlockingClient.rings`."""
+
+    def __init__(self, client: BlockingClient) -> None:
+        self.client: Final = client
+
+    def _target(self) -> tuple[BlockingClient, Rings]:
+        return self.client, Rings(self.client.client)
+
+    create = blocking(Rings.create)
+    delete = blocking(Rings.delete)
+    list = blocking(Rings.list)
