@@ -10,7 +10,7 @@ faster kind.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar, get_type_hints
@@ -46,9 +46,11 @@ from trex_paxos.core.metadata.commands import (
     MemberList,
     MemberPage,
     MemberUpdate,
+    NamedOwner,
     Operation,
     Placement,
     Question,
+    RingMembers,
     RingOwner,
     Txn,
     TxnDone,
@@ -84,6 +86,7 @@ from trex_paxos.voters.driver.errors import (
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.plans import Plans
+    from trex_paxos.voters.client.rings import Rings
 
 T = TypeVar("T")
 
@@ -96,6 +99,7 @@ _Page: TypeAlias = ConfigPage | MemberPage | LeasePage | ClaimPage
 _PAGING: Final[dict[type, tuple[type[_Page], attrgetter[Any], attrgetter[Any]]]] = {
     ConfigList: (ConfigPage, attrgetter("entries"), attrgetter("key")),
     MemberList: (MemberPage, attrgetter("members"), attrgetter("id")),
+    RingMembers: (MemberPage, attrgetter("members"), attrgetter("id")),
     LeaseList: (LeasePage, attrgetter("leases"), attrgetter("id")),
     ClaimList: (ClaimPage, attrgetter("claims"), attrgetter("name", "id")),
 }
@@ -324,27 +328,47 @@ class Client:
     async def members(
         self,
         *,
+        ring: str | None = None,
         read: ReadLevel = "linearizable",
         at_least: int = 0,
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Rows[Member]:
-        """All members, sorted by id."""
+        """All members, or those of one ``ring`` ("": the default ring), sorted by id. Rejected:
+        not_found."""
+        if ring is not None:
+            with _without_rings(ring):
+                question = RingMembers(ring)
+                return await self._ask_pages(question, deadline_s, read, at_least, linearizable)
         return await self._ask_pages(MemberList(), deadline_s, read, at_least, linearizable)
 
     async def owner(
         self,
         key: str,
         *,
+        ring: str = "",
         read: ReadLevel = "linearizable",
         at_least: int = 0,
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Placement:
-        """The members that hold ``key`` on the ring (the owner first), and the key's token."""
-        reply, _ = await self._ask(RingOwner(key), deadline_s, read, at_least, linearizable)
+        """The members that hold ``key`` on the ring (the owner first), and the key's token.
+        ``ring`` is the name of a named ring. Rejected: not_found."""
+        question = RingOwner(key) if ring == "" else NamedOwner(ring, key)
+        reply = None
+        with _without_rings(ring):
+            reply, _ = await self._ask(question, deadline_s, read, at_least, linearizable)
+        if reply is None:
+            raise _unknown_ring(ring)
         assert isinstance(reply, Placement), _odd(reply)
         return reply
+
+    @property
+    def rings(self) -> Rings:
+        """Creates, lists and deletes named rings."""
+        from trex_paxos.voters.client.rings import Rings
+
+        return Rings(self)
 
     @property
     def plans(self) -> Plans:
@@ -359,15 +383,17 @@ class Client:
         slot: int,
         where: Mapping[str, object] | None = None,
         *,
+        ring: str | None = None,
         deadline_s: float | None = None,
     ) -> None:
         """Wait until all live members that match ``where`` have applied ``slot``. The keys of
         ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped.
-        A member's progress is reported by the listener of the same name.
+        A member's progress is reported by the listener of the same name. With ``ring``, only the
+        members of that ring count.
 
         Raises Behind at the deadline (None: no deadline).
         """
-        await wait_applied(self, slot, where, deadline_s=deadline_s)
+        await wait_applied(self, slot, where, deadline_s=deadline_s, ring=ring)
 
     # --- leases -----------------------------------------------------------------------------
 
@@ -603,7 +629,7 @@ class Client:
 
     async def _ask_pages(
         self,
-        question: ConfigList | MemberList | LeaseList | ClaimList,
+        question: ConfigList | MemberList | RingMembers | LeaseList | ClaimList,
         deadline_s: float | None,
         read: ReadLevel = "linearizable",
         at_least: int = 0,
@@ -614,11 +640,32 @@ class Client:
         found: list[Any] = []
         while True:
             page, at_least = await self._ask(question, deadline_s, read, at_least, linearizable)
+            if page is None and isinstance(question, RingMembers):
+                raise _unknown_ring(question.ring)
             assert isinstance(page, kind), _odd(page)
             found.extend(rows_of(page))
             if not page.more:
                 return Rows(at_least, tuple(found))
             question = msgspec.structs.replace(question, after=cursor_of(rows_of(page)[-1]))
+
+
+def _unknown_ring(name: str) -> Rejected:
+    from trex_paxos.voters.client.rings import unknown_ring
+
+    return unknown_ring(name)
+
+
+@contextmanager
+def _without_rings(name: str) -> Iterator[None]:
+    """For a question about a ring. A voter that is too old for it has only the default ring: for
+    that one the block ends quietly."""
+    try:
+        yield
+    except Rejected as error:
+        if error.reason != "malformed":
+            raise
+        if name:
+            raise _unknown_ring(name) from error
 
 
 def _revoked(commands: Iterable[object]) -> set[int]:

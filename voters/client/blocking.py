@@ -47,6 +47,7 @@ from trex_paxos.voters.driver.errors import (
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.plans import BlockingPlans
+    from trex_paxos.voters.client.rings import BlockingRings
 
 MAIN_ENDED_S: Final = 0.2
 """Iterators over states end within this many seconds after the main thread has ended."""
@@ -229,6 +230,13 @@ class BlockingClient(Threaded[Client]):
         from trex_paxos.voters.client.plans import BlockingPlans
 
         return BlockingPlans(self)
+
+    @property
+    def rings(self) -> BlockingRings:
+        """As :attr:`Client.rings`."""
+        from trex_paxos.voters.client.rings import BlockingRings
+
+        return BlockingRings(self)
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> BlockingBarrier:
         """As :meth:`Client.barrier`."""

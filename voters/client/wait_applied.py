@@ -46,6 +46,7 @@ async def wait_applied(
     *,
     deadline_s: float | None = None,
     waits: Callable[[str], None] = lambda _: None,
+    ring: str | None = None,
 ) -> None:
     """As :meth:`Client.wait_applied`. ``waits`` is called with a message that names the members
     that are behind."""
@@ -57,7 +58,7 @@ async def wait_applied(
     turn = _random.randrange(VOTERS_MAX)  # many wait at once, and should not all ask the same
     while True:
         left_s = max(ANSWER_S, ends - anyio.current_time())
-        members = await client.members(deadline_s=min(left_s, client.driver.deadline_s))
+        members = await client.members(ring=ring, deadline_s=min(left_s, client.driver.deadline_s))
         wanted = [each.id for each in _matching(members, where or {}) if each.id not in applied]
         if not wanted:
             return
