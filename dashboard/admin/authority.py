@@ -188,9 +188,9 @@ class Authority:
         the datagram keys of the role.
 
         Issuing into a used folder keeps a voter's signing key. It cannot change the folder's role,
-        or remove all prefixes of a limited writer. A new voter gets a signing key; ``new_key``
-        replaces a lost one. The certificate is valid for ``days``, by default DAYS (a little less
-        for voters, see SPREAD). Raises :class:`ConfigError`, ``OSError``.
+        or remove all its prefixes for writing, or all for reading. A new voter gets a signing key;
+        ``new_key`` replaces a lost one. The certificate is valid for ``days``, by default DAYS (a
+        little less for voters, see SPREAD). Raises :class:`ConfigError`, ``OSError``.
 
         A certificate ``for_etcd`` has a P-256 key, because gRPC's C core refuses Ed25519, and may
         name the ``hosts`` of an endpoint. A folder keeps both, unless other hosts are given.
@@ -304,19 +304,29 @@ class Authority:
         """Store the revoked serials, so that they can be read without the cluster."""
         write_whole(self.folder / REVOKED_FILE, revoked_text(serials))
 
+    def grant_in(self, folder: Path) -> Grant | None:
+        """The grant of the certificate in ``folder``; None if it has no readable one."""
+        try:
+            return holder_of(_read(folder / CERTIFICATE_FILE), self._cluster_id).grant
+        except (OSError, ConfigError):
+            return None
+
     def _why_taken(self, grant: Grant, folder: Path) -> str:
         """Why ``folder`` must not be written for ``grant``; "" if it may."""
         instead = "Choose another name or another folder (--out), or move this folder away"
-        try:
-            held = holder_of(_read(folder / CERTIFICATE_FILE), self._cluster_id).grant
-        except (OSError, ConfigError):
-            held = grant  # no readable certificate, so the folder may be repaired
+        held = self.grant_in(folder) or grant  # without a certificate, the folder may be repaired
         if held.role != grant.role:
             return f"{folder} holds the credentials of {held.name!r} ({held.role}). {instead}"
         if held.prefixes and not grant.prefixes:
             return (
                 f"{folder} holds the credentials of {held.name!r}, limited to "
                 f"{', '.join(map(repr, held.prefixes))}. Give the same --prefix again. {instead}"
+            )
+        if held.read_prefixes and not grant.read_prefixes:
+            return (
+                f"{folder} holds the credentials of {held.name!r}, which may only read "
+                f"{', '.join(map(repr, held.readable or ()))}. Give the same --read-prefix again. "
+                f"{instead}"
             )
         if grant.role != "voter" and _signs(folder):
             return f"{folder} holds the only copy of the key that a voter signs with. {instead}"
@@ -354,7 +364,7 @@ class Authority:
                     "folder. If it is lost with the disk of the voter, --new-key makes another"
                 )
             return replace(keys, signing=signing)
-        if grant.role in ("listener", "admin"):
+        if grant.has_stream:
             return replace(keys, voter=None)
         return Keys(keys.public)
 

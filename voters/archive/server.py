@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from trex_paxos.core.access import voter_of
+from trex_paxos.core.access import voter_of, why_no_stream
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import (
     AskOther,
@@ -49,7 +49,6 @@ WRITE_S: Final = 30.0
 """Seconds within which a follower must read an answer."""
 CLOSE_S: Final = 1.0
 """Seconds that connections get to finish when the archive stops."""
-FOLLOWERS: Final = ("voter", "listener", "admin")
 """The roles that may use catch-up."""
 
 
@@ -148,11 +147,11 @@ class ArchiveServer:
     async def admit(self, session: CatchupPeer) -> bool:
         """Register a session, evicting another if necessary, or send it a refusal."""
         keep_alive(session.writer.transport)
-        role = session.holder.grant.role
-        if role not in FOLLOWERS or session.holder.serial in self._revoked:
+        grant = session.holder.grant
+        if not grant.has_stream or session.holder.serial in self._revoked:
             self.count("denied")
-            who = "a revoked certificate" if role in FOLLOWERS else f"role {role}"
-            await self._send(session.writer, AskOther(0, f"{who} may not use catch-up"))
+            why = why_no_stream(grant) or "a revoked certificate may not use catch-up"
+            await self._send(session.writer, AskOther(0, why))
             return False
         self._sessions.add(session)
         if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):
@@ -161,7 +160,7 @@ class ArchiveServer:
             await self._send(session.writer, AskOther(0, why, self.relay.relays()))
             return False
         self._open[session] = None
-        if role != "voter":
+        if grant.role != "voter":
             self._paces[session] = Pace(self._bandwidth)
         return True
 

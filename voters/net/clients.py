@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final, Generic, TypeVar
 
-from trex_paxos.core.access import Holder, Names, why_denied
+from trex_paxos.core.access import Holder, Names, nothing_named, why_denied
+from trex_paxos.core.access.reading import OutsideLimitError, limited
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
@@ -344,13 +345,14 @@ class ClientServer(FrameServer):
         if client.holder.serial in self.revoked:
             client.turn_away(requests[0].id)
             return
-        grant, commands = client.holder.grant, 0
+        grant, commands, arrived = client.holder.grant, 0, len(requests)
         voters = self.voters() if grant.role == "voter" else ()
         may_stray = self.machine.name == OWN_MACHINE and not client.compares_machines
+        if grant.read_prefixes:
+            requests = self._within_limit(client, requests)
         for request in requests:
             if why := why_denied(grant, request, self._names, voters):
-                self.count("client.unauthorized")
-                client.reply(Refusal(request.id, RefusalReason.UNAUTHORIZED, 0, why))
+                self._deny(client, request, why)
                 continue
             client.known = True
             if (may_stray or type(request) is not Submit) and self._is_misdirected(client, request):
@@ -373,10 +375,27 @@ class ClientServer(FrameServer):
                 client.reply(Refusal(request.id, RefusalReason.BUSY, 0, detail))
         if commands:
             self.batcher.came(client, time.monotonic())
-        if commands == len(requests) and self.batcher.is_alone(client):
+        if commands == arrived and self.batcher.is_alone(client):
             self.on_alone()
-        elif commands < len(requests) or not self._batch_is_open():
+        elif commands < arrived or not self._batch_is_open():
             self._on_input()
+
+    def _within_limit(
+        self, client: ClientConnection, requests: list[ClientRequest]
+    ) -> list[ClientRequest]:
+        """Refuse the requests that read outside the client's limit, and return the others, cut to
+        it. If the role forbids a request too, that is the reason given."""
+        grant, kept = client.holder.grant, []
+        for request in requests:
+            try:
+                kept.append(limited(grant, request, has_rows=self._names is not nothing_named))
+            except OutsideLimitError as error:
+                self._deny(client, request, why_denied(grant, request, self._names) or str(error))
+        return kept
+
+    def _deny(self, client: ClientConnection, request: ClientRequest, why: str) -> None:
+        self.count("client.unauthorized")
+        client.reply(Refusal(request.id, RefusalReason.UNAUTHORIZED, 0, why))
 
     def _limit(self, submit: Submit) -> int:
         """The most bytes that the command of ``submit`` may have."""

@@ -110,7 +110,7 @@ def answer_query(
         refuse(caller, request.id, RefusalReason.MALFORMED, replica.why_inadmissible(request.query))
         return
     try:
-        body = replica.query(request.query)
+        body = replica.query_for(caller.holder.grant, request.query)
     except QueryFailed as error:
         message = message_of(error.__cause__ or error)
         detail = f"{QUERY_RAISED}{error}{': ' if message else ''}{message}"
@@ -367,8 +367,8 @@ class Leadership:
             case AwaitEnd(id=number):
                 self.awaits.end(caller, number)
                 return
-            case Await(table=table, key=key, version=version):
-                found = self._replica.version_of(table, key)
+            case Await(version=version):
+                found = self._replica.version_for(caller.holder.grant, request)
                 if found == version:
                     self._wait(caller, request)
                     return

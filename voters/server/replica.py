@@ -13,6 +13,8 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.access import Grant
+from trex_paxos.core.access.reading import answer_within, version_within
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import Lease, level_of, why_inadmissible
@@ -22,6 +24,7 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.sessions import next_sequence
 from trex_paxos.core.snapshot import Snapshot
+from trex_paxos.core.wire.messages import Await
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.logs import LOG
 
@@ -142,11 +145,21 @@ class Replica(MachineReplica[Machine]):
         """Whether the machine has rows with versions, as the metadata service does."""
         return isinstance(self.machine, MetadataMachine)
 
-    def version_of(self, table: str, key: str) -> int:
-        """The slot that last wrote this row; 0 if the row does not exist."""
+    def query_for(self, grant: Grant, query: bytes) -> bytes:
+        """As ``query``, within what ``grant`` may read."""
+        if not grant.read_prefixes:
+            return self.query(query)
+        assert isinstance(self.machine, MetadataMachine), "refused when it arrived"
+        return answer_within(grant, self.machine.state, query)
+
+    def version_for(self, grant: Grant, request: Await) -> int:
+        """The slot that last wrote the row of ``request``; 0 if the row does not exist, or is a
+        claim that ``grant`` may not read."""
         if not isinstance(self.machine, MetadataMachine):
             return 0
-        return version_of(self.machine.state, table, key)
+        if grant.read_prefixes:
+            return version_within(grant, self.machine.state, request)
+        return version_of(self.machine.state, request.table, request.key)
 
     def rows_changed(self) -> Iterator[tuple[str, str]]:
         """The rows that the newest command changed."""

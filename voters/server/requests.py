@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from trex_paxos.core.access.reading import levels_within, status_within
 from trex_paxos.core.paxos.state import Candidate, Event, Leader, State
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
@@ -114,7 +115,7 @@ class RequestDispatcher:
                 continue
             match request:
                 case StatusRequest():
-                    client.reply(self._status(request.id))
+                    client.reply(status_within(client.holder.grant, self._status(request.id)))
                 case Query(linearizable=False):
                     answer_query(self._replica, client, request, self._refuse, self.ring_reads)
                 case Query() | SessionQuery() | Renew() | LeaseQuery() | Await() | AwaitEnd():
@@ -126,7 +127,7 @@ class RequestDispatcher:
                 case VoterRequest():
                     self._reconfiguration.take(client, request)
                 case LevelQuery():
-                    body = encode_body(self._levels.view())
+                    body = encode_body(levels_within(client.holder.grant, self._levels.view()))
                     client.reply(Answer(request.id, self._replica.applied, body))
                 case LevelRequest():
                     self._levels.take(client, request)

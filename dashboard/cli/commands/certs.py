@@ -70,6 +70,24 @@ def cert_issue(
             "all). May be repeated.",
         ),
     ] = None,
+    read_prefix: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--read-prefix",
+            envvar="TREX_CERT_READ_PREFIX",
+            help="A reader or writer may only read keys, members and locks that begin with this "
+            "or with a --prefix (default: all). May be repeated.",
+        ),
+    ] = None,
+    follow: Annotated[
+        bool,
+        typer.Option(
+            "--follow",
+            envvar="TREX_CERT_FOLLOW",
+            help="A writer may also receive the stream, as a listener does. The stream holds all "
+            "data, so this excludes --read-prefix.",
+        ),
+    ] = False,
     days: Days = None,
     out: Annotated[
         Path | None,
@@ -113,7 +131,7 @@ def cert_issue(
     """
     import shlex
 
-    from trex_paxos.core.access import ROLES, Grant
+    from trex_paxos.core.access import ROLES, Grant, issue_command
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, PRIVATE_FILE
     from trex_paxos.dashboard.admin.authority import read_authority
@@ -127,9 +145,10 @@ def cert_issue(
         end(USAGE, "only the certificate of an etcd endpoint names hosts. Add --for-etcd")
     cluster, base = call.read_cluster()
     folder = out or base / FOLDER / name
-    grant = Grant(name, known, tuple(prefix or ()))
+    grant = Grant(name, known, tuple(prefix or ()), tuple(read_prefix or ()), follow)
     authority = read_authority(base, cluster)
     voters = authority.keys.public
+    before = authority.grant_in(folder)
     holder = authority.issue(
         grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=host or ()
     )
@@ -137,6 +156,11 @@ def cert_issue(
         with suppress(ConfigError):  # `trex keys rotate` will report which folder is damaged
             authority.spread_keys(base)
     call.show([_certificate_row(folder, holder, frozenset())])
+    if before is not None and before != grant:
+        say(
+            f"The rights in {folder} have changed. The old certificate keeps its own until it "
+            f"expires or is revoked. It was made by: {issue_command(before)}"
+        )
     if for_etcd and not host:
         files = {"--cacert": AUTHORITY_FILE, "--cert": CERTIFICATE_FILE, "--key": PRIVATE_FILE}
         words = (word for flag, file in files.items() for word in (flag, str(folder / file)))
@@ -233,6 +257,8 @@ def _certificate_row(folder: Path, holder: Holder, revoked: frozenset[str]) -> d
         "role": holder.grant.role,
         "state": _state(holder, revoked),
         "prefixes": ", ".join(holder.grant.prefixes) or None,
+        "read prefixes": ", ".join(holder.grant.read_prefixes) or None,
+        "follows": holder.grant.has_stream,
         "good until": date(holder.not_after_s),
         "serial": holder.serial,
         "folder": str(folder),
@@ -267,8 +293,8 @@ def cert_revoke(
     NAME revokes every certificate that was ever issued to that name, the newest too. If one was
     stolen, revoke first, then issue a new one.
 
-    A stolen certificate of a listener or an admin comes with the stream key: replace that, too
-    (`trex keys rotate`).
+    A stolen certificate of a listener, an admin or a writer with --follow comes with the stream
+    key: replace that, too (`trex keys rotate`).
 
     With a `Machine` of your own, each voter must confirm. Exit code 4 names those that have not.
     """

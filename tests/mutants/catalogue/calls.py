@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-ACCESS = "trex_core/access.py"
+ACCESS = "trex_core/access/roles.py"
 CALL = "dashboard/cli/commands/call.py"
 LEADERSHIP = "voters/server/leadership.py"
 LEVELS = "voters/server/admin/feature_levels.py"

@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-ACCESS = "trex_core/access.py"
+ACCESS = "trex_core/access/roles.py"
 COMMANDS = "trex_core/metadata/commands.py"
 COST = "trex_core/metadata/cost.py"
 ENCODING = "trex_core/metadata/encoding.py"

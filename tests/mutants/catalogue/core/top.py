@@ -3,7 +3,8 @@
 
 from tests.mutants.tree import one
 
-ACCESS = "trex_core/access.py"
+ACCESS = "trex_core/access/roles.py"
+GRANTS = "trex_core/access/grants.py"
 ADDRESSES = "trex_core/addresses.py"
 CHAIN = "trex_core/chain.py"
 CLUSTER = "trex_core/cluster.py"
@@ -77,7 +78,7 @@ MUTANTS = (
     one(
         "certificate-of-another-cluster",
         "a certificate of another cluster is none here",
-        ACCESS,
+        GRANTS,
         "    if parts.netloc != cluster_id.hex():\n",
         "    if not parts.netloc:\n",
         "core/test_access.py::test_what_a_certificate_must_not_say",
@@ -85,7 +86,7 @@ MUTANTS = (
     one(
         "any-voter-passes-as-another",
         "a voter's certificate proves that voter only",
-        ACCESS,
+        GRANTS,
         '    if grant.role == "voter" and grant.name == voter_name(voter):\n',
         '    if grant.role == "voter":\n',
         "core/test_access.py::test_a_voters_certificate_proves_that_voter_only",

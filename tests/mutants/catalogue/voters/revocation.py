@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 FILE = "voters/server/admin/revocations.py"
 CHECKS = "voters/server/checks.py"
-ACCESS = "trex_core/access.py"
+ACCESS = "trex_core/access/roles.py"
 CERTS = "dashboard/cli/commands/certs.py"
 HEALTH = "dashboard/health/revoked.py"
 

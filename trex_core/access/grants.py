@@ -1,33 +1,9 @@
-"""Roles and permissions.
-
-A certificate names its holder and one role. A writer's certificate may also list the prefixes of
-the keys, member ids and locks that it may change. All of this is in one URI among the certificate's
-subject alternative names (:func:`uri_of`). The URI includes the cluster id, so a certificate for
-another cluster is rejected even if the same authority issued it::
-
-    trex://713aebdd2d7f3b65187def30e59a5205/writer/billing?prefix=app%2Fbilling%2F
-
-=========  =====================================================================================
-role       may
-=========  =====================================================================================
-reader     read state and status
-writer     all that a reader may; submit commands, open and close sessions, renew leases
-listener   read state and status; receive the stream, download missed slots
-admin      all that a writer and a listener may; change the cluster's own keys, which begin with
-           ``trex/``; hand leadership over, have snapshots written
-voter      exchange messages with voters; all that a listener may; while it has a seat, all that a
-           writer may
-=========  =====================================================================================
-
-The queries of a service are reads, and its commands are commands. A certificate with prefixes may
-call neither, because TRex cannot know what a method reads or changes.
-
-This module is pure. TLS proves who holds a certificate, and callers check its validity period.
-"""
+"""Grants: what a certificate allows, how its URI says so, and the list of revoked ones."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from typing import Final, Literal, TypeAlias, get_args
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
@@ -35,26 +11,7 @@ import msgspec
 from cryptography import x509
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.calls import is_service
-from trex_paxos.core.metadata.commands import ConfigEntry, Named, level_of, prefix_end
-from trex_paxos.core.wire.messages import (
-    AppliedWait,
-    Await,
-    AwaitEnd,
-    HandOverRequest,
-    Kind,
-    LeaseQuery,
-    LevelQuery,
-    LevelRequest,
-    Query,
-    Renew,
-    RevokeRequest,
-    SessionQuery,
-    SnapshotNow,
-    StatusRequest,
-    Submit,
-    VoterRequest,
-)
+from trex_paxos.core.metadata.commands import ConfigEntry, range_of
 
 Role: TypeAlias = Literal["voter", "listener", "reader", "writer", "admin"]
 ROLES: Final[tuple[Role, ...]] = get_args(Role)
@@ -69,12 +26,6 @@ RESERVED_PREFIX: Final = "trex/"
 """Prefix of the cluster's own keys. Only an admin may change them."""
 REVOKED_KEY: Final = RESERVED_PREFIX + "revoked"
 """The key of the revocation list: a JSON array of the serials of all revoked certificates."""
-GUARDED_PREFIXES: Final = (RESERVED_PREFIX, "ring/", "ring-plans/", "ring-fetched/")
-"""Prefixes of the keys that the cluster depends on. No role may delete a range that has both such
-keys and others, because an empty or short prefix is usually a mistake."""
-
-Names: TypeAlias = Callable[[bytes], tuple[Named, ...]]
-"""A function that returns what an encoded command would change."""
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -160,11 +111,17 @@ def may_read(grant: Grant, name: str) -> bool:
 def cut(grant: Grant, start: str, end: str) -> tuple[tuple[str, str], ...]:
     """The readable parts of the names from ``start`` to before ``end``, ascending. Each is a start
     and an end again, and is not empty. An end of "" means that the range has none."""
-    parts = (
-        (max(start, prefix), min(filter(None, (end, prefix_end(prefix))), default=""))
-        for prefix in grant.readable or ("",)
-    )
-    return tuple((low, high) for low, high in parts if not high or low < high)
+    return tuple(parts_within(grant.readable or ("",), start, end))
+
+
+def parts_within(readable: Sequence[str], start: str, end: str) -> Iterator[tuple[str, str]]:
+    """As :func:`cut`, for ``Grant.readable``. The cost grows only with the parts that are taken."""
+    for prefix in readable[max(0, bisect_right(readable, start) - 1) :]:
+        if end and prefix >= end:
+            return
+        low, high = range_of(prefix, start, end)
+        if not high or low < high:
+            yield low, high
 
 
 def why_unreadable(grant: Grant, what: str) -> str:
@@ -175,6 +132,38 @@ def why_unreadable(grant: Grant, what: str) -> str:
         f"{grant.name!r} may only read what begins with {reach}, and not {what}. That needs a "
         "certificate from `trex cert issue` with another --read-prefix, or with none"
     )
+
+
+def issue_command(grant: Grant) -> str:
+    """The shell command that issues a certificate for ``grant``."""
+    limits = "".join(f"--prefix {_typed(prefix)} " for prefix in grant.prefixes)
+    limits += "".join(f"--read-prefix {_typed(prefix)} " for prefix in grant.read_prefixes)
+    limits += "--follow " if grant.follows else ""
+    return f"trex cert issue --role {grant.role} {limits}{_typed(grant.name)}"
+
+
+def _typed(word: str) -> str:
+    if word.isascii() and all(each.isalnum() or each in "/._-" for each in word):
+        return word
+    return "'" + word.replace("'", "'\\''") + "'"
+
+
+def why_no_stream(grant: Grant) -> str:
+    """Why ``grant`` may neither receive the stream nor download the log, and what gives that
+    right; "" if it may."""
+    if grant.has_stream:
+        return ""
+    if grant.read_prefixes:
+        return (
+            f"{grant.name!r} has the role {grant.role} with --read-prefix, so it may not receive "
+            "the stream, which holds everything. Watch through a listener's HTTP or etcd port, or "
+            "use other credentials: `trex cert issue --role listener NAME`"
+        )
+    lacks = f"{grant.name!r} has the role {grant.role}. To receive the stream, it needs"
+    if grant.role == "writer":
+        command = issue_command(msgspec.structs.replace(grant, follows=True))
+        return f"{lacks} the role listener, or --follow: `{command}`"
+    return f"{lacks} the role listener: `trex cert issue --role listener NAME`"
 
 
 def uri_of(grant: Grant, cluster_id: bytes) -> str:
@@ -274,145 +263,6 @@ def voter_of(grant: Grant) -> int:
     number = grant.name.removeprefix("voter-")
     good = grant.role == "voter" and number.isascii() and number.isdigit() and len(number) <= 5
     return int(number) if good else 0
-
-
-def nothing_named(_command: bytes) -> tuple[Named, ...]:
-    """The :data:`Names` function for a custom state machine, whose commands are opaque to TRex."""
-    return (("", "", None),)
-
-
-_READERS: Final = frozenset(ROLES)
-_WRITERS: Final = frozenset({"writer", "admin"})
-_ADMINS: Final = frozenset({"admin"})
-
-
-def why_denied(grant: Grant, request: object, names: Names, voters: Collection[int] = ()) -> str:
-    """Why ``grant`` does not allow a client's ``request``, or "" if it does. ``voters`` are the ids
-    of the voters that have a seat now. An unknown kind of request is denied."""
-    if type(request) is Submit and grant.role == "admin":
-        if level_of(request.command) < 2:  # it has no range, so it need not be decoded
-            return ""
-        if is_service(request.command):
-            return ""
-        return next(filter(None, (_too_wide(*named) for named in names(request.command))), "")
-    match request:
-        case Submit() if _is_call(request.command, names):
-            return _no_writer(grant, voters) or _limited(grant)
-        case Query() if _is_call(request.query, names):
-            return _limited(grant)
-        case Submit() if request.kind == Kind.COMMAND:
-            lacks = _no_writer(grant, voters)
-            each = (
-                _out_of_reach(grant, *named) or _too_wide(*named)
-                for named in names(request.command)
-            )
-            return lacks or next(filter(None, each), "")
-        case Submit() | SessionQuery() | Renew():
-            return _no_writer(grant, voters)
-        case StatusRequest() | LevelQuery() | Query() | Await() | AwaitEnd() | AppliedWait():
-            return _lacks(grant, "read anything", _READERS)
-        case LeaseQuery():
-            return _lacks(grant, "read anything", _READERS)
-        case RevokeRequest():
-            return _lacks(grant, "revoke certificates", _ADMINS if request.serials else _READERS)
-        case HandOverRequest():
-            return _lacks(grant, "hand leadership over", _ADMINS)
-        case SnapshotNow():
-            return _lacks(grant, "take snapshots", _ADMINS)
-        case VoterRequest():
-            return _lacks(grant, "change the voters", _ADMINS)
-        case LevelRequest():
-            return _lacks(grant, "raise the feature level", _ADMINS)
-        case _:
-            return "no role allows this request"
-
-
-def _no_writer(grant: Grant, voters: Collection[int]) -> str:
-    """Why ``grant`` allows no write. A voter with a seat may write, because as the leader it could
-    propose anything. One that was removed, or never added, has no such power, and gets none."""
-    if voter := voter_of(grant):
-        if voter in voters:
-            return ""
-        return (
-            f"voter {voter} has no seat in the cluster, so its certificate may only read. Add it "
-            "with `trex voters add`, or use a certificate with the role writer or admin"
-        )
-    return _lacks(grant, "change anything", _WRITERS)
-
-
-def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
-    if grant.role in roles:
-        return ""
-    needed = " or ".join(role for role in ROLES if role in roles)
-    return f"{grant.name!r} has the role {grant.role}. To {what}, it needs the role {needed}"
-
-
-def _is_call(data: bytes, names: Names) -> bool:
-    """Whether ``data`` is for a service. The bytes of a custom state machine may look like that."""
-    return is_service(data) and names is not nothing_named
-
-
-def _limited(grant: Grant) -> str:
-    """Why the prefixes of ``grant`` forbid it to call a service; "" if it has none."""
-    if reach := ", ".join(map(repr, grant.prefixes)):
-        return (
-            f"{grant.name!r} is limited to what begins with {reach}, so it may not call the "
-            "service, whose methods name no keys. Use a certificate without prefixes"
-        )
-    return ""
-
-
-def _out_of_reach(grant: Grant, kind: str, name: str, end: str | None) -> str:
-    what = repr(name) if end is None else f"all from {name!r} to {end!r}"
-    if kind in ("config", "claim") and grant.role != "admin" and _meets(RESERVED_PREFIX, name, end):
-        return _lacks(grant, f"change {what}", _ADMINS)
-    if not grant.prefixes:
-        return ""
-    reach = ", ".join(map(repr, grant.prefixes))
-    if kind in ("config", "member", "claim", "kv"):
-        prefixes = grant.prefixes
-        if kind == "kv":
-            prefixes = tuple(prefix.encode().decode("latin-1") for prefix in prefixes)
-        if any(_holds(prefix, name, end) for prefix in prefixes):
-            return ""
-        return f"{grant.name!r} may only change what begins with {reach}, and not {what}"
-    if kind == "lease":
-        if not name:
-            return ""  # granting a new lease affects no other client
-        return (
-            f"{grant.name!r} may only change what begins with {reach}. Lease {name} may be used by "
-            "other clients' members, so you cannot revoke it. Let it expire"
-        )
-    return f"{grant.name!r} may only change what begins with {reach}, and this command names no key"
-
-
-def _too_wide(kind: str, start: str, end: str | None) -> str:
-    """Why no role may delete this range of keys; "" if it is allowed, or is no range."""
-    if end is None or kind == "kv":  # etcd's ranges skip the cluster's keys
-        return ""
-    for prefix in GUARDED_PREFIXES:
-        if _meets(prefix, start, end) and not _holds(prefix, start, end):
-            what = f"from {start!r} to {end!r}" if end else f"from {start!r} on"
-            return (
-                f"deleting all keys {what} would also delete the cluster's keys in {prefix!r}. "
-                "Nothing was changed. Give a longer prefix. To delete those keys on purpose, give "
-                f"a prefix that begins with {prefix!r}"
-            )
-    return ""
-
-
-def _meets(prefix: str, name: str, end: str | None) -> bool:
-    """Whether any name from ``name`` to before ``end`` begins with ``prefix``."""
-    if end is None or name.startswith(prefix):
-        return name.startswith(prefix)
-    return name < prefix and (not end or end > prefix)
-
-
-def _holds(prefix: str, name: str, end: str | None) -> bool:
-    """Whether all names from ``name`` to before ``end`` begin with ``prefix``."""
-    return name.startswith(prefix) and (
-        end is None or end == prefix_end(prefix) or end.startswith(prefix)
-    )
 
 
 def revoked_serials(text: str) -> frozenset[str]:

@@ -1,0 +1,86 @@
+"""Roles and permissions.
+
+A certificate names its holder and one role. A writer's certificate may also list the prefixes of
+the keys, member ids and locks that it may change, or give it the stream. A reader's or writer's may
+list the prefixes that it may read (``reading``). All of this is in one URI among the certificate's
+subject alternative names (:func:`uri_of`). The URI includes the cluster id, so a certificate for
+another cluster is rejected even if the same authority issued it::
+
+    trex://713aebdd2d7f3b65187def30e59a5205/writer/billing?prefix=app%2Fbilling%2F&read=app%2F
+
+=========  =====================================================================================
+role       may
+=========  =====================================================================================
+reader     read state and status
+writer     all that a reader may; submit commands, open and close sessions, renew leases
+listener   read state and status; receive the stream, download missed slots
+admin      all that a writer and a listener may; change the cluster's own keys, which begin with
+           ``trex/``; hand leadership over, have snapshots written
+voter      exchange messages with voters; all that a listener may; while it has a seat, all that a
+           writer may
+=========  =====================================================================================
+
+The queries of a service are reads, and its commands are commands. A certificate with prefixes may
+call neither, because TRex cannot know what a method reads or changes.
+
+This package is pure. TLS proves who holds a certificate, and callers check its validity period.
+"""
+
+from trex_paxos.core.access.grants import (
+    NAME_CHARS_MAX,
+    PREFIX_CHARS_MAX,
+    PREFIXES_MAX,
+    RESERVED_PREFIX,
+    REVOKED_KEY,
+    ROLES,
+    SCHEME,
+    Grant,
+    Holder,
+    Role,
+    cut,
+    grant_of,
+    holder_of,
+    issue_command,
+    may_read,
+    revoked_in,
+    revoked_serials,
+    revoked_text,
+    uri_of,
+    voter_name,
+    voter_of,
+    why_no_stream,
+    why_not_voter,
+    why_unreadable,
+)
+from trex_paxos.core.access.roles import GUARDED_PREFIXES, Names, nothing_named, why_denied
+
+__all__ = [
+    "GUARDED_PREFIXES",
+    "NAME_CHARS_MAX",
+    "PREFIXES_MAX",
+    "PREFIX_CHARS_MAX",
+    "RESERVED_PREFIX",
+    "REVOKED_KEY",
+    "ROLES",
+    "SCHEME",
+    "Grant",
+    "Holder",
+    "Names",
+    "Role",
+    "cut",
+    "grant_of",
+    "holder_of",
+    "issue_command",
+    "may_read",
+    "nothing_named",
+    "revoked_in",
+    "revoked_serials",
+    "revoked_text",
+    "uri_of",
+    "voter_name",
+    "voter_of",
+    "why_denied",
+    "why_no_stream",
+    "why_not_voter",
+    "why_unreadable",
+]

@@ -1,0 +1,272 @@
+"""Limits on reading, at a voter: what a grant with read prefixes may ask, and what it is told.
+
+A named thing outside the limit is refused, the same whether it exists or not. A list or a range is
+cut to the limit. A claim is asked for by its number, so one outside the limit appears to be absent.
+Leases are not cut: a lease is a number and a time to live, and names nothing that is on it.
+
+:func:`limited` judges a request when it arrives, as does ``why_denied``. The other functions
+answer it from the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from trex_paxos.core.access.grants import (
+    REVOKED_KEY,
+    Grant,
+    may_read,
+    parts_within,
+    why_unreadable,
+)
+from trex_paxos.core.machine import TooOld
+from trex_paxos.core.metadata import queries
+from trex_paxos.core.metadata.commands import (
+    TXN_COMPARES_MAX,
+    TXN_OPERATIONS_MAX,
+    ClaimGet,
+    ClaimList,
+    CommandError,
+    Compare,
+    ConfigCompare,
+    ConfigGet,
+    ConfigList,
+    ConfigRange,
+    ConfigRangeCompare,
+    LeaseGet,
+    LeaseList,
+    MemberCompare,
+    MemberGet,
+    MemberList,
+    MemberRange,
+    MemberRangeCompare,
+    Operation,
+    RingOwner,
+    Txn,
+    decode_command,
+    decode_question,
+    encode_command,
+    encode_reply,
+    level_of,
+)
+from trex_paxos.core.metadata.kv.commands import TO_LAST, KvCompare, KvTxn, layers_of
+from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.wire.messages import (
+    AppliedWait,
+    Await,
+    AwaitEnd,
+    ClientRequest,
+    Kind,
+    LeaseQuery,
+    LevelQuery,
+    Levels,
+    Query,
+    Renew,
+    RevokeRequest,
+    SessionQuery,
+    Status,
+    StatusRequest,
+    Submit,
+)
+
+_Part = TypeVar("_Part", bound=Compare | Operation)
+_Name = TypeVar("_Name", str, tuple[str, str])
+_TOO_LONG: Final = (
+    f"a transaction has at most {TXN_COMPARES_MAX} comparisons, and {TXN_OPERATIONS_MAX} "
+    "operations in each branch. Do it in several"
+)
+
+
+class OutsideLimitError(Exception):
+    """A request would read what its grant may not. The message is the refusal."""
+
+
+def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRequest:
+    """``request`` as it may be carried out for ``grant``, which has read prefixes: the ranges of a
+    transaction are cut. ``has_rows`` is False for a custom state machine. Raises
+    :class:`OutsideLimitError`, also for an unknown kind of request."""
+    match request:
+        case Submit(kind=Kind.COMMAND):
+            return replace(request, command=_command(grant, request.command))
+        case Query() if has_rows:
+            _check_question(grant, request.query)
+        case Await(table="config" | "member", key=name):
+            _check(grant, "key" if request.table == "config" else "member", name)
+        case AppliedWait(names=names):
+            for name in names:
+                _check(grant, "progress of", name)
+        case RevokeRequest():
+            _check(grant, "key", REVOKED_KEY)
+        case Await(table="lease" | "claim") | AwaitEnd() | Renew() | LeaseQuery():
+            pass
+        case Submit() | SessionQuery() | StatusRequest() | LevelQuery():
+            pass
+        case _:
+            raise _outside(grant, "this, which names no key")
+    return request
+
+
+def _outside(grant: Grant, what: str) -> OutsideLimitError:
+    return OutsideLimitError(why_unreadable(grant, what))
+
+
+def _check(grant: Grant, kind: str, name: str) -> None:
+    if not may_read(grant, name):
+        raise _outside(grant, f"the {kind} {name[:200]!r}")
+
+
+def _check_question(grant: Grant, data: bytes) -> None:
+    try:
+        question = decode_question(data)
+    except CommandError:
+        question = None
+    match question:
+        case ConfigGet(key=key):
+            _check(grant, "key", key)
+        case MemberGet(id=name):
+            _check(grant, "member", name)
+        case RingOwner():
+            raise _outside(grant, "the default ring, whose members may have any id")
+        case ConfigList() | MemberList() | ClaimList() | ClaimGet() | LeaseGet() | LeaseList():
+            pass
+        case _:
+            raise _outside(grant, "the answer to an unknown question")
+
+
+# --- transactions --------------------------------------------------------------------------------
+
+
+def _command(grant: Grant, data: bytes) -> bytes:
+    """Only transactions need a check. Any other command reads just what it changes."""
+    if level_of(data) == 1:
+        return data
+    try:
+        command = decode_command(data)
+    except (CommandError, TooOld):
+        raise _outside(grant, "the result of an unknown command") from None
+    if isinstance(command, KvTxn):
+        _check_comparisons(grant, command)
+    if not isinstance(command, Txn):
+        return data
+    operations = max(len(command.then), len(command.otherwise))
+    if len(command.compare) > TXN_COMPARES_MAX or operations > TXN_OPERATIONS_MAX:
+        raise OutsideLimitError(_TOO_LONG)
+    readable = grant.readable or ()
+    return encode_command(
+        Txn(
+            tuple(_part(grant, readable, each) for each in command.compare),
+            tuple(_part(grant, readable, each) for each in command.then),
+            tuple(_part(grant, readable, each) for each in command.otherwise),
+        )
+    )
+
+
+def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
+    """A comparison or an operation, checked or cut."""
+    if isinstance(part, ConfigCompare | ConfigGet):
+        _check(grant, "key", part.key)
+    elif isinstance(part, MemberCompare | MemberGet):
+        _check(grant, "member", part.id)
+    elif isinstance(part, ConfigRange | MemberRange | ConfigRangeCompare | MemberRangeCompare):
+        found = list(islice(parts_within(readable, part.start, part.end), 2))
+        if len(found) > 1:  # one operation has one range, and one result
+            raise OutsideLimitError(
+                f"{grant.name!r} may only read what begins with {', '.join(map(repr, readable))}, "
+                "and a range of this transaction meets several of these prefixes. Give a range "
+                "for each"
+            )
+        start, end = found[0] if found else (readable[0], readable[0])
+        return replace(part, start=start, end=end)
+    return part
+
+
+def _check_comparisons(grant: Grant, txn: KvTxn) -> None:
+    """Etcd's transactions read at a voter only by comparing. The endpoint has cut their ranges."""
+    inner = (each for each in chain.from_iterable(layers_of(txn)) if isinstance(each, KvTxn))
+    compares: list[KvCompare] = [each for outer in (txn, *inner) for each in outer.compare]
+    if len(compares) > 2 * TXN_COMPARES_MAX:
+        raise OutsideLimitError(_TOO_LONG)
+    readable = [prefix.encode().decode("latin-1") for prefix in grant.readable or ()]
+    for compare in compares:
+        start = compare.key.decode("latin-1")
+        end = "" if compare.end == TO_LAST else compare.end.decode("latin-1") or start + "\0"
+        is_empty = "" < end <= start
+        if not is_empty and next(parts_within(readable, start, end), None) != (start, end):
+            raise _outside(grant, f"what a comparison of {compare.key[:200]!r} covers")
+
+
+# --- answers -------------------------------------------------------------------------------------
+
+
+class _Readable(Ordered[_Name]):
+    """The names of ``whole`` that begin with one of ``starts``. Only :meth:`since` works. A name is
+    a text, or the kind of a claim and a text."""
+
+    def __init__(self, whole: Ordered[_Name], starts: Sequence[_Name]) -> None:
+        self._whole: Ordered[_Name] = whole
+        self._starts: Sequence[_Name] = starts
+
+    def since(self, item: _Name) -> Iterator[_Name]:
+        """The readable names from ``item`` on. It never visits the others."""
+        for start in self._starts:
+            for name in self._whole.since(max(start, item)):
+                if not _begins(name, start):
+                    break
+                yield name
+
+
+def _begins(name: _Name, start: _Name) -> bool:
+    if isinstance(name, str):
+        return name.startswith(start)
+    return name[0] == start[0] and name[1].startswith(start[1])
+
+
+def answer_within(grant: Grant, state: MetadataState, data: bytes) -> bytes:
+    """The encoded reply to a question that :func:`limited` has let pass."""
+    readable, question = grant.readable or (), decode_question(data)
+    match question:
+        case ConfigList():
+            state = replace(state, keys=_Readable(state.keys, readable))
+        case MemberList():
+            state = replace(state, ids=_Readable(state.ids, readable))
+        case ClaimList(kind=kind):
+            names = _Readable(state.claims.names, [(kind, prefix) for prefix in readable])
+            state = replace(state, claims=replace(state.claims, names=names))
+        case ClaimGet(id=claim) if _is_hidden(grant, state, claim):
+            return encode_reply(None)
+    return queries.answer(state, data)
+
+
+def version_within(grant: Grant, state: MetadataState, request: Await) -> int:
+    """The version of the row of a watch that :func:`limited` has let pass."""
+    found = queries.version_of(state, request.table, request.key)
+    if found and request.table == "claim" and _is_hidden(grant, state, int(request.key)):
+        return 0
+    return found
+
+
+def _is_hidden(grant: Grant, state: MetadataState, number: int) -> bool:
+    claim = state.claims.rows.get(number)
+    return claim is not None and not may_read(grant, claim.name)
+
+
+def status_within(grant: Grant, status: Status) -> Status:
+    """``status`` without the counts of rows, and without listeners of other names: a listener is
+    named as its member is."""
+    if not grant.read_prefixes:
+        return status
+    differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
+    return replace(status, used=(), differing_listeners=differing)
+
+
+def levels_within(grant: Grant, levels: Levels) -> Levels:
+    """``levels`` without the listeners of other names."""
+    if not grant.read_prefixes:
+        return levels
+    listeners = tuple(each for each in levels.listeners if may_read(grant, each.name))
+    return Levels(levels.level, len(listeners), listeners)
