@@ -129,6 +129,9 @@ class Evidence(msgspec.Struct, frozen=True):
     has_copy: bool = False
     """Whether a voter has disowned heartbeats that were sent in its name. The voters' count of
     ignored datagrams proves no copy: it includes those of listeners with another cluster file."""
+    no_stream: str = ""
+    """Why the certificate used here may not receive the stream. Then neither the stream nor the
+    archives were probed."""
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -285,6 +288,7 @@ def _answer(voters: Collection[int]) -> str:
 # --- the voters, over TCP and over the stream ---------------------------------------------------
 
 
+_NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
 START: Final = (
     "Check that its machine is up, and start the voter with {}. The end of its log says why it "
     "stopped."
@@ -331,7 +335,8 @@ def _voters(evidence: Evidence) -> Iterator[Finding]:
         else:
             yield Finding(
                 "voters", "warn", subject,
-                f"it does not answer at {where} ({reply.why}) and sends no heartbeats",
+                f"it does not answer at {where} ({reply.why})"
+                + ("" if evidence.no_stream else " and sends no heartbeats"),
                 _start(evidence, reply.voter),
             )  # fmt: skip
     for change in status_report.coming(status_report.eras_of(evidence.statuses)):
@@ -355,6 +360,9 @@ def _voters(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _archives(evidence: Evidence) -> Iterator[Finding]:
+    if evidence.no_stream:
+        yield Finding("archives", "note", "here", _NOT_ALLOWED)
+        return
     for reply in evidence.replies:
         if reply.archive:
             entry = evidence.cluster.voter(reply.voter)
@@ -377,6 +385,9 @@ def _stream(evidence: Evidence) -> Iterator[Finding]:
     """Whether and how the stream reaches this machine. If it does not, the replies over TCP show
     whether the voters or the network are at fault."""
     name = "multicast stream"
+    if evidence.no_stream:
+        yield Finding(name, "note", "here", _NOT_ALLOWED, evidence.no_stream)
+        return
     if evidence.unicast or evidence.cluster.stream.mode == "unicast":
         yield from _by_unicast(evidence, name)
     elif evidence.here.trouble:
@@ -476,6 +487,9 @@ def _repair(evidence: Evidence) -> Iterator[Finding]:
     name = "multicast repair"
     stream = evidence.cluster.stream
     here = evidence.here
+    if evidence.no_stream:
+        yield Finding(name, "note", "here", _NOT_ALLOWED)
+        return
     if evidence.unicast or stream.mode == "unicast":
         yield Finding(name, "ok", "here", "not needed: the stream comes by unicast")
         return

@@ -29,6 +29,7 @@ import anyio.from_thread
 import anyio.lowlevel
 import msgspec
 
+from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
 from trex_paxos.core.snapshot import NOT_FORMED
@@ -92,6 +93,7 @@ async def gather(
     """Collect the evidence for ``doctor``, which takes ``listen_s`` seconds or a little more.
     Faults of the cluster or of this machine are part of the result and never raise."""
     held = Credentials(credentials, cluster.cluster_id_bytes)
+    no_stream = why_no_stream(held.grant)
     mode = cluster.stream.mode
     ways: tuple[Way, ...] = ("multicast", "unicast") if mode == "auto" else (mode,)
     receivers = [_StreamProbe(cluster, held, way) for way in ways]
@@ -145,11 +147,12 @@ async def gather(
         archive = ""
         if status is not None:
             update_voters(status)
+        if status is not None and not no_stream:
             archive = await _ask_archive(there, held, status, patience_s())
             if archive and anyio.current_time() < ends_s:
                 await anyio.sleep_until(ends_s)  # its process may just be starting: once more
                 archive = await _ask_archive(there, held, status, STATUS_S)
-        elif voter in replies:
+        elif status is None and voter in replies:
             return  # it was found elsewhere meanwhile
         replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive)
 
@@ -178,7 +181,7 @@ async def gather(
 
     ends_s = anyio.current_time() + listen_s
     async with anyio.create_task_group() as group:
-        for each in receivers:
+        for each in () if no_stream else receivers:
             group.start_soon(each.listen, listen_s)
         ask_all()
         group.start_soon(look)
@@ -202,6 +205,7 @@ async def gather(
         unicast=best.way if best.is_unicast and best.heard else "",
         multicast=receivers[0].heard,
         has_copy=any(each.counters[COPY_FOUND] for each in receivers),
+        no_stream=no_stream,
         unfollowed="; ".join(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),

@@ -14,6 +14,7 @@ from trex_paxos.core.access import (
     grant_of,
     may_read,
     uri_of,
+    why_no_stream,
     why_unreadable,
 )
 from trex_paxos.core.cluster import ConfigError
@@ -89,6 +90,16 @@ def test_a_grant_that_contradicts_itself_is_refused(fields: tuple, said: str) ->
 def test_who_has_the_stream() -> None:
     assert {role for role in ROLES if Grant("x", role).has_stream} == {"voter", "listener", "admin"}
     assert Grant("x", "writer", follows=True).has_stream
+
+
+def test_without_the_stream_the_message_names_the_role_and_the_command() -> None:
+    assert why_no_stream(Grant("x", "writer", follows=True)) == ""
+    said = why_no_stream(Grant("node", "writer", ("cache/",)))
+    assert "has the role writer" in said
+    assert "`trex cert issue --role writer --prefix cache/ --follow node`" in said
+    assert "`trex cert issue --role listener NAME`" in why_no_stream(Grant("x", "reader"))
+    assert "with --read-prefix" in why_no_stream(BILLING)
+    assert "--follow" not in why_no_stream(BILLING)
 
 
 def test_the_command_that_issues_a_grant_again_keeps_all_of_it() -> None:
