@@ -85,7 +85,7 @@ KNOWN = {
     "trex_core/seed.py": "seed.",
     "trex_core/snapshot.py": "snapshot.",
     "trex_core/chain.py": "journal.survey",
-    "trex_core/access.py": "access.",
+    "trex_core/access/grants.py": "access.",
     "trex_core/cluster.py": "cluster.",
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
