@@ -36,7 +36,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotRequest,
     decode_value,
 )
-from trex_paxos.listeners.source.relay import HELPED_ROLES, Revoked
+from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -141,7 +141,7 @@ def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
         return f"the certificate of {holder.grant.name!r} was revoked"
     if helper <= VOTER_ID_MAX:
         return why_not_voter(holder.grant, helper)
-    if holder.grant.role not in HELPED_ROLES:
+    if not holder.grant.has_stream:
         return f"its certificate has the role {holder.grant.role}, not listener"
     return ""
 

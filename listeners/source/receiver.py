@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
@@ -282,7 +283,9 @@ class Source:
         self._identity = Identity(self._cluster_id, incarnation=self.instance)
         ring = credentials.keys.stream
         if ring is None:
-            raise ConfigError(f"{credentials.folder}: keys.toml holds no stream key")
+            damaged = "keys.toml holds no stream key. `trex cert renew` writes it again"
+            why = why_no_stream(credentials.grant) or damaged
+            raise ConfigError(f"{credentials.folder}: {why}")
         salt = secrets.token_bytes(STREAM_SALT_BYTES)
         marks = self.trust.marks
         self._sealer = Sealer(Channel.STREAM, self._identity, ring.first, salt, marks)

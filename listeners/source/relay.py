@@ -76,7 +76,6 @@ ANSWER_S: Final = 0.002
 """Minimum seconds between two answers, because building one takes CPU time."""
 REPAIR_AGAIN_S: Final = 0.005
 """Seconds after which repairs that hit the rate limit are continued."""
-HELPED_ROLES: Final = ("listener", "voter", "admin")
 LOG: Final = logging.getLogger("trex.listener")
 
 Revoked = Callable[[], frozenset[str]]
@@ -111,7 +110,7 @@ def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
 
 
 def _helped(holder: Holder, revoked: Revoked) -> bool:
-    return holder.grant.role in HELPED_ROLES and holder.serial not in revoked()
+    return holder.grant.has_stream and holder.serial not in revoked()
 
 
 class Relay:

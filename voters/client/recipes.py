@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
+from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.voters.client.locks import HeldClaim
-from trex_paxos.voters.driver.errors import NotGranted, Rejected
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import NotGranted, Rejected, Unauthorized
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
@@ -43,6 +45,9 @@ class Barrier:
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
         """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
+        grant = grant_held_by(self._client.driver)
+        if not may_read(grant, self._name):  # the list of locks is cut, so it would seem open
+            raise Unauthorized(why_unreadable(grant, f"the barrier {self._name!r}"))
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
         while True:
             claims = await self._client.locks(self._name)

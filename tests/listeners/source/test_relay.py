@@ -338,6 +338,12 @@ async def test_a_reader_and_a_revoked_certificate_are_turned_away_on_both_sides(
         answer = await looker.entries(HELPER, 1)
         await looker.aclose()
         assert answer == AskOther(0, "role reader may not use catch-up")
+        node = issue(backbone.cluster, Grant("node", "writer", follows=True))
+        follower = client_of(
+            backbone, relay, papers=Credentials(node, backbone.cluster.cluster_id_bytes)
+        )
+        assert isinstance(await follower.entries(HELPER, 1), CatchupEntries)
+        await follower.aclose()
         lost.add(serial)  # on the connection that is open already
         assert isinstance(await client.entries(HELPER, 1), AskOther)
         wary = client_of(backbone, relay, revoked=lambda: frozenset({serial}))
