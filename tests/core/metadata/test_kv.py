@@ -276,6 +276,16 @@ def test_prefixes_do_not_revoke_a_lease_that_holds_a_lock():
     assert log.reason(KvRevoke(2, ("a",))) == "denied"
 
 
+@pytest.mark.parametrize("other", [ClaimPut("lock", "c", 2), commands.MemberJoin("c", lease=2)])
+def test_from_level_5_on_prefixes_revoke_their_members_and_locks(other):
+    own = ClaimPut("election", "a/1", 2), commands.MemberJoin("b/1", lease=2), KeyPut("a", "", 2)
+    assert log_after(KvGrant(5), own[1]).reason(KvRevoke(2, ("b",))) == "denied"
+    log = log_after(KvGrant(5), *own, other, level=5)
+    assert log.reason(KvRevoke(2, ("a", "b"))) == "denied"
+    log.do(KvRevoke(2, ("a", "b", "c")))
+    assert not (log.state.leases or log.state.members or log.state.claims.rows)
+
+
 # --- limits
 
 

@@ -85,7 +85,7 @@ class KvGrant(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
 
 class KvRevoke(msgspec.Struct, frozen=True, array_like=True, tag=27):
     """End a lease. With ``prefixes``, only if it holds nothing but keys that begin with one of
-    them. Rejected: lease_not_found, denied."""
+    them; from level 5 on, also such members and claims. Rejected: lease_not_found, denied."""
 
     lease: Int64
     prefixes: tuple[str, ...] = ()

@@ -208,7 +208,10 @@ def _revoke(state: MetadataState, revoke: KvRevoke) -> rows.Applied:
     if revoke.prefixes:
         prefixes = tuple(prefix.encode() for prefix in revoke.prefixes)
         keys = map(etcd_key, state.leased.get(lease, ()))
-        holds_others = lease in state.held or lease in state.claims.on_lease
+        claims = (state.claims.rows[each] for each in state.claims.on_lease.get(lease, ()))
+        names = (*state.held.get(lease, ()), *(claim.name for claim in claims))
+        allowed = revoke.prefixes if state.level >= 5 else ()  # level 4 allows only keys
+        holds_others = not all(name.startswith(allowed) for name in names)
         if holds_others or not all(key and key.startswith(prefixes) for key in keys):
             raise Rejection(Reason.DENIED, "the lease holds something outside of these prefixes")
     return rows.without_lease(state, lease)
