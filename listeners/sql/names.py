@@ -20,7 +20,8 @@ SCHEMAS: Final = _names("store system main internal information_schema pg_catalo
 
 TABLES: Final = _names("""
     ballots commits config elections history leased leases listener locks members ring voters
-    claims cursor filling identity sessions
+    ring_members ring_ranges ring_shares rings
+    claims cursor filling identity named_ranges sessions
 
     character_sets check_constraints columns constraint_column_usage constraint_table_usage
     key_column_usage referential_constraints schemata table_constraints tables views
@@ -34,7 +35,7 @@ TABLES: Final = _names("""
 """Tables and views: those of the store, and those that describe the catalog."""
 
 TABLE_FUNCTIONS: Final = _names("""
-    config_at diff known_slot members_at
+    config_at diff known_slot members_at ring_members_at
 
     generate_series json_each json_tree range repeat repeat_row summary unnest
 

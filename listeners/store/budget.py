@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trex_paxos.core.metadata.ring import settings_of
-from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.metadata.state import MetadataState, tokens_of
 
 MEMORY_BYTES: Final = 256 << 20
 """DuckDB's memory limit for a small store and the users' queries together, in bytes."""
@@ -28,9 +27,8 @@ RANGE_BYTES: Final = 128
 
 
 def state_bytes(metadata: MetadataState) -> int:
-    """About the size of the state with its ring, without building the ring."""
-    derived = metadata.weights * settings_of(metadata.config).tokens_per_weight
-    return metadata.row_bytes + RANGE_BYTES * (derived + metadata.given_tokens)
+    """About the size of the state with its rings, without building them."""
+    return metadata.row_bytes + RANGE_BYTES * tokens_of(metadata)
 
 
 def memory_for(state_bytes: int, unsaved_bytes: int) -> int:

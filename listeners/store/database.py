@@ -32,8 +32,6 @@ import msgspec
 from trex_paxos.core.chain import genesis_of
 from trex_paxos.core.eras import eras_after
 from trex_paxos.core.metadata.commands import row_bytes
-from trex_paxos.core.metadata.queries import ring_of
-from trex_paxos.core.metadata.ring import EMPTY_RING, Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.snapshot import NOT_FORMED
@@ -56,6 +54,7 @@ from trex_paxos.listeners.store.file import (
     voters_changed,
 )
 from trex_paxos.listeners.store.load import Stored, load_cursor, load_state, load_voter_ids
+from trex_paxos.listeners.store.rings import NO_RINGS_STORED, StoredRings
 from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,
     BEGIN_FILLING,
@@ -73,7 +72,6 @@ from trex_paxos.listeners.store.schema import (
     NEW_MACHINE,
     OLDEST_THAT_FITS,
     ORDER_VOTERS,
-    RING,
     SESSIONS,
     SET_ERAS,
     SET_FILLED,
@@ -81,7 +79,6 @@ from trex_paxos.listeners.store.schema import (
     SET_GENESIS,
     SET_HISTORY,
     SET_MACHINE,
-    STATE_ON_DISK,
     STATE_TABLES,
     VOTERS,
     VOTERS_CHANGED,
@@ -94,10 +91,10 @@ from trex_paxos.listeners.store.schema import (
     is_leased,
     leases_table,
     logged,
-    ring_json,
     row_json,
     session_json,
     state_after,
+    state_on_disk,
     voter_json,
 )
 
@@ -187,7 +184,7 @@ class Store:
         self.jumped_to = 0
         """The slot of the last jump, or the slot of the file when it was opened. A :meth:`fill`
         that ends before this slot does not complete the history."""
-        self._ring = EMPTY_RING
+        self._rings = NO_RINGS_STORED
         self._genesis: Genesis | None = None
         self._eras: Eras | None = None
         self._voter_ids: frozenset[int] = frozenset()
@@ -297,28 +294,27 @@ class Store:
         size_bytes = self._file.state_bytes = state_bytes(batch.metadata)
         garbage_bytes = self._garbage_bytes
         names = self._session_names
-        ring = self._ring
+        rings = self._rings
         genesis, eras = self._genesis, self._eras
         if last is not None:
             if self._filled is None and self.keeps_history:
                 statements.defer(partial(logged, batch.slots))
             names, session_statements = self._sessions_after(batch)
             changes = [change for slot in batch.slots for change in slot.changes]
-            ring, delta = self._ring.updated(changes)
-            ends = [*delta.removed, *(row.end for row in delta.put)]
+            edits = self._rings.after(changes, batch.metadata)
+            rings = edits.after
             garbage_bytes += (
                 sum(row_bytes(change.old) for change in changes if change.old is not None)
                 + sum(statement.size_bytes for statement in session_statements)
-                + RANGE_BYTES * len(ends)
+                + RANGE_BYTES * edits.ranges
             )
             if garbage_bytes > max(GARBAGE_BYTES_MIN, GARBAGE_RATIO * size_bytes):
-                statements.defer(partial(_whole_state, batch.metadata, ring, batch.sessions))
+                statements.defer(partial(_whole_state, batch.metadata, rings, batch.sessions))
                 garbage_bytes = 0
             else:
                 statements.extend(session_statements)
                 statements.defer(partial(state_after, changes, batch.metadata.level))
-                statements.extend(deletes(RING, ends))
-                statements.defer(lambda: inserts(RING, map(ring_json, delta.put)))
+                statements.defer(edits.statements)
             for entry in batch.slots:
                 value = entry.value
                 if value.kind not in (Kind.GENESIS, Kind.ERA):
@@ -343,7 +339,7 @@ class Store:
             if self._history_from_slot <= self._slot:
                 statements.extend(Statement(sql, (oldest,)) for sql in FORGET)
         self._commit(statements, slot, self._filled)
-        self._slot, self._chain, self._ring, self._session_names = slot, chain, ring, names
+        self._slot, self._chain, self._rings, self._session_names = slot, chain, rings, names
         self._genesis, self._eras, self._garbage_bytes = genesis, eras, garbage_bytes
         self._file.format = format_of(batch.metadata)
         self.machine = batch.machine
@@ -377,12 +373,12 @@ class Store:
         """
         if slot < self._slot:
             raise ValueError(f"slot {self._slot} is stored already; a snapshot at {slot} is older")
-        ring = ring_of(metadata)
+        rings = StoredRings.of(metadata)
         formed = None if genesis == NOT_FORMED else genesis
         eras = eras_after(eras, formed, slot + 1, ())
         statements = Statements(self._raise_level(metadata))
         statements.extend(self._name_machine(machine))
-        statements.defer(partial(_whole_state, metadata, ring, sessions))
+        statements.defer(partial(_whole_state, metadata, rings, sessions))
         statements.append(Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)))
         statements.extend(self._skip_history(slot, format_number(format_of(metadata), eras)))
         cursor = (slot, chain, metadata.slot, slot, max(tip, slot))
@@ -398,7 +394,7 @@ class Store:
             self.past = past
             self._stored = Stored(slot, chain, genesis, sessions, metadata, eras, machine)
         self._read_history()  # before other threads see the new slot
-        self._slot, self._chain, self._ring = slot, chain, ring
+        self._slot, self._chain, self._rings = slot, chain, rings
         self.jumped_to = slot
         self._genesis, self._eras = formed, eras
         self._file.format = format_of(metadata)
@@ -510,17 +506,17 @@ class Store:
         if slot == 0:
             self.machine = ""
             self._slot, self._chain = 0, b""
-            self._ring, self._session_names = EMPTY_RING, frozenset()
+            self._rings, self._session_names = NO_RINGS_STORED, frozenset()
             return
         stored = load_state(self._file, cursor)
         self._file.state_bytes = state_bytes(stored.metadata)
-        ((on_disk_bytes,),) = self._file.rows(STATE_ON_DISK)
+        ((on_disk_bytes,),) = self._file.rows(state_on_disk(self._file.level))
         self._garbage_bytes = max(0, on_disk_bytes - self._file.state_bytes)
         self._voter_ids = load_voter_ids(self._file)
         self._genesis = None if stored.genesis == NOT_FORMED else stored.genesis
         self._eras, self.machine = stored.eras, stored.machine
         self._slot, self._chain = slot, stored.chain
-        self._ring = ring_of(stored.metadata)
+        self._rings = StoredRings.of(stored.metadata)
         self._session_names = frozenset(stored.sessions.open)
         self._loaded = stored
         self._stored = stored if self.fills else None
@@ -731,7 +727,9 @@ def _move_cursor(cursor: tuple[object, ...], metadata: MetadataState, stored: in
     return Statement(MOVE_CURSOR_4, (*cursor, metadata.revision, metadata.compacted, deleted))
 
 
-def _whole_state(metadata: MetadataState, ring: Ring, sessions: Sessions) -> Iterator[Statement]:
+def _whole_state(
+    metadata: MetadataState, rings: StoredRings, sessions: Sessions
+) -> Iterator[Statement]:
     """Statements that replace all rows of the state."""
     raised = (table for step in level_steps(metadata.level) for table in step.tables)
     return joined(
@@ -741,7 +739,7 @@ def _whole_state(metadata: MetadataState, ring: Ring, sessions: Sessions) -> Ite
         inserts(leases_table(metadata.level), map(row_json, metadata.leases.values())),
         inserts(LEASED, map(row_json, filter(is_leased, metadata.config.values()))),
         inserts(CLAIMS, map(row_json, metadata.claims.rows.values())),
-        inserts(RING, map(ring_json, ring.ranges())),
+        rings.statements(),
         inserts(SESSIONS, map(session_json, sessions.open.items())),
     )
 

@@ -6,7 +6,14 @@ Tables::
 
     members   id, address, zone, weight, state, attributes JSON, tokens (NULL: derived from id),
               joined_slot, updated_slot, lease (NULL: none)
-    ring      start_token, end_token (inclusive; they cover 0 .. 2**64 - 1), replicas, owner first
+    ring      the default ring: start_token, end_token (inclusive; they cover 0 .. 2**64 - 1),
+              replicas, owner first
+    rings     name (the default ring's is 'default'), prefix, replication_factor, spread,
+              tokens_per_weight. This table and the next three are there from feature level 5 on
+    ring_ranges   ring, and the columns of ``ring``: the ranges of all rings
+    ring_members  ring, and the columns of ``members``
+    ring_shares   ring, member, ranges (that it owns), share (of the tokens, 0 .. 1), copies (the
+              share of which it is any replica)
     config    key, value (NULL: it is not text in UTF-8), slot, value_base64 (of such a value; the
               column is there from feature level 3 on), created, version (etcd's; from level 4 on)
     leases    lease, ttl_ms, granted_slot, alias (its id for etcd's clients; NULL: that is
@@ -35,6 +42,7 @@ Time travel, by walking back from the present through ``history``::
 
     members_at(slot)  the rows of ``members`` as they were at ``slot``, with the same columns
     config_at(slot)   as members_at, of ``config``
+    ring_members_at(slot)  as members_at, of ``ring_members``
     diff(a, b)        kind, key, old, new (JSON): the rows that differ between the states at slot a
                       (``old``) and at slot b (``new``); a may be the later one. A row that was
                       only written again, or changed and changed back, does not differ: config's
@@ -71,7 +79,7 @@ from trex_paxos.core.metadata.commands import (
     Row,
     describe_command,
 )
-from trex_paxos.core.metadata.ring import Range
+from trex_paxos.core.metadata.ring import Range, RingSettings
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
 
@@ -166,6 +174,18 @@ RING: Final = _Table(
     _column("start_token", "UBIGINT"),
     _column("replicas", "VARCHAR[]", ["VARCHAR"]),
 )
+RINGS: Final = _Table(
+    "main.rings",
+    _column("name", "VARCHAR"),
+    _column("prefix", "VARCHAR"),
+    _column("replication_factor", "BIGINT"),
+    _column("spread", "VARCHAR"),
+    _column("tokens_per_weight", "BIGINT"),
+)
+NAMED_RANGES: Final = _Table("internal.named_ranges", _column("ring", "VARCHAR"), *RING.columns)
+"""The ranges of the named rings. Its ``delete`` removes whole rings."""
+DELETE_NAMED_RANGES: Final = """DELETE FROM internal.named_ranges
+    WHERE ring = $1 AND end_token IN (SELECT unnest(from_json($2, '["UBIGINT"]')))"""
 CONFIG: Final = _Table(
     "main.config",
     _column("key", "VARCHAR"),
@@ -311,9 +331,15 @@ def _segments(tables: Iterable[_Table]) -> str:
 _BLOCK_BYTES: Final = (
     "(SELECT block_size FROM pragma_database_size() WHERE database_name = 'store')"
 )
-STATE_ON_DISK: Final = f"""SELECT count(DISTINCT block) * {_BLOCK_BYTES}
-    FROM (SELECT unnest(blocks) AS block FROM ({_segments(STATE_TABLES)})) WHERE block >= 0"""  # noqa: S608
-"""The bytes that the state takes in the file, with its deleted rows."""
+
+
+def state_on_disk(level: int) -> str:
+    """A query for the bytes that the state takes in the file, with its deleted rows."""
+    tables = (*STATE_TABLES, NAMED_RANGES) if level >= 5 else STATE_TABLES
+    return f"""SELECT count(DISTINCT block) * {_BLOCK_BYTES}
+    FROM (SELECT unnest(blocks) AS block FROM ({_segments(tables)})) WHERE block >= 0"""  # noqa: S608
+
+
 OLDEST_THAT_FITS: Final = rf"""WITH segments AS (
         SELECT blocks, max(TRY_CAST(regexp_extract(stats, '(?i)max\W+(\d+)', 1) AS BIGINT))
             FILTER (column_name = 'slot') OVER (PARTITION BY name, row_group_id) AS last_slot
@@ -394,6 +420,35 @@ def _claims(view: str, kind: str, source: str) -> str:
     FROM {source} WHERE kind = '{kind}' ORDER BY name, claim"""  # noqa: S608
 
 
+def _with_ring(members: str, config: str) -> str:
+    """A query for the rows of ``members``, each with its ring by the keys of ``config``."""
+    return f"""SELECT coalesce(named.ring, 'default') AS ring, member.* FROM {members} AS member
+    LEFT JOIN (
+        SELECT split_part(key, '/', 2) AS ring, value AS prefix FROM {config}
+        WHERE key LIKE 'ring/%/prefix'
+    ) AS named ON starts_with(member.id, named.prefix)"""  # noqa: S608
+
+
+_RING_VIEWS: Final = (
+    """CREATE OR REPLACE VIEW main.ring_ranges AS
+    SELECT 'default' AS ring, start_token, end_token, replicas FROM main.ring
+    UNION ALL SELECT ring, start_token, end_token, replicas FROM internal.named_ranges""",
+    """CREATE OR REPLACE VIEW main.ring_shares AS
+    SELECT ring, member, count(*) FILTER (owns) AS ranges,
+        coalesce(sum(tokens) FILTER (owns), 0) / 2::DOUBLE ** 64 AS share,
+        sum(tokens) / 2::DOUBLE ** 64 AS copies
+    FROM (
+        SELECT ring, member, member = owner AS owns, tokens FROM (
+            SELECT ring, unnest(replicas) AS member, replicas[1] AS owner,
+                end_token::HUGEINT - start_token + 1 AS tokens FROM main.ring_ranges
+        )
+    ) GROUP BY ring, member ORDER BY ring, member""",
+    f"CREATE OR REPLACE VIEW main.ring_members AS {_with_ring('main.members', 'main.config')}",
+    "CREATE OR REPLACE MACRO main.ring_members_at(ring_slot) AS TABLE "
+    + _with_ring("main.members_at(ring_slot)", "main.config_at(ring_slot)"),
+)
+
+
 class LevelStep(NamedTuple):
     """What a feature level adds to the file: state ``tables``, the statements that create them
     (``changes``), and ``views`` and macros."""
@@ -427,6 +482,7 @@ LEVEL_STEPS: Final = {
         ),
         (_at("config_at", CONFIG_4, "config"),),
     ),
+    5: LevelStep((RINGS, NAMED_RANGES), (RINGS.create, NAMED_RANGES.create), _RING_VIEWS),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until
 then."""
@@ -476,10 +532,11 @@ class _LeaseRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     alias: int | None = None
 
 
-class _RingRow(msgspec.Struct, frozen=True, gc=False):
+class _RingRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     end_token: int
     start_token: int
     replicas: tuple[str, ...]
+    ring: str = ""
 
 
 class _CommitRow(msgspec.Struct, frozen=True, gc=False):
@@ -570,9 +627,14 @@ def _shown(row: Row) -> msgspec.Struct:
             return _LeaseRow(row.granted_slot, row.ttl_ms, row.granted_slot, row.alias or None)
 
 
-def ring_json(row: Range) -> bytes:
-    """A range as a line of ``ring``."""
-    return _json.encode(_RingRow(row.end, row.start, row.replicas))
+def ring_json(row: Range, ring: str = "") -> bytes:
+    """A range as a line of ``ring``, or of ``internal.named_ranges`` for a named ``ring``."""
+    return _json.encode(_RingRow(row.end, row.start, row.replicas, ring))
+
+
+def settings_json(name: str, prefix: str, settings: RingSettings) -> bytes:
+    """A line of ``rings``."""
+    return _json.encode({"name": name, "prefix": prefix, **msgspec.structs.asdict(settings)})
 
 
 def describe_value(value: Value) -> tuple[str, str | None]:
@@ -667,6 +729,14 @@ def deletes(table: _Table, keys: Sequence[str] | Sequence[int]) -> Iterator[Stat
     """Remove the rows with ``keys`` from ``table``."""
     if keys:
         yield Statement(table.delete, (_json.encode(keys).decode(),))
+
+
+def range_deletes(ring: str, ends: Sequence[int]) -> Iterator[Statement]:
+    """Remove the ranges of the ring named ``ring`` that end at ``ends``."""
+    if not ring:
+        yield from deletes(RING, ends)
+    elif ends:
+        yield Statement(DELETE_NAMED_RANGES, (ring, _json.encode(ends).decode()))
 
 
 class _Edits:
