@@ -323,14 +323,13 @@ class ListenerReplica:
         self.source.begin(replica.applied, replica.chain)
         self._use_eras()
 
-    @property
-    def ring(self) -> Ring:
-        """The ring of :attr:`state`."""
-        return self._replica.machine.ring
+    def ring(self, name: str) -> Ring:
+        """A ring of :attr:`state`; "" is the default one. Raises ``KeyError``."""
+        return self._replica.machine.ring_named(name)
 
     @property
     def plans(self) -> tuple[Plan, ...]:
-        """The changes of the ring that are under way."""
+        """The changes of all rings that are under way."""
         return self._plans.of(self.state)
 
     @property
