@@ -21,6 +21,8 @@ WAIT_S_MAX: Final = 600.0
 """Longest wait that a request may ask for, in seconds."""
 PARAMETERS_MAX: Final = 16
 """Maximum number of parameters in a request."""
+DEFAULT_RING: Final = "default"
+"""The name of the default ring in requests and responses. No named ring can have it."""
 _UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
 
 Slot = Annotated[int, Meta(ge=0, le=SLOT_MAX)]
@@ -75,6 +77,23 @@ class OfPrefix(Anything, frozen=True, kw_only=True):
 
 class OfKey(Anything, frozen=True, kw_only=True):
     """The parameters for a request about one key."""
+
+    key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
+
+
+class OfRing(Anything, frozen=True, kw_only=True):
+    """The parameters for reading one ring."""
+
+    ring: Annotated[str, Meta(description="The name of the ring.", min_length=1)] = DEFAULT_RING
+
+    @property
+    def name(self) -> str:
+        """The name of the ring as the core has it: "" for the default ring."""
+        return "" if self.ring == DEFAULT_RING else self.ring
+
+
+class OfRingKey(OfRing, frozen=True, kw_only=True):
+    """The parameters for finding a key on a ring."""
 
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
 

@@ -16,10 +16,21 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from trex_paxos.core.metadata.commands import Change, Member, Row
-from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, key_token
+from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
+from trex_paxos.core.metadata.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
+from trex_paxos.core.metadata.rings import ring_name_of, settings_in
+from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
 from trex_paxos.listeners.http import responses
-from trex_paxos.listeners.http.parameters import Anything, OfKey, OfMember, OfPrefix, asked
+from trex_paxos.listeners.http.parameters import (
+    DEFAULT_RING,
+    Anything,
+    OfKey,
+    OfMember,
+    OfPrefix,
+    OfRing,
+    OfRingKey,
+    asked,
+)
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
@@ -36,13 +47,14 @@ class Resource(NamedTuple):
     builds the response (``content``). That function's docstring goes into the OpenAPI document.
 
     ``needs`` gives the name or prefix that a caller must be able to read, and words for it. By
-    default that is everything. With None all may ask, and ``content`` cuts to the caller's sight.
+    default that is everything. With None all may ask, and ``touches`` and ``content`` cut to the
+    caller's sight.
     """
 
     path: str
     question: type[Anything]
     answer: Any
-    touches: Callable[[Any], Touches]
+    touches: Callable[[Listener, Any, Sight], Touches]
     content: Callable[[Listener, Any, Sight], Content]
     needs: Callable[[Listener, Any], tuple[str, str]] | None = lambda *_: ("", "the whole state")
 
@@ -77,16 +89,41 @@ def _members(listener: Listener, _about: Anything, sight: Sight) -> Content:
     return responses.listed(listener.applied, "members", rows)
 
 
-def _ring(listener: Listener, _about: Anything, _sight: Sight) -> Content:
-    """Read the whole ring: the token ranges and the members that hold them."""
-    return responses.listed(
-        listener.applied, "ranges", map(responses.ring_range, listener.ring.ranges())
-    )
+def _rings(listener: Listener, _about: Anything, sight: Sight) -> Content:
+    """List the rings, with their prefixes and settings."""
+    state = listener.state
+    rows = [responses.ring(DEFAULT_RING, "", settings_in(state))]
+    rows += (responses.ring(each.name, each.prefix, each.settings) for each in state.rings.values())
+    seen = tuple(row for row in rows if sight.has(row.prefix))
+    return responses.RingsAnswer(listener.applied, seen)
 
 
-def _owner(listener: Listener, about: OfKey, _sight: Sight) -> Content:
+def _ring(listener: Listener, about: OfRing, _sight: Sight) -> Content:
+    """Read a whole ring: the token ranges and the members that hold them."""
+    ranges = _ring_asked(listener, about).ranges()
+    return responses.listed(listener.applied, "ranges", map(responses.ring_range, ranges))
+
+
+def _ring_asked(listener: Listener, about: OfRing) -> Ring:
+    found = listener.rings.get(about.name)
+    if found is None:
+        raise _missing(f"ring {about.ring!r}. GET /v1/rings lists the rings", listener)
+    return found
+
+
+def _prefix_of(listener: Listener, ring: str) -> str:
+    """How the ids of a ring's members begin; "" for the default ring, and for an unknown one."""
+    spec = listener.state.rings.get(ring)
+    return "" if spec is None else spec.prefix
+
+
+def _ring_needs(listener: Listener, about: OfRing) -> tuple[str, str]:
+    return _prefix_of(listener, about.name), f"the ring {about.ring!r}"
+
+
+def _owner(listener: Listener, about: OfRingKey, _sight: Sight) -> Content:
     """Find the members that hold a key of your application."""
-    replicas = listener.ring.replicas(about.key)
+    replicas = _ring_asked(listener, about).replicas(about.key)
     owner = replicas[0] if replicas else None
     token = str(key_token(about.key))
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
@@ -99,14 +136,52 @@ def _targets(listener: Listener, _about: Anything, sight: Sight) -> Content:
     return responses.pieces(b"[", responses.targets(members), b"]")
 
 
-def _of_members(change: Change) -> bool:
-    return change.kind == "member"
+def _of_prefix(_listener: Listener, about: OfPrefix, sight: Sight) -> Touches:
+    return sight.cut(lambda change: change.kind == "config" and change.key.startswith(about.prefix))
 
 
-def _of_ring(change: Change) -> bool:
-    if change.kind == "member":
-        return _place(change.old) != _place(change.new)
-    return change.kind == "config" and change.key.startswith(SETTING_PREFIX)
+def _of_members(_listener: Listener, _about: Anything, sight: Sight) -> Touches:
+    return sight.cut(lambda change: change.kind == "member")
+
+
+def _ring_set_by(change: Change) -> str | None:
+    """The name of the ring whose prefix or setting is changed; None for any other change."""
+    if change.kind != "config" or not change.key.startswith(SETTING_PREFIX):
+        return None
+    parts = parts_of(change.key)
+    return parts[0] if parts else ""
+
+
+def _of_rings(listener: Listener, _about: Anything, sight: Sight) -> Touches:
+    def touches(change: Change) -> bool:
+        name = _ring_set_by(change)
+        if name is None:
+            return False
+        prefixes = [_prefix_of(listener, name)]
+        if change.key == key_of(name, PREFIX):  # the ring may be gone by now
+            rows = (change.old, change.new)
+            prefixes = [row.value for row in rows if isinstance(row, ConfigEntry)]
+        return any(map(sight.has, prefixes))
+
+    return touches
+
+
+def _of_ring(listener: Listener, about: OfRing, _sight: Sight) -> Touches:
+    name = about.name
+
+    def touches(change: Change) -> bool:
+        row = change.old or change.new
+        if not isinstance(row, Member):
+            return _ring_set_by(change) == name
+        if _place(change.old) == _place(change.new):
+            return False
+        state = listener.state
+        now = ring_name_of(state.rings, row.id)
+        if now and not name:  # it may have been in the default ring, before the named one existed
+            return row.joined_slot < state.config[key_of(now, PREFIX)].created
+        return now == name
+
+    return touches
 
 
 def _place(row: Row | None) -> object:
@@ -121,7 +196,7 @@ RESOURCES: Final = (
         "/v1/config/{key}",
         OfKey,
         responses.EntryAnswer,
-        lambda about: lambda change: change.key == about.key and change.kind == "config",
+        lambda _, about, _sight: lambda change: change.key == about.key and change.kind == "config",
         _config_key,
         lambda _listener, about: (about.key, f"the key {about.key!r}"),
     ),
@@ -129,9 +204,7 @@ RESOURCES: Final = (
         "/v1/config",
         OfPrefix,
         responses.ConfigAnswer,
-        lambda about: (
-            lambda change: change.kind == "config" and change.key.startswith(about.prefix)
-        ),
+        _of_prefix,
         _config,
         None,
     ),
@@ -139,20 +212,19 @@ RESOURCES: Final = (
         "/v1/members/{id}",
         OfMember,
         responses.MemberAnswer,
-        lambda about: lambda change: change.key == about.id and change.kind == "member",
+        lambda _, about, _sight: lambda change: change.key == about.id and change.kind == "member",
         _member,
         lambda _listener, about: (about.id, f"the member {about.id!r}"),
     ),
-    Resource(
-        "/v1/members", Anything, responses.MembersAnswer, lambda _about: _of_members, _members, None
-    ),
-    Resource("/v1/ring", Anything, responses.RingAnswer, lambda _about: _of_ring, _ring),
-    Resource("/v1/ring/owner", OfKey, responses.OwnerAnswer, lambda _about: _of_ring, _owner),
+    Resource("/v1/members", Anything, responses.MembersAnswer, _of_members, _members, None),
+    Resource("/v1/rings", Anything, responses.RingsAnswer, _of_rings, _rings, None),
+    Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, _ring_needs),
+    Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_ring, _owner, _ring_needs),
     Resource(
         "/v1/prometheus/targets",
         Anything,
         tuple[responses.Targets, ...],
-        lambda _about: _of_members,
+        _of_members,
         _targets,
         None,
     ),
@@ -168,10 +240,8 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     about = asked(request, resource.question)
     until_s = anyio.current_time() + about.wait_s
     await watch.reach(about, until_s)
-    touches = resource.touches(about)
-    if resource.needs is None:
-        touches = sight.cut(touches)
     _check(resource, listener, about, sight)
+    touches = resource.touches(listener, about, sight)
     if about.after is not None:
         changed = await watch.touched(about.after, touches, until_s)
         if not changed and listener.applied < about.after:

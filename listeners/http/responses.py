@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.commands import (
     Member,
     Row,
 )
-from trex_paxos.core.metadata.ring import Range
+from trex_paxos.core.metadata.ring import Range, RingSettings
 
 PIECE_BYTES: Final = 64 << 10
 """A long response is sent in pieces. A piece ends when it reaches this many bytes."""
@@ -100,6 +100,24 @@ class RingAnswer(msgspec.Struct, frozen=True):
 
     as_of: AsOf
     ranges: tuple[RingRange, ...]
+
+
+class RingRow(msgspec.Struct, frozen=True):
+    """A ring and its settings. It has the members whose ids begin with `prefix`. The ring `default`
+    has all members that are in no other."""
+
+    name: str
+    prefix: str
+    replication_factor: int
+    spread: str
+    tokens_per_weight: int
+
+
+class RingsAnswer(msgspec.Struct, frozen=True):
+    """The default ring, then the named rings by name."""
+
+    as_of: AsOf
+    rings: tuple[RingRow, ...]
 
 
 class OwnerAnswer(msgspec.Struct, frozen=True):
@@ -232,6 +250,11 @@ def _member_fields(row: Member) -> dict[str, Any]:
     fields["tokens"] = None if row.tokens is None else tuple(map(str, row.tokens))
     fields["lease"] = row.lease or None
     return fields
+
+
+def ring(name: str, prefix: str, settings: RingSettings) -> RingRow:
+    """The JSON form of a ring's settings."""
+    return RingRow(name, prefix, **msgspec.structs.asdict(settings))
 
 
 def ring_range(row: Range) -> RingRange:

@@ -33,7 +33,8 @@ async def port(tmp_path):
     """Where a service of a small cluster listens."""
     backbone = Backbone(make_cluster())
     backbone.append(
-        engine(LevelRaise(3)),
+        engine(LevelRaise(5)),
+        put("ring/cache/prefix", "cache/"),
         put("a", "1"),
         engine(BytesPut("b", b"\xff")),
         engine(MemberJoin("m1", "10.0.0.1:80", "z", attributes={"rack": "1"})),

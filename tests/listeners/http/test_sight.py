@@ -191,6 +191,7 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
     assert {path for path, status in statuses.items() if status == 200} == {
         "/v1/config",
         "/v1/members",
+        "/v1/rings",
         "/v1/prometheus/targets",
         "/v1/changes",
     }

@@ -28,8 +28,8 @@ MUTANTS = (
         "wait",
         "a hidden change ends no wait",
         RESOURCES,
-        "touches = sight.cut(touches)",
-        "pass",
+        'sight.cut(lambda change: change.kind == "config"',
+        '(lambda change: change.kind == "config"',
         "test_hidden_changes_neither_change_a_tag_nor_end_a_wait",
     ),
     _of(

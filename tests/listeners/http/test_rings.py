@@ -1,0 +1,140 @@
+"""Named rings over HTTP: each has its own answers, waits and tags."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.listeners.http.test_http import backbone, here  # noqa: F401
+from tests.listeners.http.test_sight import FORBIDDEN, limited
+from tests.listeners.workload import engine, put
+from trex_paxos.core.metadata.commands import (
+    ConfigDelete,
+    LevelRaise,
+    MemberJoin,
+    MemberLeave,
+    MemberUpdate,
+)
+from trex_paxos.core.metadata.rings import ring_of
+from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS
+
+pytestmark = pytest.mark.anyio
+PATHS = {
+    "default": "/v1/ring",
+    "cache": "/v1/ring?ring=cache",
+    "jobs": "/v1/ring/owner?ring=jobs&key=k",
+    "list": "/v1/rings",
+}
+
+
+@pytest.fixture
+async def rings(here):  # noqa: F811 - the fixture
+    await here.add(
+        engine(LevelRaise(5)),
+        put("ring/cache/prefix", "cache/"),
+        put("ring/cache/tokens_per_weight", "4"),
+        put("ring/jobs/prefix", "j"),
+        *(engine(MemberJoin(name)) for name in ("a", "old/1", "cache/1", "cache/2", "j1")),
+    )
+    return here
+
+
+async def test_each_ring_has_its_own_ranges_and_owners(rings):
+    web, state = rings.web, rings.listener.state
+    assert (await web.ask("/v1/rings")).json == {
+        "as_of": rings.listener.applied,
+        "rings": [
+            {"name": name, "prefix": prefix, "replication_factor": 3, "spread": "zone",
+             "tokens_per_weight": tokens}
+            for name, prefix, tokens in (
+                ("default", "", 8), ("cache", "cache/", 4),
+                ("jobs", "j", NAMED_SETTINGS.tokens_per_weight),
+            )
+        ],
+    }  # fmt: skip
+    for query, name, members in (
+        ("", "", {"a", "old/1"}),
+        ("ring=default", "", {"a", "old/1"}),
+        ("ring=cache", "cache", {"cache/1", "cache/2"}),
+    ):
+        ranges = (await web.ask(f"/v1/ring?{query}")).json["ranges"]
+        assert [(int(row["end"]), tuple(row["replicas"])) for row in ranges] == [
+            (row.end, row.replicas) for row in ring_of(state, name).ranges()
+        ]
+        assert set((await web.ask(f"/v1/ring/owner?key=k&{query}")).json["replicas"]) == members
+
+
+async def test_an_unknown_ring_is_never_answered_with_the_default_one(rings):
+    for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring="):
+        missing = await rings.web.ask(path + "cash")
+        assert missing.error == (404, "not_found") and b"no ring 'cash'" in missing.body
+        assert (await rings.web.ask(path)).error == (400, "invalid")
+
+
+@pytest.mark.parametrize(
+    ("values", "changed"),
+    [
+        ([engine(MemberJoin("b"))], {"default"}),
+        ([put("ring/spread", "none")], {"default", "list"}),
+        ([engine(MemberJoin("cache/3"))], {"cache"}),
+        ([engine(MemberUpdate("cache/1", state="down"))], set()),
+        ([put("ring/cache/replication_factor", "1")], {"cache", "list"}),
+        ([engine(MemberLeave("j1"))], {"jobs"}),
+        ([put("ring/new/prefix", "new/"), engine(MemberJoin("new/1"))], {"list"}),
+        ([engine(MemberLeave("old/1")), put("ring/new/prefix", "old/")], {"default", "list"}),
+    ],
+)
+async def test_a_tag_holds_until_its_own_ring_changes(rings, values, changed):
+    tag = f'"{rings.listener.applied}"'
+    await rings.add(*values)
+    found = {name: await rings.web.ask(path, if_none_match=tag) for name, path in PATHS.items()}
+    assert {name: answer.status for name, answer in found.items()} == {
+        name: 200 if name in changed else 304 for name in PATHS
+    }
+
+
+async def test_a_ring_is_waited_for_from_its_creation_to_its_deletion(rings):
+    async def after(*values):
+        path = f"/v1/ring/owner?ring=new&key=k&after={rings.listener.applied}&wait=5m"
+        waiting = asyncio.create_task(rings.web.ask(path))
+        await rings.add(engine(MemberUpdate("a", weight=rings.listener.applied)))
+        await rings.web.ask("/v1/rings")  # the waiting request has had its turns
+        slot = await rings.add(*values)
+        answer = await waiting
+        assert answer.headers["x-trex-slot"] == str(slot)
+        return answer
+
+    assert (await after(put("ring/new/prefix", "new/"))).json["owner"] is None
+    assert (await after(engine(MemberJoin("new/1")))).json["owner"] == "new/1"
+    assert (await after(engine(MemberLeave("new/1")))).json["owner"] is None
+    assert (await after(engine(ConfigDelete("ring/new/prefix")))).error == (404, "not_found")
+
+
+@pytest.mark.slow
+async def test_a_limit_on_reading_shows_only_rings_within_it(backbone, tmp_path):  # noqa: F811
+    async def status_after(*values):
+        tag = f'"{seeing.listener.applied}"'
+        await seeing.add(*values)
+        return (await ask("/v1/rings", if_none_match=tag)).status
+
+    backbone.append(
+        engine(LevelRaise(5)),
+        put("ring/own/prefix", "app/nodes/"),
+        put("ring/wider/prefix", "pub"),
+        engine(MemberJoin("app/nodes/1")),
+    )
+    async with limited(backbone, tmp_path) as seeing:
+        ask = seeing.web.ask
+        assert [row["name"] for row in (await ask("/v1/rings")).json["rings"]] == ["own"]
+        assert (await ask("/v1/ring/owner?ring=own&key=k")).json["owner"] == "app/nodes/1"
+        assert (await ask("/v1/ring?ring=own")).status == 200
+        for name in ("default", "wider", "missing"):
+            for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring="):
+                assert (await ask(path + name)).error == FORBIDDEN
+        hidden = ("ring/spread", "ring/wider/spread")
+        assert await status_after(*(put(key, "none") for key in hidden)) == 304
+        assert await status_after(put("ring/other/prefix", "other/")) == 304
+        assert await status_after(put("ring/own/spread", "none")) == 200
+        assert await status_after(put("ring/more/prefix", "app/more/")) == 200
+        assert await status_after(engine(ConfigDelete("ring/more/prefix"))) == 200
