@@ -20,17 +20,16 @@ from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.ring import (
     EMPTY_RING,
-    REPLICATION_FACTOR_KEY,
-    SPREAD_KEY,
-    TOKENS_PER_WEIGHT_KEY,
     Move,
     Range,
     Ring,
     RingDelta,
+    built,
     member_tokens,
     moves,
-    settings_of,
 )
+from trex_paxos.core.metadata.rings import changes_of, members_of, ring_name_of, settings_in
+from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
 
@@ -95,9 +94,13 @@ class RingChange(msgspec.Struct, frozen=True):
 
 
 class RingLayout(msgspec.Struct, frozen=True):
-    """The ring of ``state``, with the figures that the Members tab shows."""
+    """One ring of ``state``, with the figures that the Members tab shows."""
 
     state: MetadataState
+    name: str
+    """The name of the ring; "" for the default one."""
+    members: Mapping[str, Member]
+    """The members of this ring in any state, ascending by id."""
     ring: Ring
     holdings: Mapping[str, Holding]
     """The holding of each member. Members that hold nothing are left out."""
@@ -110,7 +113,7 @@ class RingLayout(msgspec.Struct, frozen=True):
     newest: RingChange | None
     """The last observed change of the ring; None if there was none since watching began."""
     by_share: tuple[str, ...]
-    """The ids of all members, the largest share first."""
+    """The ids of ``members``, the largest share first."""
     states: Mapping[str, int]
     """How many members there are in each state."""
 
@@ -120,26 +123,35 @@ class RingLayout(msgspec.Struct, frozen=True):
 
 
 NOWHERE: Final = RingLayout(
-    EMPTY, EMPTY_RING, Map(), Map(), NOTHING_PASSES, NOTHING_PASSES, None, (), Map()
+    EMPTY, "", Map(), EMPTY_RING, Map(), Map(), NOTHING_PASSES, NOTHING_PASSES, None, (), Map()
 )
 """The layout of the empty state."""
 
 
-def current(placement: RingLayout, state: MetadataState) -> bool:
-    """Whether ``placement`` matches the members and the ring settings of ``state``. Cheap."""
+def current(placement: RingLayout, state: MetadataState, name: str = "") -> bool:
+    """Whether ``placement`` matches the members and the settings of the ring ``name`` of ``state``.
+    Cheap."""
     before = placement.state
-    if before.members is not state.members:
+    if (
+        placement.name != name
+        or before.members is not state.members
+        or before.rings is not state.rings
+    ):
         return False
-    return before.config is state.config or settings_of(before.config) == settings_of(state.config)
+    return before.config is state.config or placement.ring.settings == settings_in(state, name)
 
 
-def place(state: MetadataState, before: RingLayout | None = None) -> RingLayout:
-    """Compute the layout of ``state``, incrementally if the previous layout ``before`` is given."""
-    if before is None:
-        ring = _ring_in_steps(state)
-        return _placed(state, ring, _tally(ring.ranges()), None)
-    changes = _changes(before.state, state)
-    ring, delta = before.ring.updated(changes)
+def place(state: MetadataState, before: RingLayout | None = None, name: str = "") -> RingLayout:
+    """Compute the layout of the ring ``name`` of ``state``, incrementally if ``before`` is an
+    earlier layout of that ring."""
+    members = {member.id: member for member in members_of(state, name)}
+    if before is None or before.name != name:
+        ring = _ring_in_steps(built(settings_in(state, name), ()), members)
+        return _placed(state, name, members, ring, _tally(ring.ranges()), None)
+    changes = _member_changes(before.members, members)
+    settings = _setting_changes(before.state, state, name)
+    ring, delta = before.ring.updated([*changes, *changes_of(state.rings, name, settings)])
+    changes += settings
     touched = delta.put or delta.removed
     newest = _newest(before, state, ring, delta, changes) if touched else before.newest
     if (len(delta.put) + len(delta.removed)) * WHOLE_SHARE > ring.tokens:
@@ -150,34 +162,38 @@ def place(state: MetadataState, before: RingLayout | None = None) -> RingLayout:
         gone = (row for row in map(before.ring.range_ending, ends) if row is not None)
         _tally(gone, holdings, -1)
         _tally(delta.put, holdings)
-    return _placed(state, ring, holdings, newest)
+    return _placed(state, name, members, ring, holdings, newest)
 
 
-def _ring_in_steps(state: MetadataState) -> Ring:
-    """Build the ring of ``state`` in short steps, so that other threads can run. Building it at
+def _ring_in_steps(ring: Ring, members: Mapping[str, Member]) -> Ring:
+    """Add ``members`` to ``ring`` in short steps, so that other threads can run. Building it at
     once would sort all tokens in a single call."""
-    settings = settings_of(state.config)
-    ring = Ring.of((), settings.replication_factor, settings.spread, settings.tokens_per_weight)
-    members = iter(state.members.items())
-    while step := list(itertools.islice(members, STEP_MEMBERS)):
+    rest = iter(members.items())
+    while step := list(itertools.islice(rest, STEP_MEMBERS)):
         ring = ring.with_changes(Change("member", name, None, member) for name, member in step)
     return ring
 
 
 def _placed(
-    state: MetadataState, ring: Ring, holdings: Mapping[str, Holding], newest: RingChange | None
+    state: MetadataState,
+    ring_name: str,
+    members: Mapping[str, Member],
+    ring: Ring,
+    holdings: Mapping[str, Holding],
+    newest: RingChange | None,
 ) -> RingLayout:
     zones: dict[str, int] = {}
     for name, holding in holdings.items():
-        member = state.members.get(name)
+        member = members.get(name)
         zone = (member.zone if member else None) or ""
         zones[zone] = zones.get(zone, 0) + holding.owned
-    leaving, joining = _in_progress(state.members.values(), ring)
+    leaving, joining = _in_progress(members.values(), ring)
     owned = {name: holding.owned for name, holding in holdings.items()}
-    ids = (name for chunk in state.ids.chunks for name in chunk)
-    by_share = tuple(sorted(ids, key=lambda name: -owned.get(name, 0)))
-    states = Counter(member.state for member in state.members.values())
-    return RingLayout(state, ring, holdings, zones, leaving, joining, newest, by_share, states)
+    by_share = tuple(sorted(members, key=lambda name: -owned.get(name, 0)))
+    states = Counter(member.state for member in members.values())
+    return RingLayout(
+        state, ring_name, members, ring, holdings, zones, leaving, joining, newest, by_share, states
+    )
 
 
 def _tally(
@@ -205,25 +221,23 @@ def _tally(
     return holdings
 
 
-def _changes(before: MetadataState, after: MetadataState) -> list[Change]:
-    """The differences in members and ring settings."""
-    old, new = before.members, after.members
+def _member_changes(old: Mapping[str, Member], new: Mapping[str, Member]) -> list[Change]:
     changes = []
-    if old is not new:
-        for name, member in new.items():
-            was = old.get(name)
-            if was is not member and was != member:  # after a jump, equal ones are other objects
-                changes.append(Change("member", name, was, member))
-        if len(old) + sum(change.old is None for change in changes) > len(new):
-            changes += [
-                Change("member", name, was, None) for name, was in old.items() if name not in new
-            ]
-    if before.config is not after.config:
-        for key in (REPLICATION_FACTOR_KEY, SPREAD_KEY, TOKENS_PER_WEIGHT_KEY):
-            entry_before, entry = before.config.get(key), after.config.get(key)
-            if entry_before != entry:
-                changes.append(Change("config", key, entry_before, entry))
+    for name, member in new.items():
+        was = old.get(name)
+        if was is not member and was != member:  # after a jump, equal ones are other objects
+            changes.append(Change("member", name, was, member))
+    if len(old) + sum(change.old is None for change in changes) > len(new):
+        changes += [
+            Change("member", name, was, None) for name, was in old.items() if name not in new
+        ]
     return changes
+
+
+def _setting_changes(before: MetadataState, after: MetadataState, name: str) -> list[Change]:
+    keys = (key_of(name, part) for part in SETTINGS)
+    changes = (Change("config", key, before.config.get(key), after.config.get(key)) for key in keys)
+    return [change for change in changes if change.old != change.new]
 
 
 def _newest(
@@ -351,7 +365,8 @@ MEANING: Final = {
 
 
 def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
-    """Explain a member in Markdown: what it owns, what its state means, and what to do."""
+    """Explain a member in Markdown: what it owns of its ``ring``, what its state means, and what to
+    do."""
     member = state.members.get(member_id)
     name = as_markdown(member_id)
     if member is None:
@@ -360,6 +375,9 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
             "The SQL tab knows its past: `SELECT * FROM history WHERE key = …`."
         )
     lines = [f"# member {name}: {member.state}", MEANING.get(member.state, ""), "## What it owns"]
+    ring_name = ring_name_of(state.rings, member.id)
+    if state.rings:
+        lines.append(f"It is in the ring `{ring_name or 'default'}`.")
     rows = ranges_of(member, ring)
     owned = sum(row.end - row.start + 1 for row in rows)
     tokens = len(member_tokens(member, ring.settings.tokens_per_weight))
@@ -376,7 +394,7 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     if ring.members and owned > 2 * SPACE // ring.members and member.weight == 1:
         lines.append(
             "That is more than twice an equal share. Chance does that with few tokens; a higher "
-            "`ring/tokens_per_weight` evens it out (and moves much data once)."
+            f"`{key_of(ring_name, 'tokens_per_weight')}` evens it out (and moves much data once)."
         )
     partners: dict[str, int] = {}
     for row in rows:

@@ -17,8 +17,9 @@ from textual.containers import Horizontal, Vertical
 from textual.widgets import Input
 
 from trex_paxos.core.metadata.ring import key_token, member_tokens
+from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.fmt import count, plural
+from trex_paxos.dashboard.fmt import as_markdown, count, plural
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.placement import (
@@ -75,10 +76,10 @@ def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) ->
     """The ids of the members that begin with ``prefix``, sorted by the column ``order``: the
     largest share first, ids from A to Z, or members that are not up first. ``reverse`` reverses the
     order."""
-    members = placement.state.members
+    members = placement.members
     ids: Sequence[str] = placement.by_share
     if order != "share":
-        ids = [name for chunk in placement.state.ids.chunks for name in chunk]
+        ids = list(members)
     if prefix:
         ids = [name for name in ids if name.startswith(prefix)]
     if order == "state":
@@ -88,7 +89,7 @@ def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) ->
 
 
 class MembersPane(ListPane):
-    """The tab that shows the members, their ring and the moves on it."""
+    """The tab that shows one ring at a time: its members and the moves on it."""
 
     TITLE = "Members"
     ORDERS = ("share", "id", "state")
@@ -105,6 +106,10 @@ round at the end: that member is the **owner**. Going on upward, members of othe
 until there are `ring/replication_factor` **replicas**, the copies.
 
 So a member that comes or goes only moves the ranges next to its tokens.
+
+## Several rings
+The members whose ids begin with the prefix of a **named ring** form a ring of their own; all others
+form the ring `default`. This tab shows one ring at a time, and `n` goes to the next.
 
 ## The picture
 Tokens run clockwise from the top. The letter on the band is the owner (the first column of the
@@ -132,11 +137,12 @@ the replication factor. **lease**: the member leaves by itself if that lease exp
 
 ## Keys
 `o` sort by share, id or state, `r` reverse, `/` only ids that begin so, `k` who owns a key,
-`p` with or without the picture, `escape` back, `enter` or `e` explain the one selected. A click on
-the band selects its owner.
+`n` the next ring, `p` with or without the picture, `escape` back, `enter` or `e` explain the one
+selected. A click on the band selects its owner.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("n", "ring", "Ring", tooltip="Show the next ring"),
         Binding("o", "sort", "Order", tooltip="By share, id or state"),
         Binding("r", "reverse", "Reverse", show=False, tooltip="Turn the order round"),
         Binding("slash", "filter", "Filter", key_display="/", tooltip="Only ids that begin so"),
@@ -160,6 +166,8 @@ the band selects its owner.
         self._view = View()
         self._state: MetadataState = EMPTY
         self._placement: RingLayout = NOWHERE
+        self._chosen: str | None = None
+        """The name of the ring that the user has chosen."""
         self._working = False
         self._thread: Final = Workers("trex-placement")
         self._next_s = 0.0
@@ -189,7 +197,9 @@ the band selects its owner.
         """Draw the members and the ring of the newest state, as soon as its layout is computed."""
         self._view = view
         if feed.listener.state is not self._state:
-            self._state = feed.listener.state
+            had_rings, self._state = bool(self._state.rings), feed.listener.state
+            if had_rings != bool(self._state.rings):
+                self.refresh_bindings()
             self._draw_summary()
         self._work()
 
@@ -198,20 +208,31 @@ the band selects its owner.
         """The newest computed layout; see :func:`dashboard.tui.placement.current`."""
         return self._placement
 
+    @property
+    def _ring_name(self) -> str:
+        """The ring to show: the chosen one while it exists, or else the first that has members."""
+        state = self._state
+        if self._chosen is not None and self._chosen in ("", *state.rings):
+            return self._chosen
+        return next((name for name in ("", *state.rings) if any(members_of(state, name))), "")
+
     def _work(self) -> None:
         """Compute the layout of the newest state in a thread, if the state has changed."""
-        if self._working or current(self._placement, self._state):
+        name = self._ring_name
+        if self._working or current(self._placement, self._state, name):
             return
-        if time.monotonic() < self._next_s:
+        if time.monotonic() < self._next_s and name == self._placement.name:
             return
         self._working = True
-        self.run_worker(self._place(self._state), group="placement", exit_on_error=True)
+        self.run_worker(self._place(self._state, name), group="placement", exit_on_error=True)
 
-    async def _place(self, state: MetadataState) -> None:
+    async def _place(self, state: MetadataState, name: str) -> None:
         before = None if self._placement is NOWHERE else self._placement
         began_s = time.monotonic()
         try:
-            self._placement = await self._thread.run(place, state, before, abandon_on_cancel=True)
+            self._placement = await self._thread.run(
+                place, state, before, name, abandon_on_cancel=True
+            )
         finally:
             took_s = time.monotonic() - began_s
             self._next_s = began_s + took_s + min(PAUSE_S_MAX, PAUSE_SHARE * took_s)
@@ -276,7 +297,8 @@ the band selects its owner.
 
     def _draw_summary(self) -> None:
         placement = self._placement
-        known = plural(len(self._state.members), "member")
+        members = placement.members if self._state.rings else self._state.members
+        known = plural(len(members), "member")
         states = [
             (f"{SIGNS[state]} {count(placement.states[state])} {state}", STYLES_OF_STATES[state])
             for state in STATES
@@ -287,11 +309,25 @@ the band selects its owner.
         line: list[Piece] = [(known, "strong")]
         for piece in states:
             line += [("  ", ""), piece]
-        self._summary.put((tuple(line), ((cut(self._ring_words(), self._right_width), "dim"),)))
+        words: Line = ((cut(self._ring_words(), self._right_width), "dim"),)
+        self._summary.put((*self._ring_title(), tuple(line), words))
+
+    def _ring_title(self) -> Sequence[Line]:
+        """The line that names the ring on the screen, if there are several."""
+        name, rings = self._placement.name, self._placement.state.rings
+        if not rings:
+            return ()
+        names = ["", *rings]
+        ids = f"ids {line_of(rings[name].prefix)}…" if name else "all other ids"
+        title = f"ring {names.index(name) + 1} of {len(names)}: {name or 'default'}, {ids}"
+        return (((cut(title, self._right_width), "strong"),),)
 
     def _ring_words(self) -> str:
         placement = self._placement
-        if not current(placement, self._state):
+        name = self._ring_name
+        if name != placement.name:
+            return f"working out the ring {name or 'default'}…"
+        if not current(placement, self._state, name):
             if placement is NOWHERE:
                 return "working out the ring…"
             return f"shown as of slot {count(placement.state.slot)}; working out the newest…"
@@ -367,7 +403,8 @@ the band selects its owner.
         if member is None:
             if self._filter.value:
                 return [("no id begins so: escape shows all again", "dim")]
-            return [] if self._state.members else [("no member has joined yet", "dim")]
+            members = placement.members if self._state.rings else self._state.members
+            return [] if members else [("no member has joined yet", "dim")]
         held = placement.of(member.id)
         tokens = len(member_tokens(member, placement.ring.settings.tokens_per_weight))
         how = "given" if member.tokens is not None else "derived"
@@ -408,7 +445,14 @@ the band selects its owner.
         """Explain a member, using the listener's state rather than the view."""
         if subject.kind != "member":
             return None
-        return explain_member(feed.listener.state, self._placement.ring, subject.name)
+        state, placement = feed.listener.state, self._placement
+        name = ring_name_of(state.rings, subject.name)
+        if name != placement.name and subject.name in state.members:
+            return (
+                f"# member {as_markdown(subject.name)}\n\nIt is in the ring `{name or 'default'}`. "
+                "Go to that ring with `n` to see what it owns."
+            )
+        return explain_member(state, placement.ring, subject.name)
 
     @on(RowTable.Moved)
     def _moved(self) -> None:
@@ -423,6 +467,19 @@ the band selects its owner.
         """Redraw the texts for the new width."""
         self.set_class(self.size.width >= WIDE_COLUMNS, "-roomy")
         self.call_after_refresh(self._draw)
+
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
+        """Offer the next ring only if there are several."""
+        if action == "ring":
+            return bool(self._state.rings)
+        return super().check_action(action, parameters)
+
+    def action_ring(self) -> None:
+        """Show the next ring."""
+        names = ["", *self._state.rings]
+        self._chosen = names[(names.index(self._ring_name) + 1) % len(names)]
+        self._draw_summary()
+        self._work()
 
     def action_key(self) -> None:
         """Open the input line for looking up a key's owner."""

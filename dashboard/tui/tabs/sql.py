@@ -201,7 +201,8 @@ class SqlPane(Pane):
 Ask the store of the dashboard's own listener: it holds everything the voters fixed, and asking it
 costs them nothing. One SELECT at a time; it can only read, and is interrupted after 10 s.
 
-- as of the newest stored slot: `members`, `config`, `leases`, `ring`
+- as of the newest stored slot: `members`, `config`, `leases`, `ring` (the default one)
+- all rings, from feature level 5 on: `rings`, `ring_members`, `ring_ranges`, `ring_shares`
 - the past: `commits` (every slot one row), `history` (every change, old and new row), `ballots`
   (who led when)
 - `listener`: where this listener is

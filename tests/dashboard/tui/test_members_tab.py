@@ -5,7 +5,9 @@ import pytest
 from tests.dashboard.stage import Stage, on_stage, shown
 from tests.work import Work
 from trex_paxos.core.metadata.commands import (
+    ConfigDelete,
     ConfigPut,
+    LevelRaise,
     MemberJoin,
     MemberLeave,
     MemberUpdate,
@@ -13,6 +15,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.ring import Ring, key_token
+from trex_paxos.core.metadata.rings import members_of
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.health.view import LogLine, View
@@ -457,3 +460,73 @@ async def test_the_recorded_cluster_never_holds_up_the_screen(recorded, monkeypa
             await pilot.pause()
             assert len(ids(stage)) == 12_485 - at
         assert max(turns) < 25 * len(recorded.members), "lines in the screen's thread"
+
+
+# --- several rings
+
+
+def with_rings(*more):
+    return after(
+        apply(EMPTY, 1, encode_command(LevelRaise(5)))[0],
+        ConfigPut("ring/cache/prefix", "cache/"),
+        ConfigPut("ring/jobs/prefix", "[jobs]"),
+        *(MemberJoin(f"cache/{at}", zone=f"zone-{at}") for at in range(3)),
+        *more,
+    )
+
+
+@pytest.mark.slow
+async def test_a_key_in_the_footer_goes_from_ring_to_ring():
+    async def press():
+        await pilot.press("n")
+        await shown(stage, pilot)
+
+    async with on_stage(MembersPane(), state=joined(1)) as (stage, pilot):
+        assert "n" not in stage.active_bindings and "ring 1 of" not in stage.text()
+    async with on_stage(MembersPane(), state=with_rings(MemberJoin("a"))) as (stage, pilot):
+        assert stage.active_bindings["n"].binding.show
+        assert ids(stage) == ["a"] and "100 %" in stage.text()
+        assert "ring 1 of 3: default, all other ids\n1 member " in words(stage, "summary")
+        told = stage.pane.explain(Subject("member", "cache/1"), stage.view, stage.feed)
+        assert "in the ring `cache`" in told and "It owns" not in told
+        await press()
+        assert sorted(ids(stage)) == ["cache/0", "cache/1", "cache/2"]
+        assert "ring 2 of 3: cache, ids cache/…\n3 members" in words(stage, "summary")
+        assert sum(held.owned for held in stage.pane.placement.holdings.values()) == SPACE
+        await press()
+        assert "ids [jobs]…" in stage.text() and "no member has joined yet" in stage.text()
+        stage.listener.state = after(stage.listener.state, ConfigDelete("ring/jobs/prefix"))
+        await shown(stage, pilot)
+        assert ids(stage) == ["a"], "the chosen ring is gone"
+
+
+@pytest.mark.slow
+async def test_it_begins_with_the_first_ring_that_has_members():
+    async with on_stage(MembersPane(), state=with_rings()) as (stage, _):
+        assert stage.pane.placement.name == "cache"
+
+
+@pytest.mark.parametrize("name", ["", "jobs"])
+def test_the_layout_of_each_ring_follows_changes_in_both_directions(name):
+    states = [with_rings(ConfigPut("ring/jobs/tokens_per_weight", "4"), MemberJoin("j/1"))]
+    for step in (
+        (MemberJoin("[jobs]1"), MemberJoin("[jobs]2"), MemberJoin("a")),
+        (ConfigPut("ring/jobs/replication_factor", "1"), ConfigPut("ring/spread", "none")),
+        (MemberUpdate("[jobs]1", state="draining"), MemberLeave("j/1")),
+        (
+            *map(MemberLeave, ("[jobs]1", "[jobs]2")),
+            *(
+                ConfigDelete(f"ring/jobs/{part}")
+                for part in ("replication_factor", "tokens_per_weight", "prefix")
+            ),
+            ConfigPut("ring/jobs/prefix", "j/"),
+            *map(MemberJoin, ("j/1", "[jobs]2")),
+        ),
+    ):
+        states.append(after(states[-1], *step))
+    layout = None
+    for state in (*states, *states[-2::-1]):  # a replay may go back
+        layout, afresh = place(state, layout, name), place(state, None, name)
+        assert list(layout.ring.ranges()) == list(ring_of(state, name).ranges())
+        assert (layout.holdings, layout.leaving) == (afresh.holdings, afresh.leaving)
+        assert list(layout.members) == [member.id for member in members_of(state, name)]
