@@ -201,6 +201,8 @@ class Call(NamedTuple):
     as_json: bool
     exported: dict[str, str]
     """Environment variables that pass these options on to a program that the command starts."""
+    has_deadline: bool = False
+    """Whether the user has given ``deadline_s``."""
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """The cluster file and its folder. Raises :class:`ConfigError`."""
@@ -332,7 +334,9 @@ def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
         if path is not None and not is_stream(path)
     }
     deadline_s, as_json = arguments.pop("deadline_s", DEADLINE), arguments.pop("as_json", False)
-    return Call(config, credentials, deadline_s, as_json, exported)
+    source = context.get_parameter_source("deadline_s")
+    has_deadline = source is not None and source.name != "DEFAULT"
+    return Call(config, credentials, deadline_s, as_json, exported, has_deadline)
 
 
 def _is_on_command_line(context: typer.Context, name: str) -> bool:
@@ -418,7 +422,7 @@ def listener_socket(call: Call, listener: str | None, directory: Path | None) ->
 
     if directory is not None:
         return directory / SOCKET
-    _, base = call.read_cluster()
+    cluster, base = call.read_cluster()
     if listener is not None:
         return base / listener / SOCKET
     found = listener_sockets(base)
@@ -428,5 +432,19 @@ def listener_socket(call: Call, listener: str | None, directory: Path | None) ->
             f"several listeners run in {base}: {names}" if found else f"no listener runs in {base}"
         )
         start = "Name" if found else "Start one (`trex-listener run`), or name"
-        raise ConfigError(f"{what}. {start} one with --listener NAME or --dir DIR")
+        more = "" if found else _cannot_listen(call.credentials, cluster)
+        raise ConfigError(f"{what}. {start} one with --listener NAME or --dir DIR{more}")
     return found[0]
+
+
+def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
+    """Further sentences of an error, if the credentials in ``folder`` cannot run a listener."""
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.listeners.source.no_stream import why_no_listener
+    from trex_paxos.runtime.credentials import Credentials as HeldCredentials
+
+    with suppress(ConfigError):  # the command itself does not need them
+        held = folder and HeldCredentials(folder, cluster.cluster_id_bytes)
+        if held and held.keys.stream is None:
+            return f". Your credentials cannot run one. {why_no_listener(held)}"
+    return ""

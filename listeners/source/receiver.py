@@ -25,7 +25,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
@@ -70,6 +69,7 @@ from trex_paxos.listeners.source.multicast import (
     Port,
 )
 from trex_paxos.listeners.source.network import Heard
+from trex_paxos.listeners.source.no_stream import why_no_listener
 from trex_paxos.listeners.source.relay import FOLLOWERS_MAX, Relay, RepairSender, Revoked
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.unicast import UnicastSubscriber
@@ -283,9 +283,7 @@ class Source:
         self._identity = Identity(self._cluster_id, incarnation=self.instance)
         ring = credentials.keys.stream
         if ring is None:
-            damaged = "keys.toml holds no stream key. `trex cert renew` writes it again"
-            why = why_no_stream(credentials.grant) or damaged
-            raise ConfigError(f"{credentials.folder}: {why}")
+            raise ConfigError(why_no_listener(credentials))
         salt = secrets.token_bytes(STREAM_SALT_BYTES)
         marks = self.trust.marks
         self._sealer = Sealer(Channel.STREAM, self._identity, ring.first, salt, marks)

@@ -87,6 +87,8 @@ from trex_paxos.voters.driver.errors import (
 if TYPE_CHECKING:
     from trex_paxos.voters.client.plans import Plans
     from trex_paxos.voters.client.rings import Rings
+    from trex_paxos.voters.client.watch.addresses import Via
+    from trex_paxos.voters.client.watch.watches import PrefixWatch
 
 T = TypeVar("T")
 
@@ -223,6 +225,28 @@ class Client:
     ) -> Rows[ConfigEntry]:
         """All entries whose key begins with ``prefix``, sorted by key."""
         return await self._ask_pages(ConfigList(prefix), deadline_s, read, at_least, linearizable)
+
+    def watch(
+        self,
+        prefix: str = "",
+        *,
+        via: Via = None,
+        since: int | None = None,
+        kind: str | None = None,
+        progress: bool = False,
+        deadline_s: float | None = None,
+    ) -> PrefixWatch:
+        """Follow ``prefix`` through the HTTP or etcd port of a listener, with any certificate.
+        ``via`` is one address or several to fail over between (default: TREX_VIA). ``since``,
+        ``kind``, ``progress`` and the deliveries are those of ``Listener.changes``.
+
+        ``async with`` waits until it follows. Reading raises Unavailable if no port has served it
+        for ``deadline_s`` seconds (default: the client's deadline at first, later a minute),
+        Unauthorized, ``CompactedError``, and ConfigError if no address is of any use.
+        """
+        from trex_paxos.voters.client.watch.watches import watch_of
+
+        return watch_of(self.driver, prefix, via, since, kind, progress, deadline_s)
 
     async def wait_changed(
         self,

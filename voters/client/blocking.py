@@ -48,6 +48,8 @@ from trex_paxos.voters.driver.errors import (
 if TYPE_CHECKING:
     from trex_paxos.voters.client.plans import BlockingPlans
     from trex_paxos.voters.client.rings import BlockingRings
+    from trex_paxos.voters.client.watch.addresses import Via
+    from trex_paxos.voters.client.watch.watches import BlockingWatch, PrefixWatch
 
 MAIN_ENDED_S: Final = 0.2
 """Iterators over states end within this many seconds after the main thread has ended."""
@@ -237,6 +239,26 @@ class BlockingClient(Threaded[Client]):
         from trex_paxos.voters.client.rings import BlockingRings
 
         return BlockingRings(self)
+
+    def watch(
+        self,
+        prefix: str = "",
+        *,
+        via: Via = None,
+        since: int | None = None,
+        kind: str | None = None,
+        progress: bool = False,
+        deadline_s: float | None = None,
+    ) -> BlockingWatch:
+        """As :meth:`Client.watch`. It returns when the watch follows."""
+        from trex_paxos.voters.client.watch.watches import BlockingWatch
+
+        async def begin() -> PrefixWatch:
+            return await self.client.watch(
+                prefix, via=via, since=since, kind=kind, progress=progress, deadline_s=deadline_s
+            ).__aenter__()
+
+        return BlockingWatch(self, self._thread(), self.run(begin))
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> BlockingBarrier:
         """As :meth:`Client.barrier`."""

@@ -23,7 +23,10 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from trex_paxos.core.metadata.commands import Change
+    from trex_paxos.runtime.deliveries import Delivery
 
 app = typer.Typer()
 
@@ -53,27 +56,78 @@ def watch(
             "--count", envvar="TREX_COUNT", min=0, help="Stop after this many changes (0: never)."
         ),
     ] = 0,
+    via: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--via", envvar="TREX_VIA", metavar="ADDRESS",
+            help="Follow a listener's HTTP or etcd port, with any certificate: https://HOST:PORT, "
+            "http://127.0.0.1:PORT or unix:PATH. Repeat it to fail over.",
+        ),
+    ] = None,
 ) -> None:  # fmt: skip
     """Print each change when it is committed, until Ctrl-C (--json: one object a line).
 
-    The changes come from the multicast stream. Voters are only asked for what was missed.
+    The changes come from the multicast stream. Voters are only asked for what was missed. A
+    reader or writer, which has no stream, follows a listener with --via. An etcd port shows only
+    keys: no members, leases or locks.
     """
     if kind not in (None, "config", "member", "lease", "claim"):
         end(USAGE, "--kind must be config, member, lease or claim")
     import anyio
 
-    from trex_paxos.listeners.changes import CompactedError
-    from trex_paxos.listeners.listener import DeadlineError
-    from trex_paxos.listeners.source.network import SourceError
+    from trex_paxos.runtime.deliveries import CompactedError
 
     try:
-        anyio.run(_watch, call, since, kind, prefix, count)
+        if via:
+            anyio.run(_watch_port, call, via, since, kind, prefix, count)
+        else:
+            _watch_stream(call, since, kind, prefix, count)
     except CompactedError as error:
         end(
             REFUSED,
             f"The changes before slot {error.first_slot} are no longer kept. Use --since 0 to "
             "begin with the whole state",
         )
+
+
+async def _watch_port(
+    call: Call, via: list[str], since: int | None, kind: str | None, prefix: str, count: int
+) -> None:
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.voters.client.watch.addresses import addresses_of
+    from trex_paxos.voters.client.watch.follower import (
+        OUTAGE_S,
+        SLOT_MAX,
+        PortFollower,
+        WatchQuestion,
+    )
+    from trex_paxos.voters.client.watch.watches import PrefixWatch
+
+    try:
+        addresses = addresses_of(via)
+    except ConfigError as error:
+        end(USAGE, f"--via: {error}")
+    folder = None
+    if any(each.is_tls for each in addresses):
+        folder = call.credentials or call.credentials_folder(call.read_cluster()[1])
+    waits = call.deadline_s, call.deadline_s if call.has_deadline else OUTAGE_S
+    since = since and min(since, SLOT_MAX)
+    question = WatchQuestion(addresses, prefix, since, kind, False, *waits)
+    async with PrefixWatch(PortFollower(question, folder)) as changes:
+        say(f"following {changes.via} from slot {changes.slot}")
+        if changes.keys_only and kind is None:
+            say("This is an etcd port. It shows only keys: no members, leases or locks")
+        await _print(changes, call.as_json, count, "The listener's history is too short")
+
+
+def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
+    import anyio
+
+    from trex_paxos.listeners.listener import DeadlineError
+    from trex_paxos.listeners.source.network import SourceError
+
+    try:
+        anyio.run(_watch, call, since, kind, prefix, count)
     except SourceError as error:
         end(REFUSED, str(error))
     except DeadlineError:
@@ -90,7 +144,6 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
 
     from trex_paxos.core.machine import OWN_MACHINE
     from trex_paxos.core.monitoring.vitals import NO_METADATA
-    from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
     from trex_paxos.listeners.listener import open_listener
     from trex_paxos.listeners.options import ListenerOptions
 
@@ -105,27 +158,37 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
         if listener.status.machine == OWN_MACHINE:
             end(REFUSED, f"There is nothing to watch: {NO_METADATA}")
         say(f"following {cluster.name} from slot {listener.applied}")
-        shown = 0
-        async for delivery in listener.changes(since, kind=kind, prefix=prefix):
-            match delivery:
-                case SlotChanges(slot=slot, changes=changes):
-                    pass
-                case Reset(to_slot=slot, changes=changes):
-                    pass
-                case Lagged(from_slot=first, to_slot=last):
-                    typer.echo(
-                        f"Output is too slow: the changes of slots {first} to {last} were skipped",
-                        err=True,
-                    )
-                    continue
-                case _:
-                    continue
-            for change in changes:
-                print(_change_json(slot, change) if call.as_json else _change_words(slot, change))
-                shown += 1
-                if shown == count:
-                    return
-            sys.stdout.flush()
+        changes = listener.changes(since, kind=kind, prefix=prefix)
+        await _print(changes, call.as_json, count, "Output is too slow")
+
+
+async def _print(
+    deliveries: AsyncIterator[Delivery], as_json: bool, count: int, why_lagged: str
+) -> None:
+    """Print the changes, ``count`` of them or all."""
+    from trex_paxos.runtime.deliveries import Lagged, Reset, SlotChanges
+
+    shown = 0
+    async for delivery in deliveries:
+        match delivery:
+            case SlotChanges(slot=slot, changes=changes):
+                pass
+            case Reset(to_slot=slot, changes=changes):
+                pass
+            case Lagged(from_slot=first, to_slot=last):
+                typer.echo(
+                    f"{why_lagged}: the changes of slots {first} to {last} were skipped",
+                    err=True,
+                )
+                continue
+            case _:
+                continue
+        for change in changes:
+            print(_change_json(slot, change) if as_json else _change_words(slot, change))
+            shown += 1
+            if shown == count:
+                return
+        sys.stdout.flush()
 
 
 def _change_json(slot: int, change: Change) -> str:

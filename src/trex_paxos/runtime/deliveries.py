@@ -1,0 +1,68 @@
+"""Deliveries: what a listener's subscription and a client's watch yield."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias, get_args, get_type_hints
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import Change
+
+KINDS: Final[tuple[str, ...]] = get_args(get_type_hints(Change)["kind"])
+"""The kinds of row that can change."""
+
+
+class SlotChanges(msgspec.Struct, frozen=True):
+    """The changes of one slot that match the subscription, in the order they were made."""
+
+    slot: int
+    changes: tuple[Change, ...]
+
+
+class Reset(msgspec.Struct, frozen=True):
+    """A jump over the slots ``from_slot + 1`` .. ``to_slot``. ``changes`` is the exact difference
+    between the states at ``from_slot`` and ``to_slot``, without the steps between."""
+
+    from_slot: int
+    to_slot: int
+    changes: tuple[Change, ...]
+
+
+class Lagged(msgspec.Struct, frozen=True):
+    """A notice that the subscriber was too slow: the changes of the slots ``from_slot`` ..
+    ``to_slot`` are no longer kept. The subscription continues after ``to_slot``. To get the state,
+    read ``listener.state``, or subscribe again with ``since=0``."""
+
+    from_slot: int
+    to_slot: int
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """A bookmark: everything up to ``slot``, the newest slot known to be fixed, was delivered."""
+
+    slot: int
+
+
+Delivery: TypeAlias = SlotChanges | Reset | Lagged | Progress
+
+
+class CompactedError(LookupError):
+    """The changes since the requested slot are no longer kept. ``first_slot`` is the oldest slot
+    that is available."""
+
+    def __init__(self, since: int, first_slot: int) -> None:
+        super().__init__(
+            f"changes since slot {since} are not kept; the first slot available is {first_slot}. "
+            f"Take listener.state and subscribe since its slot, or subscribe with since=0"
+        )
+        self.first_slot = first_slot
+        self._since = since
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self._since, self.first_slot), vars(self)
+
+
+def check_kind(kind: str | None) -> None:
+    """Raise ``ValueError`` unless ``kind`` is one of KINDS, or None for all of them."""
+    if kind is not None and kind not in KINDS:
+        raise ValueError(f"there are no changes of kind {kind!r}. Use one of {', '.join(KINDS)}")

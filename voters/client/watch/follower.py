@@ -1,0 +1,251 @@
+"""The work of a watch: finding a port that serves, and going on at another when it fails."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import random
+import ssl
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from pathlib import Path
+from typing import Final, NamedTuple, NoReturn
+
+from trex_paxos.core.access import cut, why_unreadable
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.commands import prefix_end
+from trex_paxos.runtime.credentials import tls_trouble
+from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.client.watch import etcd_port
+from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
+from trex_paxos.voters.client.watch.exchange import (
+    NO_LISTENER,
+    NotNowError,
+    PortExchange,
+    error_of,
+    failure_in,
+)
+from trex_paxos.voters.client.watch.http_port import http_news
+from trex_paxos.voters.client.watch.position import News, WatchPosition, WholeState
+from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
+
+LOG: Final = logging.getLogger("trex.client")
+OUTAGE_S: Final = 60.0
+"""Seconds for which a watch that has begun looks for a port, unless it was given a deadline."""
+ANSWER_S: Final = 12.0
+"""The longest wait for one answer of a port that does not follow yet, in seconds."""
+STEADY_S: Final = 1.0
+"""A connection without news has worked if it lasted this many seconds, and did not fall silent."""
+PAUSE_S_MIN: Final = 0.05
+PAUSE_S_MAX: Final = 1.0
+"""The pause after all addresses have failed doubles from the first to the second, in seconds."""
+SLOT_MAX: Final = (1 << 63) - 2
+
+
+class WatchQuestion(NamedTuple):
+    """What a watch follows, and where. It waits ``deadline_s`` seconds for its first port, and
+    ``outage_s`` for each later one."""
+
+    addresses: tuple[PortAddress, ...]
+    prefix: str
+    since: int | None
+    kind: str | None
+    progress: bool
+    deadline_s: float
+    outage_s: float
+
+
+class PortFollower:
+    """Follows ``question`` with the credentials in ``folder``. Raises ``ValueError``, ``TypeError``
+    and :class:`ConfigError` for bad arguments."""
+
+    def __init__(self, question: WatchQuestion, folder: Path | None) -> None:
+        _check(question)
+        self._question = question
+        self._dialer = PortDialer(folder)
+        self._kind = question.kind
+        self._began_s: float | None = None
+        self._has_news = False
+        self.position: Final = WatchPosition(question.since)
+        self.via = ""
+        """The address that is followed, or was followed last."""
+        self.keys_only: bool | None = None
+        """Whether the first port was an etcd port; None until there was one."""
+
+    async def run(
+        self, began: Callable[[], None], deliver: Callable[[int, Delivery | None], Awaitable[None]]
+    ) -> NoReturn:
+        """Follow for ever. ``began`` is called whenever a port begins to follow. ``deliver`` gets
+        each position with its delivery, if any, and may wait. Raises Unavailable, Unauthorized,
+        CompactedError, and :class:`ConfigError` if no address is of any use."""
+        question, now_s = self._question, asyncio.get_running_loop().time
+        addresses, patience_s = question.addresses, question.deadline_s
+        until_s, pause_s = now_s() + patience_s, PAUSE_S_MIN
+        failures: dict[PortAddress, Exception] = {}
+        for turn, address in enumerate(itertools.cycle(addresses), 1):
+            answer_s = min(ANSWER_S, patience_s / len(addresses))
+            try:
+                first_slot = await self._follow(address, answer_s, 0, began, deliver)
+                await self._follow(address, answer_s, first_slot, began, deliver)
+            except (OSError, NotNowError, ConfigError) as error:
+                failure = _plain(error, address)
+            else:
+                failure = NotNowError("it no longer has the next changes")
+            if self._has_worked(failure, now_s()):
+                fields: dict[str, object] = {"via": address.text, "why": str(failure)}
+                log_event(LOG, logging.INFO, "client.watch.interrupted", fields)
+                patience_s, pause_s, failures = question.outage_s, PAUSE_S_MIN, {}
+                until_s = now_s() + patience_s
+                continue
+            failures[address] = failure
+            if len(failures) == len(addresses):
+                whys = "; ".join(f"{each.text}: {why}" for each, why in failures.items())
+                if all(isinstance(each, ConfigError) for each in failures.values()):
+                    raise ConfigError(whys)
+                if now_s() >= until_s:
+                    raise Unavailable(
+                        f"no listener has served this watch for {patience_s:g} s ({whys}). Check "
+                        "that one runs there with --http or --etcd, and that it hears the voters"
+                    )
+                if turn % len(addresses) == 0:
+                    spread = random.uniform(0.5, 1)  # noqa: S311 - all watches return at once
+                    await asyncio.sleep(min(pause_s * spread, until_s - now_s()))
+                    pause_s = min(2 * pause_s, PAUSE_S_MAX)
+        raise AssertionError("there is always a next address")
+
+    def _has_worked(self, failure: Exception, now_s: float) -> bool:
+        """Whether the connection that has ended with ``failure`` was of use."""
+        if self._began_s is None or isinstance(failure, ConfigError):
+            return False
+        is_steady = now_s - self._began_s >= STEADY_S and not isinstance(failure, TimeoutError)
+        if self._has_news or is_steady:
+            self.position.resumed()
+        return self._has_news or is_steady
+
+    async def _follow(
+        self,
+        address: PortAddress,
+        answer_s: float,
+        first_slot: int,
+        began: Callable[[], None],
+        deliver: Callable[[int, Delivery | None], Awaitable[None]],
+    ) -> int:
+        """Follow on one connection, until it fails. If an etcd port has lost the next changes,
+        returns the first slot that it has. With that ``first_slot`` it sends the whole state."""
+        self._began_s, self._has_news = None, False
+        position, marked = self.position, -1
+        self._check_reach(address)
+        async with asyncio.timeout(answer_s):
+            port = PortExchange(address, await self._dialer.connect(address), answer_s)
+        try:
+            is_etcd = await _is_etcd(port)
+            async with aclosing(self._news(port, is_etcd, first_slot)) as all_news:
+                async for news in all_news:
+                    if news is None:
+                        self._began_s = asyncio.get_running_loop().time()
+                        self._settle(address, is_etcd)
+                        began()
+                    elif isinstance(news, int):
+                        first_slot = news
+                    else:
+                        if isinstance(news, WholeState):
+                            self._settle(address, is_etcd)
+                            delivery = await asyncio.to_thread(position.take, news)
+                        else:
+                            delivery = position.take(news)
+                        self._has_news = self._began_s is not None
+                        await deliver(position.slot, delivery)
+                        is_mark = isinstance(news, Progress | WholeState)
+                        if (
+                            self._question.progress
+                            and is_mark
+                            and marked < news.slot == position.slot
+                        ):
+                            marked = news.slot
+                            await deliver(marked, Progress(marked))
+        except ConfigError:
+            raise
+        except (ValueError, RecursionError) as error:
+            raise ConfigError(f"{NO_LISTENER}, or upgrade TRex here ({error})") from error
+        finally:
+            port.close()
+        return first_slot
+
+    def _check_reach(self, address: PortAddress) -> None:
+        """Raise Unauthorized if the port would cut the watch to nothing."""
+        grant, prefix = self._dialer.grant, self._question.prefix
+        if grant is None or not address.is_tls or cut(grant, prefix, prefix_end(prefix)):
+            return
+        if self._kind not in ("lease", "claim"):  # their keys are numbers
+            raise Unauthorized(why_unreadable(grant, f"the prefix {prefix!r}"))
+
+    def _news(
+        self, port: PortExchange, is_etcd: bool, first_slot: int
+    ) -> AsyncGenerator[News | int | None]:
+        """The news of ``port``. Raises :class:`ConfigError` if it would show other rows than the
+        ports before it, which would be a gap."""
+        prefix, kind = self._question.prefix, self._kind
+        if is_etcd and (why := etcd_port.why_not_shown(prefix, kind)):
+            raise ConfigError(why)
+        if self.keys_only not in (None, is_etcd) and not etcd_port.shows_all(prefix, kind):
+            raise ConfigError(
+                "an HTTP port shows members, locks and the cluster's own keys, and an etcd port "
+                "does not. To use both in one watch, give the kind config and a prefix of your own"
+            )
+        if is_etcd:
+            return etcd_port.etcd_news(port, self.position, prefix, first_slot)
+        return http_news(port, self.position, prefix, kind)
+
+    def _settle(self, address: PortAddress, is_etcd: bool) -> None:
+        """Note the port that serves. The first one decides what the watch shows."""
+        self.via = address.text
+        if self.keys_only is None:
+            self.keys_only = is_etcd
+            self._kind = "config" if is_etcd else self._kind
+
+
+async def _is_etcd(port: PortExchange) -> bool:
+    """Whether ``port`` is an etcd port, and no HTTP port. Raises if it is neither."""
+    status = await port.ask("/version")
+    body = await port.short_body()
+    if status == 200 and b'"etcdserver"' in body:
+        return True
+    if (failure := failure_in(body)).error == "unknown_path":
+        return False
+    raise error_of(status, failure, port.address)
+
+
+def _plain(error: Exception, address: PortAddress) -> Exception:
+    """``error`` in plain words. It is a :class:`ConfigError` if trying again will not help."""
+    if isinstance(error, TimeoutError):
+        return TimeoutError("it does not answer")
+    if isinstance(error, ssl.SSLError):
+        why = tls_trouble(error)
+        if "does not speak TLS" in why:
+            return ConfigError("it does not speak TLS. On this machine, write http://")
+        if "certificate" in why:
+            return ConfigError(why)
+    if isinstance(error, ConnectionRefusedError | FileNotFoundError):
+        return OSError("nothing listens there")
+    if isinstance(error, PermissionError):
+        return ConfigError("permission denied. Only the listener's user may use its socket")
+    if isinstance(error, ConnectionError) and address.port and not address.is_tls:
+        return OSError(f"{error.strerror or error}. If it serves TLS, write https://")
+    if isinstance(error, OSError):
+        return OSError(error.strerror or str(error) or "it closed the connection")
+    return error
+
+
+def _check(question: WatchQuestion) -> None:
+    check_kind(question.kind)
+    since: object = question.since
+    prefix: object = question.prefix
+    if not isinstance(prefix, str):
+        raise TypeError(f"prefix must be str, not {prefix!r:.100}")
+    prefix.encode()
+    if since is not None and not (type(since) is int and 0 <= since <= SLOT_MAX):
+        raise ValueError(f"since must be a slot or None, not {since!r:.100}")
+    if not question.deadline_s > 0:
+        raise ValueError(f"deadline_s is {question.deadline_s}. It must be above 0")

@@ -1,0 +1,130 @@
+"""Following a listener's HTTP port: the server-sent events of ``/v1/changes``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Final
+from urllib.parse import urlencode
+
+import msgspec
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.commands import Change, Claim, Lease, Member, Row, RowKind, entry_of
+from trex_paxos.runtime.deliveries import Progress, SlotChanges
+from trex_paxos.voters.client.watch.exchange import PortExchange
+from trex_paxos.voters.client.watch.position import ANOTHER_CLUSTER, News, WatchPosition, WholeState
+
+SILENCE_S: Final = 35.0
+"""After this many seconds without a byte the port is dead. It sends a heartbeat every 15 s, and a
+query of its history may take another 15."""
+
+
+class _SentRow(msgspec.Struct, gc=False):
+    """The fields of all kinds of row."""
+
+    slot: int = 0
+    value: str | None = None
+    value_base64: bytes = b""
+    lease: int | None = None
+    ttl_ms: int = 0
+    address: str | None = None
+    zone: str | None = None
+    weight: int = 0
+    state: str = ""
+    attributes: dict[str, str] | None = None
+    tokens: tuple[str, ...] | None = None
+    joined_slot: int = 0
+    updated_slot: int = 0
+    claim: int = 0
+    kind: str = ""
+    name: str = ""
+    shared: bool = False
+    permits: int = 0
+    token: int | None = None
+
+    def row(self, kind: RowKind, key: str) -> Row:
+        lease, value = self.lease or 0, self.value
+        match kind:
+            case "config":
+                return entry_of(
+                    key, self.value_base64 if value is None else value, self.slot, lease
+                )
+            case "member":
+                tokens = None if self.tokens is None else tuple(map(int, self.tokens))
+                place = self.address, self.zone, self.weight, self.state, self.attributes or {}
+                return Member(key, *place, tokens, lease, self.joined_slot, self.updated_slot)
+            case "lease":
+                return Lease(self.ttl_ms, lease)
+            case "claim":
+                request = self.kind, self.name, self.claim, lease, self.shared, self.permits
+                return Claim(*request, value or "", self.token or 0)
+
+
+class _SentChange(msgspec.Struct, gc=False):
+    kind: RowKind
+    key: str
+    old: _SentRow | None
+    new: _SentRow | None
+
+    def change(self) -> Change:
+        old, new = (
+            each.row(self.kind, self.key) if each else None for each in (self.old, self.new)
+        )
+        return Change(self.kind, self.key, old, new)
+
+
+class _SentEvent(msgspec.Struct):
+    slot: int
+    changes: list[_SentChange]
+
+
+def changes_in(data: bytes) -> SlotChanges:
+    """Decode the data of an event. Raises ``ValueError``."""
+    event = msgspec.json.decode(data, type=_SentEvent)
+    return SlotChanges(event.slot, tuple(each.change() for each in event.changes))
+
+
+def _whole(data: bytes) -> WholeState:
+    event = changes_in(data)
+    rows = {(each.kind, each.key): each.new for each in event.changes if each.new is not None}
+    return WholeState(event.slot, rows, event.slot + 1)
+
+
+async def http_news(
+    port: PortExchange, position: WatchPosition, prefix: str, kind: str | None
+) -> AsyncGenerator[News | None]:
+    """The news after ``position``. None comes once, when the port has begun to follow."""
+    # An event stream begins before its listener is ready. This list is empty, and waits for that.
+    await port.begin("/v1/config?" + urlencode({"prefix": f"{prefix}\U0010ffff\U0010ffff"}))
+    await port.body()
+    since = position.slot
+    query = {"since": since, "prefix": prefix} | ({"kind": kind} if kind else {})
+    await port.begin("/v1/changes?" + urlencode(query))
+    port.silence_s = SILENCE_S
+    if is_following := since > 0:
+        yield None
+    while True:
+        fields = await _event(port)
+        name, data = fields.get(b"event"), fields.get(b"data", b"")
+        if name == b"change":
+            yield changes_in(data)
+        elif name == b"reset":
+            whole = await asyncio.to_thread(_whole, data)  # meanwhile leases are renewed
+            if whole.slot < min(since, position.heard):
+                raise ConfigError(ANOTHER_CLUSTER)
+            yield whole
+            if not is_following:
+                is_following = True
+                yield None
+        elif fields.get(b"") == b"heartbeat":
+            yield Progress(int(fields.get(b"id", b"")))
+
+
+async def _event(port: PortExchange) -> dict[bytes, bytes]:
+    """The fields of the next whole event. A comment has no name."""
+    fields = {}
+    while line := await port.line():
+        name, _, value = line.partition(b": ")
+        fields[name] = value
+    return fields

@@ -1,0 +1,230 @@
+"""A watch as programs see it: an iterator of deliveries, for asyncio and for threads.
+
+A task reads the port and stays a few deliveries ahead. So a read that is cancelled loses nothing,
+and a slow reader holds the port back instead of filling memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final, Self, TypeVar
+
+import anyio
+
+from trex_paxos.runtime.aio.loop_thread import LoopEndedError, LoopThread
+from trex_paxos.runtime.deliveries import Delivery
+from trex_paxos.voters.client.watch.addresses import Via, addresses_of
+from trex_paxos.voters.client.watch.follower import OUTAGE_S, PortFollower, WatchQuestion
+from trex_paxos.voters.driver.driver import Driver, credentials_of, until_closed
+from trex_paxos.voters.driver.errors import Unavailable
+
+AHEAD_MAX: Final = 64
+"""Maximum number of deliveries that wait for the reader."""
+MAIN_ENDED_S: Final = 0.2
+"""A blocking watch ends within this many seconds after the main thread has ended."""
+
+_T = TypeVar("_T")
+_running: Final[set[asyncio.Task[None]]] = set()
+"""An event loop keeps only weak references to its tasks."""
+
+
+class _Handover:
+    """The deliveries between a watch's task and its reader."""
+
+    def __init__(self) -> None:
+        self.waiting: deque[tuple[int, Delivery | None]] = deque()
+        self.has_begun = self.has_ended = False
+        self.failure: Exception | None = None
+        self._moved = asyncio.Event()
+
+    def wake(self) -> None:
+        self._moved.set()
+        self._moved = asyncio.Event()
+
+    async def until(self, holds: Callable[[], object]) -> None:
+        while not holds():
+            await self._moved.wait()
+
+    def began(self) -> None:
+        self.has_begun = True
+        self.wake()
+
+    async def deliver(self, slot: int, delivery: Delivery | None) -> None:
+        await self.until(lambda: len(self.waiting) < AHEAD_MAX)
+        self.waiting.append((slot, delivery))
+        self.wake()
+
+    async def fill(self, follower: PortFollower, closed: Callable[[], Awaitable[None]]) -> None:
+        async def follow() -> None:
+            try:
+                await follower.run(self.began, self.deliver)
+            except Exception as error:  # noqa: BLE001 - the reader raises it
+                self.failure = error
+                tasks.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(follow)
+            await closed()
+            self.waiting.clear()
+            tasks.cancel_scope.cancel()
+
+    def end(self, task: asyncio.Task[None]) -> None:
+        _running.discard(task)
+        self.has_ended = True
+        self.wake()
+
+
+def _cancel(task: asyncio.Task[None]) -> None:
+    """Cancel ``task``, from any thread."""
+    with suppress(RuntimeError):  # its loop has ended
+        task.get_loop().call_soon_threadsafe(task.cancel)
+
+
+class PrefixWatch:
+    """An async iterator of the changes of a prefix. Created by :meth:`Client.watch`.
+
+    ``async with`` waits until it follows, and closes it afterwards. It is also closed with its
+    client, and when nothing refers to it. ``slot`` advances with each read, and is the position to
+    resume from.
+    """
+
+    def __init__(
+        self, follower: PortFollower, closed: Callable[[], Awaitable[None]] = anyio.sleep_forever
+    ) -> None:
+        self.slot = follower.position.slot
+        self._follower = follower
+        self._handover = _Handover()
+        self._task = asyncio.create_task(self._handover.fill(follower, closed))
+        self._task.add_done_callback(self._handover.end)
+        _running.add(self._task)
+        weakref.finalize(self, _cancel, self._task).atexit = False
+
+    @property
+    def via(self) -> str:
+        """The address that it follows, or has followed last; "" before the first."""
+        return self._follower.via
+
+    @property
+    def keys_only(self) -> bool:
+        """Whether it began at an etcd port, which shows no members, leases or locks."""
+        return bool(self._follower.keys_only)
+
+    async def __aenter__(self) -> Self:
+        handover = self._handover
+        try:
+            await handover.until(lambda: handover.has_begun or handover.has_ended)
+        except BaseException:
+            self._task.cancel()
+            raise
+        if not handover.has_begun:
+            raise handover.failure or Unavailable("This watch is closed. Open a new one.")
+        while handover.waiting and handover.waiting[0][1] is None:
+            self._take()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Close the connection, and end the iteration."""
+        self._task.cancel()
+        with anyio.CancelScope(shield=True):
+            await self._handover.until(lambda: self._handover.has_ended)
+        self._handover.waiting.clear()
+        self._handover.failure = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Delivery:
+        handover = self._handover
+        while True:
+            await handover.until(lambda: handover.waiting or handover.has_ended)
+            if not handover.waiting:
+                raise handover.failure or StopAsyncIteration
+            if (delivery := self._take()) is not None:
+                return delivery
+
+    def _take(self) -> Delivery | None:
+        self.slot, delivery = self._handover.waiting.popleft()
+        self._handover.wake()
+        return delivery
+
+
+def watch_of(
+    driver: Driver,
+    prefix: str,
+    via: Via,
+    since: int | None,
+    kind: str | None,
+    progress: bool,
+    deadline_s: float | None,
+) -> PrefixWatch:
+    """A watch with the credentials of ``driver``, which ends with it."""
+    waits = (driver.deadline_s, OUTAGE_S) if deadline_s is None else (deadline_s, deadline_s)
+    question = WatchQuestion(addresses_of(via), prefix, since, kind, progress, *waits)
+    return PrefixWatch(PortFollower(question, credentials_of(driver)), lambda: until_closed(driver))
+
+
+class BlockingWatch:
+    """A :class:`PrefixWatch` for threads, which follows already. Created by
+    :meth:`BlockingClient.watch`. It also ends when the main thread has ended."""
+
+    def __init__(self, owner: object, thread: LoopThread[Any], watch: PrefixWatch) -> None:
+        self._owner = owner  # else the client might be closed by garbage collection
+        self._thread = thread
+        self._watch = watch
+
+    @property
+    def slot(self) -> int:
+        """As :attr:`PrefixWatch.slot`."""
+        return self._watch.slot
+
+    @property
+    def via(self) -> str:
+        """As :attr:`PrefixWatch.via`."""
+        return self._watch.via
+
+    @property
+    def keys_only(self) -> bool:
+        """As :attr:`PrefixWatch.keys_only`."""
+        return self._watch.keys_only
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection, and end the iteration. Any thread may call it."""
+        if not self._thread.inherited:
+            self._run(self._watch.aclose)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Delivery:
+        if (delivery := self._run(self._next)) is None:
+            raise StopIteration
+        return delivery
+
+    async def _next(self) -> Delivery | None:
+        while threading.main_thread().is_alive():
+            with anyio.move_on_after(MAIN_ENDED_S):
+                return await anext(self._watch, None)
+        return None
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, _T]]) -> _T | None:
+        """The result of ``work``; None if the client is closed."""
+        try:
+            return self._thread.run(work)
+        except LoopEndedError as error:
+            if self._thread.inherited:
+                raise Unavailable(str(error)) from error
+            return None
