@@ -1,6 +1,8 @@
 """What ports send to a watch, for the fuzzer."""
 
 from trex_paxos.voters.client.watch.etcd_port import line_in
+from trex_paxos.voters.client.watch.exchange import failure_in
+from trex_paxos.voters.client.watch.http_port import changes_in
 
 EVENT = (
     '{"slot":8,"changes":[{"kind":"config","key":"a","old":{"value":null,"slot":2,'
@@ -11,6 +13,15 @@ LINE = (
     '{"result":{"header":{"revision":"8"},"events":[{"type":"DELETE","kv":{"key":"YQ==",'
     '"mod_revision":"8"},"prev_kv":{"key":"YQ==","mod_revision":"2","version":"2","value":"/w=="}}]}}'
 )
+FAILURE = '{"error":"forbidden","message":"your certificate was revoked"}'
+
+
+def read_event(text):
+    return changes_in(text.encode(errors="surrogateescape"))
+
+
+def read_failure(text):
+    return failure_in(text.encode(errors="surrogateescape"))
 
 
 def read_line(text):
