@@ -31,6 +31,7 @@ TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
     "sql.request": "whatever comes is answered, or closes the connection",
     "dashboard.sqltext": "a line that is no query is none",
+    "watch.failure": "what is no error of a listener is an empty one",
     "listeners.source": "whatever comes is counted",
 }
 """Those whose answer to bad input is no exception that the table of outcomes could show."""
@@ -92,6 +93,9 @@ KNOWN = {
     "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
     "src/trex_paxos/etcd/wire/mapping.py": "etcd.",
     "voters/config.py": "voters.decode_setup",
+    "voters/client/watch/http_port.py": "watch.event",
+    "voters/client/watch/etcd_port.py": "watch.line",
+    "voters/client/watch/exchange.py": "watch.failure",
     "voters/storage/segments.py": "journal.",
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
     "voters/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
