@@ -48,7 +48,7 @@ WATCH_S: Final = 0.25
 NODE_SETTINGS: Final = ("TREX_VOTER_", "TREX_LISTENER_", "TREX_CREDENTIALS", "TREX_SERVICE")
 """How the environment variables begin that configure a voter or a listener."""
 ETCD: Final = "etcd"
-"""The name of the credentials that a listener's etcd endpoint looks for."""
+"""The name of the credentials with which a listener writes for clients of etcd and HTTP."""
 LOG: Final = logging.getLogger("trex.dev")
 
 
@@ -116,7 +116,8 @@ class DevCluster(LocalCluster):
         for voter in self.voter_ids:
             self.start(f"voter-{voter}", "trex_paxos.voters", "run", "--id", str(voter), *options)
         place = ("--name", LISTENER, "--dir", self.directory / LISTENER, "--http", self.http)
-        self.start(LISTENER, "trex_paxos.listeners", "run", *place, "--etcd", self.etcd)
+        served = ("--http-write", "--etcd", self.etcd)
+        self.start(LISTENER, "trex_paxos.listeners", "run", *place, *served)
         self._raise_levels()
         self._wait_for(self.children[LISTENER], "listener.started")
         self.config_path = publish(self.config_path)

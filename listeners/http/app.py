@@ -7,10 +7,10 @@ certificate that was admitted there.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote
 
 from starlette.applications import Starlette
@@ -38,8 +38,19 @@ from trex_paxos.runtime.http.sight import Sight
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
 _ANY_TEXT: Final = "trex_text"
+_WRITE: Final = re.compile(
+    r"(PUT|DELETE) .*/v1/(config|members|leases)/.*|POST .*/v1/(txn|leases|leases/.*)", re.DOTALL
+)
+"""The method and path of the requests that ``trex_paxos.writes`` answers."""
 
 Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
+
+
+class Writes(NamedTuple):
+    """What a service that writes adds: the ``watch`` for all its reads, and further operations."""
+
+    watch: Watch
+    served: Sequence[tuple[Operation, Answer]] = ()
 
 
 async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:
@@ -100,9 +111,13 @@ async def _refused(_request: Request, error: Exception) -> Response:
     return error.response()
 
 
-async def _unserved(request: Request, error: Exception) -> Response:
+async def _unserved(can_write: bool, request: Request, error: Exception) -> Response:
     """The response to an unknown path or method, which Starlette rejects."""
     assert isinstance(error, HTTPException)
+    if not can_write and _WRITE.fullmatch(f"{request.method} {request.scope['path']}"):
+        why = "This service only reads. To write, start `trex-listener run` with --http-write"
+        headers = error.headers or {"allow": ""}
+        return RefusedError(405, "method_not_allowed", why, headers).response()
     if error.status_code == 405:
         why = f"{request.method} is not possible here"
         return RefusedError(405, "method_not_allowed", why, error.headers).response()
@@ -127,7 +142,13 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
     """
     if sql is None and listener.directory is not None:
         sql = listener.directory / SOCKET_FILE
-    watch, client = Watch(listener), SqlSocketClient(sql)
+    return application_with(Writes(Watch(listener)), sql)
+
+
+def application_with(writes: Writes, sql: Path | None) -> Starlette:
+    """As :func:`application`, with the operations of ``writes`` too."""
+    watch, client = writes.watch, SqlSocketClient(sql)
+    listener = watch.listener
     query = client.answer
     served: list[tuple[Operation, Answer]] = [
         (
@@ -145,6 +166,7 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
             Operation("POST", "/v1/sql", query.__doc__, Level, responses.SqlAnswer, body=Select),
             query,
         ),
+        *writes.served,
     ]
     described = document(operation for operation, _ in served)
     served = [(each, partial(_in_sight, each, answer)) for each, answer in served]
@@ -153,22 +175,25 @@ def application(listener: Listener, sql: Path | None = None) -> Starlette:
         servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted
         return Response(responses.encode({**described, "servers": servers}), 200, PLAIN, JSON)
 
-    def route(operation: Operation, answer: Answer) -> Route:
-        async def handle(request: Request) -> ASGIApp:
-            return await answer(watch, request)
+    def route(path: str) -> Route:
+        answers = {each.method: answer for each, answer in served if each.path == path}
 
-        path = re.sub(r"{(\w+)}", rf"{{\1:{_ANY_TEXT}}}", operation.path)
-        return Route(path, handle, methods=[operation.method])
+        async def handle(request: Request) -> ASGIApp:
+            method = "GET" if request.method == "HEAD" else request.method
+            return await answers[method](watch, request)
+
+        pattern = re.sub(r"{(\w+)}", rf"{{\1:{_ANY_TEXT}}}", path)
+        return Route(pattern, handle, methods=list(answers))
 
     return Starlette(
         routes=[
-            *(route(operation, answer) for operation, answer in served),
+            *map(route, dict.fromkeys(operation.path for operation, _ in served)),
             Route("/v1/openapi.json", openapi),
         ],
         middleware=[Middleware(ending_with_server)],
         exception_handlers={
             RefusedError: _refused,
-            HTTPException: _unserved,
+            HTTPException: partial(_unserved, bool(writes.served)),
             ListenerStoppedError: _stopped,
             Exception: _failed,
         },

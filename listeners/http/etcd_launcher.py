@@ -77,13 +77,18 @@ def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
     """Listen on ``address`` during the block. All that is wrong with the options is refused now,
     and once, not in the child. Raises :class:`ConfigError`."""
     urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))
-    if (setup.writer / CERTIFICATE_FILE).exists():
-        with suppress(ExpiredError, NotYetValidError):  # the endpoint reports it, and reads
-            _credentials("--etcd-credentials", setup.writer, setup.cluster)
+    check_writer(setup.writer, setup.cluster)
     with listening("--etcd", address) as (sock, host):
         setup = msgspec.structs.replace(setup, advertise=urls, fd=sock.fileno(), host=host)
         etcd_tls(setup, sock)
         yield EtcdChild(setup, address)
+
+
+def check_writer(folder: Path, cluster: ClusterConfig) -> None:
+    """Raise :class:`ConfigError` if ``folder`` has damaged credentials to write with."""
+    if (folder / CERTIFICATE_FILE).exists():
+        with suppress(ExpiredError, NotYetValidError):  # the child reports it, and reads
+            _credentials("--etcd-credentials", folder, cluster)
 
 
 def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:

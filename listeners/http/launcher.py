@@ -19,6 +19,8 @@ from trex_paxos.runtime.http.binding import HttpOptions, Site, bound
 from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.http.service"
+WRITING_MODULE: Final = "trex_paxos.writes"
+"""The same service with writes."""
 LOG: Final = logging.getLogger("trex.listener")
 _Setup = TypeVar("_Setup", bound=msgspec.Struct)
 
@@ -26,13 +28,14 @@ _Setup = TypeVar("_Setup", bound=msgspec.Struct)
 class HttpSetup(msgspec.Struct, frozen=True):
     """The configuration of the service, passed as one JSON argument on its command line: the
     cluster, credentials folder, name and SQL socket of the listener, and the ``site`` to serve
-    on."""
+    on. ``writer`` is the folder of the credentials with which it writes; None: it only reads."""
 
     cluster: ClusterConfig
     credentials: Path
     name: str
     sql: Path
     site: Site = Site()
+    writer: Path | None = None
 
 
 @contextmanager
@@ -41,7 +44,7 @@ def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
     caller must run. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
-        arguments = (MODULE, encode_setup(setup))
+        arguments = (MODULE if setup.writer is None else WRITING_MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
 

@@ -30,7 +30,10 @@ class Operation(NamedTuple):
     question: type[msgspec.Struct]
     answer: Any
     media: str = JSON
-    body: type[msgspec.Struct] | None = None
+    body: type[msgspec.Struct] | dict[str, object] | None = None
+    """The type of the request's body in JSON, or its whole description (`requestBody`)."""
+    headers: type[msgspec.Struct] | None = None
+    """Its fields are the request's headers."""
 
 
 def document(operations: Iterable[Operation]) -> dict[str, object]:
@@ -38,7 +41,8 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
     operations = tuple(operations)
     types: list[Any] = [Failure]
     for each in operations:
-        types += [each.question, each.answer, *([each.body] if each.body else [])]
+        types += [each.question, each.answer]
+        types += [kind for kind in (each.body, each.headers) if isinstance(kind, type)]
     schemas, components = msgspec.json.schema_components(types, ref_template=_REFERENCE)
     by_type = dict(zip(map(id, types), schemas, strict=True))
     failure = {
@@ -49,23 +53,29 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
     for each in operations:
         summary, _, more = cleandoc(each.text or "").partition("\n\n")
         content = {each.media: {"schema": by_type[id(each.answer)]}}
+        parameters = _parameters(each.path, components[each.question.__name__], "query")
+        if each.headers is not None:
+            parameters += _parameters("", components[each.headers.__name__], "header")
         described: dict[str, object] = {
             "operationId": f"{each.method} {each.path}",
             "summary": summary,
             "description": more,
-            "parameters": _parameters(each.path, components[each.question.__name__]),
+            "parameters": parameters,
             "responses": {
                 "200": {"description": "The answer.", "headers": _SLOT, "content": content},
                 **({"304": _UNCHANGED} if issubclass(each.question, Anything) else {}),
                 "default": failure,
             },
         }
-        if each.body is not None:
+        if isinstance(each.body, dict):
+            described["requestBody"] = each.body
+        elif each.body is not None:
             schema = by_type[id(each.body)]
             described["requestBody"] = {"required": True, "content": {JSON: {"schema": schema}}}
         paths.setdefault(each.path, {})[each.method.lower()] = described
     for each in operations:
-        components.pop(each.question.__name__, None)
+        for kind in filter(None, (each.question, each.headers)):
+            components.pop(kind.__name__, None)
     return {
         "openapi": "3.1.0",
         "info": {"title": "TRex listener", "version": VERSION},
@@ -78,7 +88,7 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
     }
 
 
-def _parameters(path: str, question: dict[str, Any]) -> list[dict[str, object]]:
+def _parameters(path: str, question: dict[str, Any], place: str) -> list[dict[str, object]]:
     parameters = []
     for name, schema in question["properties"].items():
         described = dict(schema)
@@ -87,7 +97,7 @@ def _parameters(path: str, question: dict[str, Any]) -> list[dict[str, object]]:
         parameters.append(
             {
                 "name": name,
-                "in": "path" if in_path else "query",
+                "in": "path" if in_path else place,
                 "required": name in question.get("required", ()),
                 "description": text,
                 "schema": described,

@@ -14,13 +14,14 @@ if __name__ == "__main__":
 
 import socket
 import sys
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from typing import TypeAlias
 
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from trex_paxos.core.monitoring.vitals import decode_vitals
-from trex_paxos.listeners.http.app import application
+from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.child import FOLLOWER, asked_to_end, run_child, started
 from trex_paxos.listeners.http.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.watch import Watch
@@ -31,6 +32,9 @@ from trex_paxos.runtime.http.credentials import Tls, Tokens
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 
+OpenWrites: TypeAlias = Callable[[Listener, HttpSetup], AbstractAsyncContextManager[Writes]]
+"""Given by ``trex_paxos.writes``, because a listener may not import a client."""
+
 
 @asynccontextmanager
 async def guarded(
@@ -40,10 +44,12 @@ async def guarded(
     tokens: Tokens | None,
     tls: Tls | None,
     monitor: Monitor | None = None,
+    writes: Writes | None = None,
 ) -> AsyncIterator[None]:
     """Serve the API of ``listener`` and the health of ``monitor`` on ``sock``, with access control,
     until the block ends."""
-    api, watch = application(listener, setup.sql), Watch(listener)
+    watch = Watch(listener)
+    api = application_with(writes or Writes(watch), setup.sql)
     health = (monitor or Monitor()).application(status=True)
 
     async def either(scope: Scope, receive: Receive, send: Send) -> None:
@@ -68,7 +74,7 @@ async def guarded(
         yield
 
 
-async def _run(setup: HttpSetup) -> None:
+async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     monitor, site = Monitor(), setup.site
 
     def take(line: bytes) -> None:
@@ -86,15 +92,18 @@ async def _run(setup: HttpSetup) -> None:
                 open_listener(setup.cluster, setup.credentials, name=setup.name, options=FOLLOWER)
             )
             held = proofs(site, sock, setup.cluster, setup.credentials)
-            await stack.enter_async_context(guarded(listener, setup, sock, *held, monitor))
+            writes = None
+            if open_writes is not None:
+                writes = await stack.enter_async_context(open_writes(listener, setup))
+            await stack.enter_async_context(guarded(listener, setup, sock, *held, monitor, writes))
         started()
         await over.wait()
 
 
-def main() -> int:
+def main(open_writes: OpenWrites | None = None) -> int:
     """Serve until standard input ends. Returns the exit code."""
     setup = decode_setup(sys.argv[1], HttpSetup)
-    return run_child("http", setup.name, lambda: _run(setup))
+    return run_child("http", setup.name, lambda: _run(setup, open_writes))
 
 
 if __name__ == "__main__":

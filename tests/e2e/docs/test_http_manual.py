@@ -41,7 +41,7 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
         r"^```sh\n([^`]*)```\n(?:\n```(?:json|text)\n([^`]*)```)?", text, re.MULTILINE
     )
     (start, _), *rest = shown
-    assert len(rest) == len(blocks("sh", MANUAL)) - 1 == 4
+    assert len(rest) == len(blocks("sh", MANUAL)) - 1 == 6
     environment = {**cluster.environment, "PATH": f"{BIN}:{os.environ['PATH']}"}
     program, *arguments = start.split()
     assert program == "trex-listener"
@@ -53,6 +53,8 @@ def test_its_commands_print_what_stands_below_them(cluster, tmp_path):
         if "curl -sSN" not in command:
             printed = run_block(command, tmp_path, **environment)
             assert bare(printed).endswith(bare(output)), printed
+            if "cert issue" in command:
+                listener.wait_for_line("http.write.credentials.read", DEADLINE_S)
             continue
         with subprocess.Popen(
             f"exec {command}", shell=True, cwd=tmp_path, stdout=subprocess.PIPE

@@ -427,7 +427,7 @@ def test_each_line_that_the_service_logs_is_json_and_names_its_process(tmp_path)
 import logging
 from trex_paxos.listeners.http import service
 
-async def run(_setup):
+async def run(_setup, _open_writes):
     logging.getLogger("trex.listener").info("listener.ready")  # the listener itself logs that
     for name in ("trex.http", "trex.listener", "uvicorn.error", "asyncio"):
         logging.getLogger(name).error("trouble")

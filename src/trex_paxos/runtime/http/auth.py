@@ -10,7 +10,8 @@ any other address  holders of a cluster certificate or of a token, over TLS only
 
 If there is a token file, every client needs a token or a certificate. OPEN_PATHS reveal no keys or
 values, so they need neither and are exempt from the request limits. The operator can allow further
-values of ``Host`` and ``Origin``, such as those of a proxy.
+values of ``Host`` and ``Origin``, such as those of a proxy. No web page may write, whatever its
+site.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ from trex_paxos.runtime.http.errors import RefusedError
 
 OPEN_PATHS: Final = ("/livez", "/readyz", "/metrics")
 """The paths for health probes and Prometheus."""
+SQL_PATH: Final = "/v1/sql"
+"""The one path at which POST only reads."""
 REQUESTS_MAX: Final = 256
 """Maximum number of concurrent requests, including streams and waiting requests."""
 CLIENT_REQUESTS_MAX: Final = 64
@@ -80,15 +83,17 @@ class Guard:
         self._names = {"localhost", self._host, *hosts}
         self._origins = origins
         self._asking: Counter[str] = Counter()
-        self._admit: ASGIApp = self._authenticated
-        if origins:
-            self._admit = CORSMiddleware(
+        self._admit: dict[tuple[str, ...], ASGIApp] = {
+            methods: CORSMiddleware(
                 self._authenticated,
                 allow_origins=tuple(origins),
-                allow_methods=("GET", "HEAD", "POST"),
+                allow_methods=methods,
                 allow_headers=("authorization", "if-none-match", "last-event-id"),
                 expose_headers=("etag", "retry-after", "x-trex-slot"),
             )
+            for methods in map(_reading_methods, ("/", SQL_PATH))
+            if origins
+        }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request, or refuse it."""
@@ -98,7 +103,8 @@ class Guard:
             except RefusedError as refusal:
                 await refusal.response()(scope, receive, send)
             else:
-                await self._admit(scope, receive, send)
+                admit = self._admit.get(_reading_methods(scope["path"]), self._authenticated)
+                await admit(scope, receive, send)
 
     async def _authenticated(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request if its client has access and no limit is reached."""
@@ -140,7 +146,8 @@ class Guard:
         self._asking[client] += 1
 
     def _check_page(self, scope: Scope) -> None:
-        """Raise :class:`RefusedError` if the request comes from a web page of another site."""
+        """Raise :class:`RefusedError` if the request comes from a web page of another site, or is a
+        write of any page."""
         headers = Headers(scope=scope)
         host, origin = headers.get("host", ""), headers.get("origin")
         if self._is_local and self._host and not is_own_host(host, self._names):
@@ -151,6 +158,13 @@ class Guard:
             raise RefusedError(403, "foreign_host", why)
         if origin not in (None, f"{scope['scheme']}://{host}", *self._origins):
             why = f"pages of {origin!r} may not send requests. --http-allow-origin allows a site"
+            raise RefusedError(403, "foreign_origin", why)
+        method = scope["method"]
+        if method == "OPTIONS":  # a browser asks whether it may send another method
+            method = headers.get("access-control-request-method", "GET")
+        is_page = origin is not None or "sec-fetch-site" in headers
+        if is_page and method not in _reading_methods(scope["path"]):
+            why = "A web page may only read. Write from a program, which sends no header Origin"
             raise RefusedError(403, "foreign_origin", why)
 
     async def _client(self, scope: Scope, connection: Connection) -> str:
@@ -181,6 +195,10 @@ class Guard:
         if holder.serial in await self._revoked():
             raise RefusedError(403, "forbidden", "your certificate was revoked")
         return holder.grant
+
+
+def _reading_methods(path: str) -> tuple[str, ...]:
+    return ("GET", "HEAD", "POST") if path == SQL_PATH else ("GET", "HEAD")
 
 
 def is_own_host(host: str, names: Collection[str]) -> bool:

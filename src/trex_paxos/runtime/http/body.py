@@ -1,0 +1,24 @@
+"""Reading the body of a request, within limits."""
+
+from __future__ import annotations
+
+import anyio
+from starlette.requests import ClientDisconnect, Request
+
+from trex_paxos.runtime.http.errors import RefusedError
+
+
+async def body_of(request: Request, bytes_max: int, wait_s: float) -> bytes:
+    """The whole body, if it has at most ``bytes_max`` bytes and comes within ``wait_s`` seconds.
+    Raises :class:`RefusedError`."""
+    body = bytearray()
+    try:
+        with anyio.move_on_after(wait_s):
+            async for part in request.stream():
+                body += part
+                if len(body) > bytes_max:
+                    raise RefusedError(413, "too_large", f"the body is over {bytes_max} bytes")
+            return bytes(body)
+    except ClientDisconnect as error:
+        raise RefusedError(400, "invalid", "the client went in the middle of the body") from error
+    raise RefusedError(408, "too_slow", f"the body did not come within {wait_s:g} s")

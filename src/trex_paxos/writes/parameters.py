@@ -1,0 +1,178 @@
+"""The parameters, headers, bodies and answers of writes over HTTP, as types.
+
+The OpenAPI document is generated from them.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Final, TypeVar
+
+import msgspec
+from msgspec import Meta
+from starlette.requests import Request
+
+from trex_paxos.core.metadata import commands as limits
+from trex_paxos.core.metadata.commands import MemberState
+from trex_paxos.listeners.http.parameters import SLOT_MAX, Level, Slot, converted
+from trex_paxos.listeners.http.responses import Token
+from trex_paxos.runtime.files import check_depth
+from trex_paxos.runtime.http.errors import RefusedError
+
+REQUEST_S: Final = 7
+"""How long a write waits for the voters by default, in seconds, as at the etcd endpoint."""
+_TAG: Final = r'((W/)?"[!#-+.-~-]*"|[0-9]+)'
+_SLOT: Final = re.compile(r'(?:W/)?"?([0-9]{1,19})"?')
+_T = TypeVar("_T", bound=msgspec.Struct)
+
+LeaseId = Annotated[int, Meta(ge=1, le=SLOT_MAX, description="The id of the lease.")]
+OnLease = Annotated[Slot, Meta(description="It is removed when this lease ends; 0: never.")]
+
+
+class AnyWrite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The parameters of every write."""
+
+    wait: Annotated[
+        str,
+        Meta(
+            description="Wait for the voters for at most this time, such as `500ms` or `30s`.",
+            pattern="^[1-9][0-9]{0,5}(ms|s|m)?$",
+        ),
+    ] = f"{REQUEST_S}s"
+
+    @property
+    def wait_s(self) -> float:
+        """``wait`` in seconds."""
+        return Level(wait=self.wait.strip()).wait_s
+
+
+class KeyWrite(AnyWrite, frozen=True, kw_only=True):
+    """The parameters for deleting a key."""
+
+    key: Annotated[str, Meta(min_length=1, description="The key, percent-encoded.")]
+
+
+class ValueWrite(KeyWrite, frozen=True, kw_only=True):
+    """The parameters for writing a key."""
+
+    lease: OnLease = 0
+
+
+class MemberWrite(AnyWrite, frozen=True, kw_only=True):
+    """The parameters for removing a member."""
+
+    id: Annotated[str, Meta(min_length=1, description="The id of the member, percent-encoded.")]
+
+
+class FieldsWrite(MemberWrite, frozen=True, kw_only=True):
+    """The parameters for writing a member."""
+
+    lease: OnLease = 0
+
+
+class LeaseWrite(AnyWrite, frozen=True, kw_only=True):
+    """The parameters for a request about one lease."""
+
+    lease: LeaseId
+
+
+class NoHeaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to which none of the headers of writes apply."""
+
+
+class OnceHeaders(NoHeaders, frozen=True):
+    """The headers of every write."""
+
+    once: Annotated[
+        str,
+        Meta(
+            description="A unique name for this request, such as a UUID. If it is sent to this "
+            "listener again, it is done once, and gets the first answer.",
+            pattern="^[!-~]([ -~]{0,253}[!-~])?$",
+        ),
+    ] = msgspec.field(default="", name="Idempotency-Key")
+
+
+class IfHeaders(OnceHeaders, frozen=True):
+    """The headers of a write of one key or member."""
+
+    match: Annotated[
+        str,
+        Meta(
+            description="Only if it exists, and was not written after the slot of this `ETag`. "
+            "`*`: only if it exists.",
+            pattern=rf"^(\*|{_TAG}( *, *{_TAG})*)$",
+        ),
+    ] = msgspec.field(default="", name="If-Match")
+    none_match: Annotated[
+        str, Meta(description="`*`: only if it does not exist.", pattern=r"^\*$")
+    ] = msgspec.field(default="", name="If-None-Match")
+
+    @property
+    def slot_max(self) -> int:
+        """The newest slot that ``If-Match`` allows; 0 if it names none."""
+        if self.match == "*":
+            return SLOT_MAX
+        tags = (_SLOT.fullmatch(tag.strip()) for tag in self.match.split(","))
+        return min(SLOT_MAX, max((int(tag[1]) for tag in tags if tag), default=0))
+
+
+class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """All fields of a member. Those left out get their defaults. `id` and the slots are ignored, so
+    that the answer of a GET can be sent back."""
+
+    address: Annotated[str, Meta(min_length=1)] | None = None
+    zone: Annotated[str, Meta(min_length=1)] | None = None
+    weight: Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)] = 1
+    state: MemberState = "up"
+    attributes: dict[str, str] = {}
+    tokens: Annotated[tuple[Token | Annotated[int, Meta(ge=0)], ...], Meta(min_length=1)] | None = (
+        None
+    )
+    lease: OnLease | None = None
+    id: str = ""
+    joined_slot: int = 0
+    updated_slot: int = 0
+    as_of: int = 0
+
+
+class LeaseWanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A lease that ends if it is not renewed for `ttl_ms` milliseconds."""
+
+    ttl_ms: Annotated[int, Meta(ge=limits.LEASE_TTL_MS_MIN, le=limits.LEASE_TTL_MS_MAX)]
+
+
+class WriteAnswer(msgspec.Struct, frozen=True):
+    """The write was done in `slot`."""
+
+    slot: int
+
+
+def headers_of(request: Request, kind: type[_T]) -> _T:
+    """The headers of ``request``. A condition that ``kind`` lacks is refused, because ignoring it
+    would write what the caller wanted to prevent. Raises :class:`RefusedError`."""
+    given = {
+        name: ",".join(values)
+        for name in IfHeaders.__struct_encode_fields__
+        if (values := request.headers.getlist(name))
+    }
+    if kind is NoHeaders:
+        given.pop("Idempotency-Key", None)  # a renewal is made each time
+    try:
+        return converted(given, kind)
+    except RefusedError as error:
+        why = (
+            f"A header is wrong: {error}. If-Match takes an ETag or *, and If-None-Match only *, "
+            "both for one key or member. An Idempotency-Key has 1 to 255 characters of ASCII"
+        )
+        raise RefusedError(400, "invalid", why) from error
+
+
+def json_of(body: bytes, kind: type[_T]) -> _T:
+    """Decode a body. An empty one has no fields. Raises :class:`RefusedError`."""
+    try:
+        text = body.decode("utf-8-sig")
+        check_depth(text)
+        return msgspec.json.decode(text or "{}", type=kind)
+    except (ValueError, RecursionError) as error:
+        raise RefusedError(400, "invalid", f"the body: {error}") from error

@@ -1,0 +1,47 @@
+"""The rights of a request that a listener's child makes for somebody else.
+
+The voters see only the certificate of the child. So the child checks the caller's grant itself,
+and a request needs both. A caller without a certificate has the grant None, and so the rights of
+the child.
+"""
+
+from __future__ import annotations
+
+from trex_paxos.core.access import Grant, why_denied
+from trex_paxos.core.access.reading import OutsideLimitError, limited
+from trex_paxos.core.metadata.commands import what_changes
+from trex_paxos.core.wire.messages import Kind, Renew, Submit
+from trex_paxos.runtime.http.errors import RefusedError
+
+
+def shared_prefixes(*limits: tuple[str, ...]) -> tuple[str, ...]:
+    """The prefixes of the names that are within each of ``limits``, ascending."""
+    return tuple(
+        prefix
+        for prefix in sorted({prefix for limit in limits for prefix in limit})
+        if all(prefix.startswith(limit) for limit in limits)
+    )
+
+
+def check_role(caller: Grant | None) -> None:
+    """Raise :class:`RefusedError` if the role of ``caller`` allows no write."""
+    if caller is not None and (why := why_denied(caller, Renew(0, ()), what_changes)):
+        raise RefusedError(403, "forbidden", why)
+
+
+def command_for(caller: Grant | None, command: bytes) -> bytes:
+    """``command`` as a voter would propose it for ``caller``: what it reads is cut to the caller's
+    limit. Raises :class:`RefusedError`."""
+    if caller is None:
+        return command
+    request = Submit(0, Kind.COMMAND, 0, 0, 0, command)
+    if why := why_denied(caller, request, what_changes):
+        raise RefusedError(403, "forbidden", why)
+    if not caller.read_prefixes:
+        return command
+    try:
+        within = limited(caller, request, has_rows=True)
+    except OutsideLimitError as error:
+        raise RefusedError(403, "forbidden", str(error)) from None
+    assert isinstance(within, Submit)
+    return within.command

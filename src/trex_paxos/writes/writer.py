@@ -1,0 +1,117 @@
+"""The client with which a listener's child writes. It follows the files of its credentials."""
+
+from __future__ import annotations
+
+import logging
+import os
+from pathlib import Path
+from typing import Final, Protocol
+
+import anyio
+import anyio.abc
+
+from trex_paxos.core.access import Holder
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.credentials import CERTIFICATE_FILE
+from trex_paxos.runtime.certificate_expiry import Expiry
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.driver.driver import Driver, open_driver
+
+LOOK_S: Final = 1.0
+"""Interval between checks for new credentials, in seconds."""
+
+
+class DriverUser(Protocol):
+    """What writes through ``driver``, in calls that take at most ``request_s`` seconds."""
+
+    driver: Driver | None
+    request_s: float
+
+
+class FolderWriter:
+    """Keeps a driver with the newest usable credentials of ``folder`` in ``user``. The names of its
+    log events begin with ``topic``. ``clients`` names those for whom it writes."""
+
+    def __init__(
+        self, user: DriverUser, cluster: ClusterConfig, folder: Path, topic: str, clients: str
+    ) -> None:
+        self.holder: Holder | None = None
+        """The certificate of the driver."""
+        self._user = user
+        self._topic = topic
+        self._clients = clients
+        self._logger = logging.getLogger(f"trex.{topic}")
+        self._cluster = cluster
+        self._folder = folder
+        self._files: Credentials | None = None
+        self._trouble: str | None = None
+        """Why the folder could not be used at the last check; "": it has no certificate."""
+        self._expiry = Expiry(self._logger, {})
+        self._replaced = anyio.Event()
+        self._over = anyio.Event()
+
+    async def run(
+        self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Follow the folder until :meth:`stop`. It has started after the first look."""
+        async with anyio.create_task_group() as drivers:
+            await self._look(drivers)
+            task_status.started()
+            while await self._pause(LOOK_S):
+                await self._look(drivers)
+            self._replaced.set()
+
+    def stop(self) -> None:
+        """Close the driver and its session."""
+        self._over.set()
+
+    async def _pause(self, pause_s: float) -> bool:
+        """Wait, but not beyond :meth:`stop`. Returns whether to go on."""
+        with anyio.move_on_after(pause_s):
+            await self._over.wait()
+        return not self._over.is_set()
+
+    async def _look(self, drivers: anyio.abc.TaskGroup) -> None:
+        try:
+            self._files = self._files or Credentials(self._folder, self._cluster.cluster_id_bytes)
+            self._files.refresh()
+            holder = self._files.holder
+            if holder != self.holder:
+                await drivers.start(self._drive)
+                self._log(logging.INFO, "read", {"serial": holder.serial})
+                self.holder = holder
+        except ConfigError as error:
+            self._files = None
+            self._refused(error)
+        else:
+            self._trouble = None
+        if self.holder is not None:
+            self._expiry.look(self.holder)
+
+    def _refused(self, error: ConfigError) -> None:
+        why = str(error) if os.path.lexists(self._folder / CERTIFICATE_FILE) else ""
+        if why and why != self._trouble:
+            self._log(logging.ERROR, "refused", {"why": why})
+        elif why != self._trouble and self.holder is None:
+            fields: dict[str, object] = {
+                "why": f"{self._folder} has no credentials, so {self._clients} can only read",
+                "advice": "To let them write, run `trex cert issue --role writer etcd`, and copy "
+                "the new folder there. No restart is needed",
+            }
+            self._log(logging.WARNING, "missing", fields)
+        self._trouble = why
+
+    def _log(self, level: int, event: str, fields: dict[str, object]) -> None:
+        log_event(self._logger, level, f"{self._topic}.credentials.{event}", fields)
+
+    async def _drive(self, *, task_status: anyio.abc.TaskStatus[None]) -> None:
+        """Run a new driver until the next has replaced it, and its own calls have ended."""
+        user = self._user
+        cluster = self._cluster if user.driver is None else user.driver.cluster
+        async with open_driver(cluster, self._folder) as user.driver:
+            self._replaced.set()
+            replaced = self._replaced = anyio.Event()
+            task_status.started()
+            await replaced.wait()
+            await self._pause(user.request_s)

@@ -1,0 +1,243 @@
+"""A transaction in JSON or TOML, and its results: the format of ``trex txn`` and of HTTP.
+
+It may contain the functions of ``voters.when`` and ``voters.do``, with their arguments. A binary
+``value`` is given as ``value_base64``. Anything else is refused, with its position in the file.
+"""
+
+from __future__ import annotations
+
+import base64
+import inspect
+import json
+import re
+from collections.abc import Callable, Iterator
+from types import ModuleType
+from typing import Any, Final, Literal, TypeVar, get_args
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import (
+    BytesEntry,
+    Compare,
+    ConfigEntry,
+    Lease,
+    Operation,
+    Txn,
+    TxnDone,
+    text_or_bytes,
+)
+from trex_paxos.runtime.files import check_depth
+from trex_paxos.voters import do, when
+
+T = TypeVar("T", bound=msgspec.Struct)
+TXN_FILE_BYTES_MAX: Final = 16 << 20
+"""A transaction has at most 1 MiB, and escapes in UTF-16 make it 12 times as long."""
+_RANGE: Final = frozenset({"start", "end"})
+_GRANTED: Final = "granted"
+"""The file's name for the lease that the transaction granted earlier."""
+_BASE64: Final = "value_base64"
+_PLACE: Final = re.compile(r"(.*?)(?: - at `\$\.?(.*)`)?", re.DOTALL)
+_FIELD: Final = re.compile(r"Object (contains unknown|missing required) field `(.*)`", re.DOTALL)
+
+
+class FileError(ValueError):
+    """The file is not a valid transaction. The message begins with the position of the fault."""
+
+
+class _RawTransaction(msgspec.Struct, rename={"otherwise": "else"}, forbid_unknown_fields=True):
+    """The file's three lists, before their items are checked."""
+
+    compare: list[dict[str, Any]] = []
+    then: list[dict[str, Any]] = []
+    otherwise: list[dict[str, Any]] = []
+
+
+class TxnFile(msgspec.Struct, frozen=True):
+    """A parsed transaction. Each operation comes with its name."""
+
+    compare: list[Compare]
+    then: list[tuple[str, Operation]]
+    otherwise: list[tuple[str, Operation]]
+
+    @property
+    def command(self) -> Txn:
+        """The command that runs it."""
+        then, otherwise = (tuple(each for _, each in part) for part in (self.then, self.otherwise))
+        return Txn(tuple(self.compare), then, otherwise)
+
+
+class TxnRow(msgspec.Struct, frozen=True):
+    """A part of a transaction that ran in `slot`. The first is `compare`, whose `result` says
+    whether all comparisons held. Each further one, such as `then[0]`, is an `operation`."""
+
+    part: str
+    operation: str | None
+    slot: int
+    result: bool | dict[str, Any] | None
+
+
+def rows_of(asked: TxnFile, done: TxnDone) -> Iterator[TxnRow]:
+    """The results of ``asked``, as they are given in JSON."""
+    branch, operations = ("then", asked.then) if done.held else ("else", asked.otherwise)
+    yield TxnRow("compare", None, done.slot, done.held)
+    for at, ((name, _), result) in enumerate(zip(operations, done.results, strict=True)):
+        yield TxnRow(f"{branch}[{at}]", name, done.slot, _plain(result))
+
+
+def _plain(value: object) -> Any:  # noqa: ANN401
+    match value:
+        case BytesEntry(key=key, slot=slot, raw=raw):
+            return {
+                "key": key,
+                "value": None,
+                "slot": slot,
+                _BASE64: base64.b64encode(raw).decode(),
+            }
+        case ConfigEntry(key=key, value=text, slot=slot):
+            return {"key": key, "value": text, "slot": slot}
+        case Lease(ttl_ms=ttl_ms, granted_slot=slot):
+            return {"ttl_ms": ttl_ms, "granted_slot": slot}
+        case msgspec.Struct():
+            return {name: _plain(each) for name, each in msgspec.structs.asdict(value).items()}
+        case tuple():
+            return list(map(_plain, value))
+        case _:
+            return value
+
+
+def txn_schema() -> dict[str, object]:
+    """The JSON schema of a transaction."""
+
+    def of(kind: type[msgspec.Struct]) -> object:
+        return msgspec.json.schema(kind)["$defs"][kind.__name__]
+
+    def only(fields: dict[str, object], **more: object) -> dict[str, object]:
+        return {"type": "object", "properties": fields, "additionalProperties": False, **more}
+
+    comparison = {"anyOf": list(map(of, _COMPARISONS.values()))}
+    operations = {name: of(kind) for name, kind in _OPERATIONS.items()}
+    branch = {"type": "array", "items": only(operations, minProperties=1, maxProperties=1)}
+    return only({"compare": {"type": "array", "items": comparison}, "then": branch, "else": branch})
+
+
+def read_txn(text: str, what: str = "FILE") -> TxnFile:
+    """Parse ``text``, which messages call ``what``. Raises :class:`FileError`."""
+    is_json = text.lstrip().startswith("{")  # TOML never begins like this
+    try:
+        check_depth(text)
+        found = msgspec.json.decode(text) if is_json else msgspec.toml.decode(text)
+        if is_json:  # JSON keeps the last of two equal names, which would drop comparisons
+            json.loads(text, object_pairs_hook=_each_once)
+    except FileError:
+        raise
+    except (ValueError, RecursionError) as error:
+        raise FileError(f"{what} is no {'JSON' if is_json else 'TOML'}: {error}") from error
+    parts = _converted(found, _RawTransaction, "")
+    if parts == _RawTransaction():
+        raise FileError(f"{what} asks for nothing")
+    return TxnFile(
+        [_comparison(each, f"compare[{at}]") for at, each in enumerate(parts.compare)],
+        [_operation(each, f"then[{at}]") for at, each in enumerate(parts.then)],
+        [_operation(each, f"else[{at}]") for at, each in enumerate(parts.otherwise)],
+    )
+
+
+def _each_once(pairs: list[tuple[str, object]]) -> None:
+    names = set()
+    for name, _ in pairs:
+        if name in names:
+            raise FileError(f"{name}: it stands in one object twice. Remove one")
+        names.add(name)
+
+
+def _comparison(part: dict[str, Any], at: str) -> Compare:
+    """``{"config": KEY, ...}``: the first argument has the name of the function."""
+    names = [name for name in _COMPARISONS if name in part]
+    if not names:
+        raise FileError(f"{at} must have one of {', '.join(_COMPARISONS)}")
+    name = names[0]
+    compared: Compare = _called(when, name, _converted(part, _COMPARISONS[name], at), at)
+    for field, value in part.items():
+        other = {"value": _BASE64, _BASE64: "value"}.get(field, field)
+        if value is None and part.get(other) is None:
+            raise FileError(
+                f"{at}.{field}: null would match anything. Give a value, or compare `exists`"
+            )
+    conditions = [field for field in part.keys() - _RANGE - {name} if part[field] != {}]
+    if not conditions and name != "lease":
+        raise FileError(f"{at} compares nothing. Add what is to be so, such as `exists`")
+    return compared
+
+
+def _operation(part: dict[str, Any], at: str) -> tuple[str, Operation]:
+    """``{"put": {...}}``: the name of the function, and its arguments."""
+    if len(part) != 1:
+        raise FileError(f'{at} must have one operation, such as {{"get": {{"key": "a"}}}}')
+    ((name, arguments),) = part.items()
+    if name not in _OPERATIONS:
+        raise FileError(f"{at}.{name}: there is no such operation, only {', '.join(_OPERATIONS)}")
+    at = f"{at}.{name}"
+    return name, _called(do, name, _converted(arguments, _OPERATIONS[name], at), at)
+
+
+def _called(module: ModuleType, name: str, arguments: msgspec.Struct, at: str) -> Any:  # noqa: ANN401
+    given = msgspec.structs.asdict(arguments)
+    encoded = given.pop(_BASE64, None)
+    if encoded is not None:
+        if given["value"] is not None:
+            raise FileError(f"{at}: give value or {_BASE64}, not both")
+        try:
+            raw = base64.b64decode("".join(encoded.split()), validate=True)
+        except ValueError as error:
+            raise FileError(f"{at}.{_BASE64} is no base64: {error}") from error
+        given["value"] = text_or_bytes(raw)
+    elif module is do and given.get("value", "") is None:
+        raise FileError(f"{at}.value: it is missing")
+    if given.get("lease") == _GRANTED:
+        given["lease"] = do.GRANTED
+    first = given.pop(next(iter(given)))
+    return getattr(module, name)(first, **given)
+
+
+def _converted(value: object, kind: type[T], at: str) -> T:
+    """Convert ``value``, found at position ``at``, to ``kind``. Raises :class:`FileError`."""
+    try:
+        return msgspec.convert(value, kind)
+    except msgspec.ValidationError as error:
+        found = _PLACE.fullmatch(str(error))
+        assert found is not None, "the pattern matches any text"
+        why, below = found.groups("")
+        places = [at, below]
+        if field := _FIELD.fullmatch(why):
+            places.append(field[2])
+            known = ", ".join(each.encode_name for each in msgspec.structs.fields(kind))
+            is_unknown = field[1].startswith("contains")
+            why = f"there is no such field, only {known}" if is_unknown else "it is missing"
+        place = ".".join(filter(None, places))
+        raise FileError(f"{place}: {why}" if place else why) from None
+
+
+def _arguments(function: Callable[..., object], first: str = "") -> type[msgspec.Struct]:
+    """A struct for the arguments of ``function``. The first is renamed to ``first``, if that is
+    given. A ``value`` that may be bytes gets a second field for base64."""
+    fields: list[Any] = []
+    for name, parameter in inspect.signature(function, eval_str=True).parameters.items():
+        kind = parameter.annotation
+        if name == "lease" and not first:
+            kind = kind | Literal["granted"]
+        if name == "value" and bytes in get_args(kind):
+            fields += [(name, str | None, None), (_BASE64, str | None, None)]
+            continue
+        shown = first if first and not fields else name
+        needed = parameter.default is parameter.empty
+        fields.append((shown, kind) if needed else (shown, kind, parameter.default))
+    return msgspec.defstruct(function.__name__, fields, forbid_unknown_fields=True)
+
+
+_OPERATIONS: Final = {
+    name: _arguments(getattr(do, name)) for name in do.__all__ if callable(getattr(do, name))
+}
+_COMPARISONS: Final = {
+    name: _arguments(getattr(when, name), name)
+    for name in sorted(when.__all__, key=lambda name: name == "lease")  # members have one too
+}
