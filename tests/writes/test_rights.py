@@ -85,8 +85,9 @@ async def test_prefixes_revoke_a_lease_that_holds_nothing_else(cluster, secure, 
     await client.join("other/leased", lease=lease)
     assert (await app.delete(f"leases/{lease}")).error == FORBIDDEN
     await client.leave("other/leased")
+    await app.put(f"members/app/leased?lease={lease}")
     assert (await app.delete(f"leases/{lease}")).status == 200
-    assert await client.get("app/leased") is None
+    assert (await client.get("app/leased"), await client.member("app/leased")) == (None, None)
     assert (await app.delete(f"leases/{lease}")).error == (404, "lease_not_found")
 
 

@@ -8,10 +8,10 @@ a loopback address any local process, but no web page (``Host`` and ``Origin`` a
 any other address  holders of a cluster certificate or of a token, over TLS only
 =================  ============================================================================
 
-If there is a token file, every client needs a token or a certificate. OPEN_PATHS reveal no keys or
-values, so they need neither and are exempt from the request limits. The operator can allow further
-values of ``Host`` and ``Origin``, such as those of a proxy. No web page may write, whatever its
-site.
+A loopback address with ``--http-certificate`` counts as any other address. If there is a token
+file, every client needs a token or a certificate. OPEN_PATHS reveal no keys or values, so they need
+neither and are exempt from the request limits. The operator can allow further values of ``Host``
+and ``Origin``, such as those of a proxy. No web page may write, whatever its site.
 """
 
 from __future__ import annotations

@@ -83,14 +83,20 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
 def proofs(
     site: Site, sock: socket.socket, cluster: ClusterConfig, credentials: Path
 ) -> tuple[Tokens | None, Tls | None]:
-    """The tokens and TLS settings for serving ``site`` on ``sock``. TLS is used only if other
-    machines can reach the socket. Raises :class:`ConfigError`."""
+    """The tokens and TLS settings for serving ``site`` on ``sock``. TLS is used if other
+    machines can reach the socket, or a certificate is named. Raises :class:`ConfigError`."""
     tokens = Tokens(Path(site.token)) if site.token else None
-    if is_local(sock):
-        if site.certificate:
-            raise ConfigError("--http-certificate is for an address that other machines reach")
-        return tokens, None
     certificate = Path(site.certificate) if site.certificate else None
+    if certificate is None and is_local(sock):
+        return tokens, None
+    if sock.family == socket.AF_UNIX:
+        raise ConfigError("--http-certificate is for a port that other machines or users reach")
+    if certificate is not None and certificate.is_dir():
+        try:
+            return tokens, Tls(Credentials(certificate, cluster.cluster_id_bytes), None)
+        except ConfigError as error:
+            why = str(error).replace("--credentials or TREX_CREDENTIALS", "--http-certificate")
+            raise ConfigError(why) from error
     return tokens, Tls(Credentials(credentials, cluster.cluster_id_bytes), certificate)
 
 
