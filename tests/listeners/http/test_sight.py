@@ -19,6 +19,7 @@ from tests.listeners.workload import engine, put
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import (
     ClaimPut,
+    ConfigDelete,
     ConfigPut,
     KeyPut,
     LeaseGrant,
@@ -115,13 +116,55 @@ async def test_hidden_changes_neither_change_a_tag_nor_end_a_wait(here, monkeypa
         assert (answer.status, answer.headers["etag"]) == (304, f'"{since}"')
     waits.clear()
     asked = asyncio.gather(*(here.web.ask(f"{path}?after={since}&wait=10m") for path in paths))
-    await until(lambda: len(waits) == len(paths) or asked.done())
+    await until(lambda: len(waits) >= len(paths) or asked.done())
     await here.add(rows(*(f"hidden/{number}" for number in range(watch.LOOKED_MAX))))
-    await until(lambda: len(waits) == 2 * len(paths) or asked.done())  # all have looked again
+    await until(lambda: len(waits) >= 2 * len(paths) or asked.done())  # all have looked again
     await here.add(rows("app/new"))
     assert all(b"app/new" in answer.body for answer in await asked)
     for path in paths:
         assert (await here.web.ask(path, if_none_match=f'"{since}"')).status == 200
+
+
+async def test_a_ring_is_shown_only_if_all_its_members_are_readable(backbone, tmp_path):
+    prefixes = {"own": "app/ring/", "wider": "pub", "other": "other/"}
+    backbone.append(engine(LevelRaise(5)))
+    since = backbone.append(*(put(f"ring/{name}/prefix", its) for name, its in prefixes.items()))
+    paths = "/v1/rings", "/v1/ring?ring=own", "/v1/ring/owner?ring=own&key=a"
+    async with limited(backbone, tmp_path) as here:
+
+        async def statuses():
+            tag = f'"{since}"'
+            return [(await here.web.ask(path, if_none_match=tag)).status for path in paths]
+
+        assert [each["name"] for each in (await here.web.ask("/v1/rings")).json["rings"]] == ["own"]
+        for name in ("wider", "other", "missing", "default"):
+            for path in (f"/v1/ring?ring={name}", f"/v1/ring/owner?ring={name}&key=a"):
+                assert (await here.web.ask(path)).error == FORBIDDEN
+        await here.add(
+            rows("other/1", "pub/1", "app/1"),
+            put("ring/new/prefix", "new/"),
+            *(put(f"ring/{name}replication_factor", "2") for name in ("", "other/", "wider/")),
+        )
+        assert await statuses() == [304, 304, 304]
+        await here.add(put("ring/own/replication_factor", "2"), rows("app/ring/1"))
+        assert await statuses() == [200, 200, 200]
+        assert (await here.web.ask(paths[2])).json["replicas"] == ["app/ring/1"]
+
+
+async def test_a_ring_that_gets_a_hidden_prefix_during_a_wait_is_refused(
+    backbone, tmp_path, monkeypatch
+):
+    since = backbone.append(engine(LevelRaise(5)), put("ring/own/prefix", "app/"))
+    touched = watch.Watch.touched
+
+    async def meanwhile(*its):
+        gone = engine(ConfigDelete("ring/own/prefix"))
+        await here.add(gone, put("ring/own/prefix", "hidden/"), rows("hidden/1"))
+        return await touched(*its)
+
+    monkeypatch.setattr(watch.Watch, "touched", meanwhile)
+    async with limited(backbone, tmp_path) as here:
+        assert (await here.web.ask(f"/v1/ring?ring=own&after={since}")).status == 403
 
 
 def named(events):

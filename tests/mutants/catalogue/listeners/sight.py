@@ -6,6 +6,7 @@ SIGHT = "src/trex_paxos/runtime/http/sight.py"
 RESOURCES = "listeners/http/resources.py"
 EVENTS = "listeners/http/events.py"
 LISTS = "test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_not"
+RINGS = "test_a_ring_is_shown_only_if_all_its_members_are_readable"
 CHANGES = "test_changes_are_cut_live_in_a_reset_and_from_the_store"
 
 
@@ -57,5 +58,30 @@ MUTANTS = (
         "return self.has(name if",
         'return kind == "lease" or self.has(name if',
         CHANGES,
+    ),
+    _of(
+        "ring",
+        "a ring needs its prefix",
+        RESOURCES,
+        "return _prefix_of(listener, about.name), f",
+        'return "app/", f',
+        RINGS,
+    ),
+    _of("rings", "the list of rings is cut", RESOURCES, " if sight.has(row.prefix))", ")", RINGS),
+    _of(
+        "rings-wait",
+        "a hidden ring changes no tag",
+        RESOURCES,
+        "any(map(sight.has, prefixes))",
+        "True",
+        RINGS,
+    ),
+    _of(
+        "ring-after-wait",
+        "a ring is checked again after a wait",
+        RESOURCES,
+        "_check(resource, listener, about, sight)  #",
+        "#",
+        "test_a_ring_that_gets_a_hidden_prefix_during_a_wait_is_refused",
     ),
 )
