@@ -17,13 +17,13 @@ FAILURE = '{"error":"forbidden","message":"your certificate was revoked"}'
 
 
 def read_event(text):
-    return changes_in(text.encode(errors="surrogateescape"))
+    return changes_in(text.encode(errors="surrogatepass"))
 
 
 def read_failure(text):
-    return failure_in(text.encode(errors="surrogateescape"))
+    return failure_in(text.encode(errors="surrogatepass"))
 
 
 def read_line(text):
-    result = line_in(text.encode(errors="surrogateescape")).result
+    result = line_in(text.encode(errors="surrogatepass")).result
     return result and [each.change() for each in result.events]
