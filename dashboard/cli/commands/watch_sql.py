@@ -254,7 +254,8 @@ def sql(
     """Send one SELECT to a listener on this machine.
 
     Tables: members, ring, config, leases, leased, locks, elections, voters, commits, history,
-    ballots, listener. The state at an earlier slot: members_at(slot), config_at(slot), diff(a, b).
+    ballots, listener; for all rings: rings, ring_members, ring_ranges, ring_shares. The state at an
+    earlier slot: members_at(slot), config_at(slot), ring_members_at(slot), diff(a, b).
     """
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
