@@ -17,6 +17,7 @@ from trex_paxos.core.access.reading import (
     limited,
     status_within,
     version_within,
+    why_not_answer,
 )
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvCompare, KvPut, KvTxn
@@ -45,6 +46,7 @@ def world(*names: str) -> Log:
 def ask(log: Log, question, grant: Grant = BILLING):
     data = c.encode_question(question)
     limited(grant, m.Query(1, data, True), has_rows=True)
+    assert not why_not_answer(grant, log.state, data)
     return c.decode_reply(answer_within(grant, log.state, data))
 
 
@@ -113,6 +115,8 @@ def test_what_names_nothing_passes_only_if_it_is_known_to_be_harmless():
         m.Await(1, "newer", "billing/a", 0),
         m.Query(1, b"\x92\x7f\xa0", True),
         m.Query(1, c.encode_question(c.RingOwner("billing/a")), True),
+        m.Query(1, c.encode_question(c.NamedOwner("", "billing/a")), True),
+        m.Query(1, c.encode_question(c.RingMembers("")), True),
         m.RevokeRequest(1, ()),
         submit(b"no command"),
         submit(bytes((0xC1, c.LEVEL + 1, 0x90))),
@@ -168,6 +172,22 @@ def test_a_page_costs_nothing_for_what_lies_outside(monkeypatch):
     )
     assert not ask(log, c.ConfigList()).more
     assert len(visited) <= len(OURS) + len(BILLING.readable)
+
+
+def test_a_ring_is_readable_if_all_its_possible_members_are():
+    log = world()
+    for name, prefix in (("ours", "shared/cache/"), ("wider", "billing"), ("theirs", "secrets/")):
+        log.do(c.ConfigPut(f"ring/{name}/prefix", prefix))
+        log.do(c.MemberJoin(prefix + "1"))
+    assert [each.name for each in ask(log, c.RingList()).rings] == ["ours"]
+    assert ask(log, c.NamedOwner("ours", "key")).replicas == ("shared/cache/1",)
+    assert ask(log, c.RingMembers("ours")) == log.ask(c.RingMembers("ours"))
+    for name in ("wider", "theirs", "absent"):
+        for question in (c.NamedOwner(name, "key"), c.RingMembers(name)):
+            data = c.encode_question(question)
+            why = why_not_answer(BILLING, log.state, data)
+            assert f"a ring named {name!r}" in why
+            assert why == why_not_answer(BILLING, world().state, data)
 
 
 def test_a_claim_outside_the_limit_is_absent():

@@ -44,8 +44,12 @@ from trex_paxos.core.metadata.commands import (
     MemberList,
     MemberRange,
     MemberRangeCompare,
+    NamedOwner,
     Operation,
+    RingList,
+    RingMembers,
     RingOwner,
+    RingPage,
     Txn,
     decode_command,
     decode_question,
@@ -55,6 +59,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvCompare, KvTxn, layers_of
 from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.rings.specs import infos_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import (
     AppliedWait,
@@ -130,8 +135,10 @@ def _check_question(grant: Grant, data: bytes) -> None:
             _check(grant, "key", key)
         case MemberGet(id=name):
             _check(grant, "member", name)
-        case RingOwner():
+        case RingOwner() | NamedOwner(ring="") | RingMembers(ring=""):
             raise _outside(grant, "the default ring, whose members may have any id")
+        case NamedOwner() | RingMembers() | RingList():
+            pass  # the state decides
         case ConfigList() | MemberList() | ClaimList() | ClaimGet() | LeaseGet() | LeaseList():
             pass
         case _:
@@ -226,8 +233,25 @@ def _begins(name: _Name, start: _Name) -> bool:
     return name[0] == start[0] and name[1].startswith(start[1])
 
 
-def answer_within(grant: Grant, state: MetadataState, data: bytes) -> bytes:
-    """The encoded reply to a question that :func:`limited` has let pass."""
+def may_read_ring(grant: Grant, state: MetadataState, name: str) -> bool:
+    """Whether ``grant`` may read all possible members of a ring. With a limit, that is false for
+    the default ring and for one that does not exist."""
+    spec = state.rings.get(name)
+    return may_read(grant, "" if spec is None else spec.prefix)
+
+
+def why_not_answer(grant: Grant, state: MetadataState, data: bytes) -> str:
+    """Why a question that :func:`limited` has let pass is refused in ``state``; "" if it is not."""
+    asked = decode_question(data)
+    if isinstance(asked, NamedOwner | RingMembers) and not may_read_ring(grant, state, asked.ring):
+        return why_unreadable(grant, f"a ring named {asked.ring[:200]!r}, if there is one")
+    return ""
+
+
+def answer_within(
+    grant: Grant, state: MetadataState, data: bytes, rings: queries.KeptRings | None = None
+) -> bytes:
+    """The encoded reply to a question that :func:`why_not_answer` has let pass."""
     readable, question = grant.readable or (), decode_question(data)
     match question:
         case ConfigList():
@@ -239,7 +263,10 @@ def answer_within(grant: Grant, state: MetadataState, data: bytes) -> bytes:
             state = replace(state, claims=replace(state.claims, names=names))
         case ClaimGet(id=claim) if _is_hidden(grant, state, claim):
             return encode_reply(None)
-    return queries.answer(state, data)
+        case RingList():
+            infos = tuple(each for each in infos_of(state) if may_read(grant, each.prefix))
+            return encode_reply(RingPage(infos))
+    return queries.answer(state, data, rings)
 
 
 def version_within(grant: Grant, state: MetadataState, request: Await) -> int:

@@ -104,6 +104,9 @@ def answer_query(
     replica: Replica, caller: Caller, request: Query, refuse: Refuse, ring_reads: RingReads | None
 ) -> None:
     """Answer a read from the local replica, or leave it to ``ring_reads``."""
+    if why := replica.why_not_answer(caller.holder.grant, request.query):
+        refuse(caller, request.id, RefusalReason.UNAUTHORIZED, why)
+        return
     if ring_reads is not None and ring_reads.take(caller, request):
         return
     if is_service(request.query) and name_of(replica.machine) == METADATA:

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.access import Grant
-from trex_paxos.core.access.reading import answer_within, version_within
+from trex_paxos.core.access.reading import answer_within, version_within, why_not_answer
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import Lease, level_of, why_inadmissible
@@ -145,12 +145,18 @@ class Replica(MachineReplica[Machine]):
         """Whether the machine has rows with versions, as the metadata service does."""
         return isinstance(self.machine, MetadataMachine)
 
+    def why_not_answer(self, grant: Grant, query: bytes) -> str:
+        """Why the state now forbids ``grant`` this query; "" if it does not."""
+        if not grant.read_prefixes or not isinstance(self.machine, MetadataMachine):
+            return ""
+        return why_not_answer(grant, self.machine.state, query)
+
     def query_for(self, grant: Grant, query: bytes) -> bytes:
         """As ``query``, within what ``grant`` may read."""
         if not grant.read_prefixes:
             return self.query(query)
         assert isinstance(self.machine, MetadataMachine), "refused when it arrived"
-        return answer_within(grant, self.machine.state, query)
+        return answer_within(grant, self.machine.state, query, self.machine.kept_rings)
 
     def version_for(self, grant: Grant, request: Await) -> int:
         """The slot that last wrote the row of ``request``; 0 if the row does not exist, or is a

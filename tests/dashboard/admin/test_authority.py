@@ -320,3 +320,40 @@ def test_an_init_overwrites_nothing(there, tmp_path):
     with pytest.raises(ConfigError, match=f"{there} exists and is not overwritten"):
         init_cluster(tmp_path, 1, [], None, "twice")
     assert [each.name for each in tmp_path.iterdir()] == [there]
+
+
+# --- limits on reading, and writers that follow ----------------------------------------------
+
+
+def test_a_writer_that_follows_has_the_stream_key_through_renewal_and_rotation(made, tmp_path):
+    grants = (
+        Grant("node", "writer", ("cache/",), follows=True),
+        Grant("billing", "writer", ("billing/",), ("shared/",)),
+    )
+    for grant in grants:
+        made.issue(grant, tmp_path / FOLDER / grant.name, for_etcd=True)
+    renewed = made.renew(tmp_path, [grant.name for grant in grants], None)
+    assert {holder.grant for _, holder in renewed} == set(grants)
+    rotate(tmp_path)
+    node, billing = (Credentials(tmp_path / FOLDER / grant.name, ID).keys for grant in grants)
+    assert epochs(tmp_path / FOLDER / "node") == (1, 2)
+    assert (node.voter, billing.voter, billing.stream) == (None, None, None)
+
+
+@pytest.mark.parametrize("follows", [False, True])
+def test_issuing_again_does_not_drop_a_limit_on_reading(made, tmp_path, follows):
+    place = tmp_path / FOLDER / "billing"
+    made.issue(Grant("billing", "writer", ("billing/",), ("shared/",)), place)
+    before = contents(tmp_path)
+    with pytest.raises(ConfigError, match="Give the same --read-prefix again"):
+        made.issue(Grant("billing", "writer", ("billing/",), follows=follows), place)
+    assert contents(tmp_path) == before
+
+
+def test_a_running_process_takes_a_new_limit_and_gives_up_the_stream_key(made, tmp_path):
+    place = tmp_path / FOLDER / "node"
+    made.issue(Grant("node", "writer", ("cache/",), follows=True), place)
+    held = Credentials(place, ID)
+    limited = made.issue(Grant("node", "writer", ("cache/",), ("cache/",)), place)
+    assert held.refresh(same_name=True)
+    assert (held.holder, held.keys.stream) == (limited, None)

@@ -106,8 +106,24 @@ async def test_locks_and_recipes_work_within_the_limit(here):
         async with anyio.create_task_group() as group, held as first:
             group.start_soon(wait_for_it)
             await here.until(lambda: len(here.running[1].replica.machine.state.claims.rows) > 1)
+        with pytest.raises(Unauthorized, match="the barrier 'secrets/db'"):
+            await billing.barrier("secrets/db").wait()
         slot = (await admin.put("shared/a", "1")).slot
         assert await billing.wait_changed("shared/a", 0) == slot
+
+
+async def test_a_member_joins_its_own_ring_and_sees_no_other(here):
+    async with client_of(here) as admin, client_of(here, BILLING) as billing:
+        for name in ("billing", "secrets"):
+            await admin.rings.create(name, prefix=f"{name}/")
+        await admin.join("secrets/1")
+        async with billing.registered("billing/1", ttl_ms=LONG_MS):
+            assert (await billing.owner("key", ring="billing")).replicas == ("billing/1",)
+            assert [each.name for each in await billing.rings.list()] == ["billing"]
+            for name in ("secrets", "absent"):
+                with pytest.raises(Unauthorized, match=f"a ring named '{name}'"):
+                    await billing.owner("key", ring=name)
+        assert not await admin.members(ring="billing")
 
 
 async def test_certificates_without_a_limit_on_reading_read_everything(here):

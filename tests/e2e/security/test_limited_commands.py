@@ -1,0 +1,106 @@
+"""`trex cert issue --read-prefix` and `--follow`, as users type them, and with an older voter."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+import subprocess
+import sys
+from contextlib import suppress
+
+import anyio
+import pytest
+
+from tests.e2e.harness import config_of
+from tests.e2e.operations.test_rolling_upgrade import start
+from tests.e2e.security.test_security import SOON_S, in_thread, trex
+from tests.releases import SECOND, check_out, environment_of
+from trex_paxos.core.access import Grant
+from trex_paxos.core.wire.frames import Channel, Framer, Identity
+from trex_paxos.core.wire.messages import CatchupRequest, StatusRequest
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.listeners import open_listener
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.client import connect
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+LIMITED = Grant("billing", "writer", ("billing/",), ("shared/",))
+FOLLOWS = Grant("node", "writer", ("cache/",), follows=True)
+
+
+def test_issuing_shows_the_rights_and_says_when_they_change(tmp_path):
+    issue = ("cert", "issue", "--role", "writer", "--prefix", "billing/", "billing")
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        first = trex(cluster, *issue, "--read-prefix", "shared/", "--read-prefix", "x", "--json")
+        row = json.loads(first.stdout)
+        assert (row["read prefixes"], row["follows"], first.stderr) == ("shared/, x", False, "")
+        both = trex(cluster, *issue, "--read-prefix", "shared/", "--follow")
+        assert both.returncode == 1 and "--follow cannot be combined" in both.stderr
+        wider = trex(cluster, *issue, "--read-prefix", "s")
+        assert wider.returncode == 0 and "--read-prefix shared/ --read-prefix x" in wider.stderr
+
+
+async def test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_why_not(tmp_path):
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        for grant in (LIMITED, FOLLOWS):
+            cluster.authority.issue(grant, cluster.credentials(grant.name))
+        cluster.start_voters()
+        config, node = config_of(cluster), cluster.credentials("node")
+        async with connect(config, node, deadline_s=SOON_S) as client:
+            slot = (await client.join("cache/1")).slot  # before it listens, so it must catch up
+            async with open_listener(config, node, name="cache/1") as listener:
+                await listener.wait_applied(slot, SOON_S)
+                assert "cache/1" in listener.state.members
+        with pytest.raises(ValueError, match="may not receive the stream"):
+            async with open_listener(config, cluster.credentials("billing"), name="b"):
+                pytest.fail("it holds everything")
+        doctor = await in_thread(cluster, "doctor", "--json", name="billing")
+        assert doctor.stdout.count("not checked: this certificate may not receive the stream") == 3
+
+
+async def is_answered(port: int, papers: Credentials, request: bytes) -> bool:
+    """Whether the voter sends anything but the end of the connection."""
+    with anyio.fail_after(SOON_S):
+        while True:
+            with suppress(ConnectionRefusedError):  # the archive may still be starting
+                reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=papers.client)
+                break
+            await anyio.sleep(0.05)
+        try:
+            writer.write(request)
+            return bool(await reader.read(1))
+        except (ConnectionError, ssl.SSLError):
+            return False
+        finally:
+            writer.transport.abort()
+
+
+async def test_a_voter_of_the_last_release_accepts_no_such_certificate(tmp_path):
+    older = environment_of(check_out(SECOND, tmp_path / "older"))
+    old_writer = Grant("old", "writer", ("billing/",))
+    with LocalCluster(tmp_path / "cluster", voters=1) as cluster:
+        config = config_of(cluster)
+        papers = {}
+        for grant in (LIMITED, FOLLOWS, old_writer):
+            cluster.authority.issue(grant, cluster.credentials(grant.name))
+            papers[grant] = Credentials(cluster.credentials(grant.name), config.cluster_id_bytes)
+        await start(cluster, "voter-1", older)
+        entry, identity = config.voter(1), Identity(config.cluster_id_bytes)
+        for port, channel, message in (
+            (entry.client_port, Channel.CLIENT, StatusRequest(1)),
+            (entry.archive_port, Channel.CATCHUP, CatchupRequest("test", 1, 1024)),
+        ):
+            request = Framer(identity, channel).frame(message)
+            assert await is_answered(port, papers[old_writer], request)
+            assert not await is_answered(port, papers[LIMITED], request)
+            assert not await is_answered(port, papers[FOLLOWS], request)
+        # Its other ports, those of listeners too, learn the holder from the same function.
+        script = (
+            "import sys, pathlib; from trex_core.access import holder_of; "
+            "holder_of(pathlib.Path(sys.argv[1]).read_bytes(), bytes.fromhex(sys.argv[2]))"
+        )
+        pem = cluster.credentials("billing") / "node.pem"
+        command = (sys.executable, "-P", "-c", script, str(pem), config.cluster_id_bytes.hex())
+        read = await anyio.run_process(command, env=older, check=False, stderr=subprocess.PIPE)
+        assert b"the role in the certificate cannot be understood" in read.stderr
