@@ -26,6 +26,7 @@ from trex_paxos.voters.client import connect
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 LIMITED = Grant("billing", "writer", ("billing/",), ("shared/",))
+CATCH_UP = CatchupRequest("test", 1)
 FOLLOWS = Grant("node", "writer", ("cache/",), follows=True)
 
 
@@ -33,7 +34,7 @@ def test_issuing_shows_the_rights_and_says_when_they_change(tmp_path):
     issue = ("cert", "issue", "--role", "writer", "--prefix", "billing/", "billing")
     with LocalCluster(tmp_path, voters=1) as cluster:
         first = trex(cluster, *issue, "--read-prefix", "shared/", "--read-prefix", "x", "--json")
-        row = json.loads(first.stdout)
+        (row,) = json.loads(first.stdout)
         assert (row["read prefixes"], row["follows"], first.stderr) == ("shared/, x", False, "")
         both = trex(cluster, *issue, "--read-prefix", "shared/", "--follow")
         assert both.returncode == 1 and "--follow cannot be combined" in both.stderr
@@ -55,12 +56,16 @@ async def test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_
         with pytest.raises(ValueError, match="may not receive the stream"):
             async with open_listener(config, cluster.credentials("billing"), name="b"):
                 pytest.fail("it holds everything")
+        billing = Credentials(cluster.credentials("billing"), config.cluster_id_bytes)
+        request = Framer(Identity(config.cluster_id_bytes), Channel.CATCHUP).frame(CATCH_UP)
+        answer = await answer_to(config.voter(1).archive_port, billing, request)
+        assert b"may not receive the stream" in answer
         doctor = await in_thread(cluster, "doctor", "--json", name="billing")
         assert doctor.stdout.count("not checked: this certificate may not receive the stream") == 3
 
 
-async def is_answered(port: int, papers: Credentials, request: bytes) -> bool:
-    """Whether the voter sends anything but the end of the connection."""
+async def answer_to(port: int, papers: Credentials, request: bytes) -> bytes:
+    """The first bytes that the voter sends; none if it ends the connection."""
     with anyio.fail_after(SOON_S):
         while True:
             with suppress(ConnectionRefusedError):  # the archive may still be starting
@@ -69,9 +74,9 @@ async def is_answered(port: int, papers: Credentials, request: bytes) -> bool:
             await anyio.sleep(0.05)
         try:
             writer.write(request)
-            return bool(await reader.read(1))
+            return await reader.read(4096)
         except (ConnectionError, ssl.SSLError):
-            return False
+            return b""
         finally:
             writer.transport.abort()
 
@@ -89,12 +94,12 @@ async def test_a_voter_of_the_last_release_accepts_no_such_certificate(tmp_path)
         entry, identity = config.voter(1), Identity(config.cluster_id_bytes)
         for port, channel, message in (
             (entry.client_port, Channel.CLIENT, StatusRequest(1)),
-            (entry.archive_port, Channel.CATCHUP, CatchupRequest("test", 1, 1024)),
+            (entry.archive_port, Channel.CATCHUP, CATCH_UP),
         ):
             request = Framer(identity, channel).frame(message)
-            assert await is_answered(port, papers[old_writer], request)
-            assert not await is_answered(port, papers[LIMITED], request)
-            assert not await is_answered(port, papers[FOLLOWS], request)
+            assert await answer_to(port, papers[old_writer], request)
+            assert not await answer_to(port, papers[LIMITED], request)
+            assert not await answer_to(port, papers[FOLLOWS], request)
         # Its other ports, those of listeners too, learn the holder from the same function.
         script = (
             "import sys, pathlib; from trex_core.access import holder_of; "
