@@ -266,6 +266,8 @@ def answer_within(
         case RingList():
             infos = tuple(each for each in infos_of(state) if may_read(grant, each.prefix))
             return encode_reply(RingPage(infos))
+        case _:
+            pass
     return queries.answer(state, data, rings)
 
 

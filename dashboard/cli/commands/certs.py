@@ -230,7 +230,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     from trex_paxos.dashboard.admin.authority import read_authority
     from trex_paxos.dashboard.health.revoked import read_revoked
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import TrexError, Unavailable
+    from trex_paxos.voters.driver.errors import TrexError, Unauthorized, Unavailable
 
     async def ask() -> frozenset[str]:
         driver = Driver(cluster, folder)
@@ -241,6 +241,11 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
 
     try:
         return anyio.run(ask)
+    except Unauthorized:
+        say(
+            "Your certificate may not read the list of revoked ones. Certificates that were "
+            "revoked elsewhere are not marked."
+        )
     except (TrexError, ConfigError):
         say("The voters did not answer. Certificates that were revoked elsewhere are not marked.")
     try:
