@@ -26,6 +26,7 @@ PACKAGES = (
     "src/trex_paxos/etcd",
     "src/trex_paxos/runtime",
     "src/trex_paxos/service",
+    "src/trex_paxos/writes",
 )
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
@@ -111,7 +112,8 @@ KNOWN = {
     "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
     "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
     "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
-    "dashboard/keyfiles/txnfile.py": None,  # and `trex txn`
+    "voters/txnfile.py": "http.txn",
+    "src/trex_paxos/writes/parameters.py": "http.member",
     "dashboard/cli/commands/watch_sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",

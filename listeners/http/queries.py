@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import anyio
 import msgspec
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from trex_paxos.listeners.http import responses
@@ -30,6 +30,7 @@ from trex_paxos.listeners.sql.queries import (
 )
 from trex_paxos.listeners.sql.unix_socket import ERRORS, FailureReply, answer_from
 from trex_paxos.listeners.sql.unix_socket import Request as SqlRequest
+from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import RefusedError
 
 BODY_BYTES_MAX: Final = 8 * SQL_BYTES_MAX
@@ -86,7 +87,7 @@ class SqlSocketClient:
     async def answer(self, _watch: Watch, request: Request) -> ASGIApp:
         """Run one SELECT on the tables of the listener."""
         level = asked(request, Level)
-        select = select_of(await _body(request))
+        select = select_of(await body_of(request, BODY_BYTES_MAX, BODY_S))
         try:
             return self._response(request, await self._run(select.sql, level))
         except SqlError as error:
@@ -162,20 +163,6 @@ def _decoded(message: bytes) -> _Rows:
     if isinstance(found, FailureReply):
         raise ERRORS.get(found.error, SqlError)(found.message)
     return found
-
-
-async def _body(request: Request) -> bytes:
-    body = b""
-    try:
-        with anyio.move_on_after(BODY_S):
-            async for part in request.stream():
-                body += part
-                if len(body) > BODY_BYTES_MAX:
-                    raise RefusedError(413, "too_large", f"the body is over {BODY_BYTES_MAX} bytes")
-            return body
-    except ClientDisconnect as error:
-        raise RefusedError(400, "invalid", "the client went in the middle of the body") from error
-    raise RefusedError(408, "too_slow", f"the body did not come within {BODY_S:g} s")
 
 
 def _safe(value: object) -> object:

@@ -19,8 +19,8 @@ from trex_paxos.dashboard.cli.common import (
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.commands import ConfigPage, MemberPage, TxnDone
-    from trex_paxos.dashboard.keyfiles.txnfile import TxnFile
     from trex_paxos.voters.client import Client
+    from trex_paxos.voters.txnfile import TxnFile
 
 app = typer.Typer()
 
@@ -41,8 +41,8 @@ def txn(
     """
     from trex_paxos.dashboard.cli.edits import refusals
     from trex_paxos.dashboard.keyfiles.formats import FileFaultError, read_text
-    from trex_paxos.dashboard.keyfiles.txnfile import TXN_FILE_BYTES_MAX, FileError, read_txn
     from trex_paxos.voters.client import Rejected
+    from trex_paxos.voters.txnfile import TXN_FILE_BYTES_MAX, FileError, read_txn
 
     try:
         asked = read_txn(read_text(file, TXN_FILE_BYTES_MAX)[1])
@@ -72,19 +72,23 @@ def txn(
 
 def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str, object]]:
     """A row for the comparison, and one for each operation that was done."""
-    from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, MemberPage
-    from trex_paxos.dashboard.fmt import entry_row, plain
+    from msgspec.structs import asdict
 
-    branch, operations = ("then", asked.then) if done.held else ("else", asked.otherwise)
-    held: object = done.held if as_json else "held" if done.held else "did not hold"
-    yield {"part": "compare", "operation": None, "slot": done.slot, "result": held}
-    for at, ((name, _), result) in enumerate(zip(operations, done.results, strict=True)):
-        shown = plain(result)
-        if not as_json and isinstance(result, ConfigPage | MemberPage):
-            shown = _lines(result)
-        elif not as_json and isinstance(result, ConfigEntry):
-            shown = entry_row(result, as_json)
-        yield {"part": f"{branch}[{at}]", "operation": name, "slot": done.slot, "result": shown}
+    from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, MemberPage
+    from trex_paxos.dashboard.fmt import entry_row
+    from trex_paxos.voters.txnfile import rows_of
+
+    for row, result in zip(map(asdict, rows_of(asked, done)), (done, *done.results), strict=True):
+        if as_json:
+            yield row
+        elif result is done:
+            yield row | {"result": "held" if done.held else "did not hold"}
+        elif isinstance(result, ConfigPage | MemberPage):
+            yield row | {"result": _lines(result)}
+        elif isinstance(result, ConfigEntry):
+            yield row | {"result": entry_row(result, as_json)}
+        else:
+            yield row
 
 
 def _lines(page: ConfigPage | MemberPage) -> str:

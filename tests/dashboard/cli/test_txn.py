@@ -6,8 +6,8 @@ import pytest
 
 from tests.dashboard.cli.test_cli import Ran
 from trex_paxos.core.metadata.commands import GRANTED
-from trex_paxos.dashboard.keyfiles.txnfile import FileError, read_txn
 from trex_paxos.voters import do, when
+from trex_paxos.voters.txnfile import FileError, read_txn
 
 
 def test_the_same_in_json_and_toml():

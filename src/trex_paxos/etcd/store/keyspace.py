@@ -23,12 +23,13 @@ from trex_paxos.core.wire.messages import Kind, Submit
 from trex_paxos.etcd.rpc import Code, Proto, Readable, RpcCaller, RpcError, etcd_error
 from trex_paxos.etcd.store import errors
 from trex_paxos.etcd.store.history import KeyHistory
-from trex_paxos.etcd.store.readable import readable_by, shared_prefixes
+from trex_paxos.etcd.store.readable import readable_by
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.driver import Driver, grant_held_by
 from trex_paxos.voters.driver.errors import Failed, Rejected, TooLarge, TrexError, Unauthorized
+from trex_paxos.writes.rights import shared_prefixes
 
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""

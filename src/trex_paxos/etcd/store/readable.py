@@ -10,6 +10,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvTxn, layers_of
 from trex_paxos.etcd.rpc import Proto, Readable
 from trex_paxos.etcd.store.errors import denied
+from trex_paxos.writes.rights import shared_prefixes
 
 
 def readable_by(*grants: Grant | None) -> Readable:
@@ -18,15 +19,6 @@ def readable_by(*grants: Grant | None) -> Readable:
     if not limits:
         return None
     return tuple(prefix.encode() for prefix in shared_prefixes(*limits))
-
-
-def shared_prefixes(*limits: tuple[str, ...]) -> tuple[str, ...]:
-    """The prefixes of the names that are within each of ``limits``, ascending."""
-    return tuple(
-        prefix
-        for prefix in sorted({prefix for limit in limits for prefix in limit})
-        if all(prefix.startswith(limit) for limit in limits)
-    )
 
 
 def is_readable(readable: Readable, key: bytes) -> bool:
