@@ -6,12 +6,11 @@ has to come first. ``plans`` carries the edits out.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import (
     TXN_COMPARES_MAX,
     TXN_ROWS_MAX,
@@ -22,6 +21,7 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberUpdate,
     Operation,
+    RingInfo,
 )
 from trex_paxos.core.metadata.plans import (
     FETCHED_PREFIX,
@@ -38,14 +38,22 @@ from trex_paxos.core.metadata.plans import (
 from trex_paxos.core.metadata.ring import (
     REPLICATION_FACTOR_KEY,
     REPLICATION_FACTOR_MAX,
-    SETTING_PREFIX,
-    SPREAD_KEY,
-    TOKENS_PER_WEIGHT_KEY,
     Effect,
     Ring,
-    settings_of,
+    RingSettings,
+    built,
+)
+from trex_paxos.core.metadata.rings.specs import (
+    PREFIX,
+    SETTINGS,
+    RingSpec,
+    RingSpecs,
+    key_of,
+    ring_name_of,
+    spans_of,
 )
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client.rings import unknown_ring
 from trex_paxos.voters.client.wait_applied import named
 from trex_paxos.voters.driver.errors import Rejected
 
@@ -55,13 +63,13 @@ if TYPE_CHECKING:
 NEAR_MAX: Final = TXN_COMPARES_MAX - 8
 """Maximum number of members whose existence is checked when a plan is finished."""
 ALL_MAX: Final = 256
-"""In a cluster of up to this many members, all of them are checked."""
+"""In a ring of up to this many members, all of them are checked."""
 NEAR: Final = 3
-"""In a larger cluster, the check covers the members that hold a range, this many next to them, and
+"""In a larger ring, the check covers the members that hold a range, this many next to them, and
 the members of zones no larger than this. So it notices if up to this many leave at that very
 moment."""
 MEMBERS_MAX: Final = TXN_ROWS_MAX - 2500
-"""Maximum number of members in a cluster that uses plans. Finishing a plan compares them all."""
+"""Maximum number of members in a ring that uses plans. Finishing a plan compares them all."""
 
 Edit: TypeAlias = tuple[Plan, list[Compare], list[Operation]]
 """The plan after a step, what the step depends on, and what it writes."""
@@ -90,18 +98,50 @@ class InTheWayError(Rejected):
 
 
 class RingView(msgspec.Struct, frozen=True):
-    """The ring and its plans, as read by a client. Writes after ``slot`` may be missing."""
+    """One ring and its plans, as read by a client. Writes after ``slot`` may be missing."""
 
+    name: str
+    specs: RingSpecs
+    """The named rings that the client may read."""
     slot: int
     ring: Ring
     settings: Mapping[str, int]
-    """The versions of the ring's settings."""
+    """The versions of the keys that decide which members the ring has, and how it is laid out."""
     members: Mapping[str, Member]
     members_slot: int
     """As ``slot``, for the members only. It is newer, since members are written often."""
     plans: Mapping[str, Plan]
     fetched: frozenset[str]
     """The keys that record which members have fetched their ranges."""
+
+    def unchanged(self, *parts: str) -> list[Compare]:
+        """The comparisons that these keys of the ring are as they were read."""
+        keys = (key_of(self.name, part) for part in parts)
+        return [when.config(key, slot=self.settings.get(key, 0)) for key in keys]
+
+    def same_ids(self) -> list[Compare]:
+        """The comparisons that no id has come to belong to this ring since it was read."""
+        keys = [key_of(name, PREFIX) for name in ([self.name] if self.name else self.specs)]
+        return [when.config(key, slot=self.settings[key]) for key in keys]
+
+    def no_other_plan(self) -> list[Compare]:
+        """The comparisons that no plan of this ring was written since they were read."""
+        return [
+            when.configs(
+                PLAN_PREFIX,
+                start=PLAN_PREFIX + start,
+                end=end and PLAN_PREFIX + end,
+                slot_max=self.slot,
+            )
+            for start, end in spans_of(self.specs, self.name)
+        ]
+
+    def no_other_member(self) -> list[Compare]:
+        """The comparisons that no member of this ring was written since they were read."""
+        return [
+            when.members(start=start, end=end, slot_max=self.members_slot)
+            for start, end in spans_of(self.specs, self.name)
+        ]
 
     def plan(self, member: str) -> Plan:
         """The plan for ``member``. Raises Rejected if there is none."""
@@ -112,7 +152,7 @@ class RingView(msgspec.Struct, frozen=True):
 
     def waits_for(self, plan: Plan) -> tuple[str, ...]:
         """The members that still have to fetch ranges of ``plan``."""
-        return tuple(each for each in plan.gainers if fetched_key(plan, each) not in self.fetched)
+        return _waits_for(plan, self.fetched)
 
     def effect(self, plan: Plan) -> Effect:
         """How the ring would change if ``plan`` were finished now. Raises Rejected."""
@@ -131,17 +171,57 @@ class RingView(msgspec.Struct, frozen=True):
         return _values(member_after(row, plan.last)) == _values(row)
 
 
-async def read_ring(client: Client) -> Ring:
-    """Read the current ring."""
-    settings = await client.list(SETTING_PREFIX)
-    return _ring(settings, await client.members())
+def _ring(info: RingInfo, members: Iterable[Member]) -> Ring:
+    settings = RingSettings(info.replication_factor, info.spread, info.tokens_per_weight)
+    return built(settings, members)
 
 
-def _ring(settings: Iterable[ConfigEntry], members: Iterable[Member]) -> Ring:
-    laid_out = settings_of(Map({entry.key: entry for entry in settings}))
-    return Ring.of(
-        members, laid_out.replication_factor, laid_out.spread, laid_out.tokens_per_weight
-    )
+def specs_of(infos: Iterable[RingInfo]) -> RingSpecs:
+    """The names and prefixes of the named rings among ``infos``."""
+    return RingSpecs(RingSpec(info.name, info.prefix) for info in infos if info.name)
+
+
+def _info(infos: Iterable[RingInfo], name: str) -> RingInfo:
+    for info in infos:
+        if info.name == name:
+            return info
+    raise unknown_ring(name)
+
+
+async def read_ring(client: Client, name: str = "") -> tuple[Ring, tuple[Member, ...]]:
+    """Read a ring, and its members in any state. Raises Rejected if there is no such ring."""
+    members = await client.members(ring=name)
+    return _ring(_info(await client.rings.list(), name), members), members.rows
+
+
+async def read_plans(
+    client: Client, name: str | None = None, deadline_s: float | None = None
+) -> list[tuple[Plan, tuple[str, ...]]]:
+    """The plans of one ring (None: of all), each with the members that still have to fetch ranges.
+    Raises Rejected if there is no such ring, or a plan cannot be read."""
+    entries: Iterable[ConfigEntry] = await client.list(PLAN_PREFIX, deadline_s=deadline_s)
+    fetched = {entry.key for entry in await client.list(FETCHED_PREFIX, deadline_s=deadline_s)}
+    if name is not None:
+        infos = await client.rings.list(deadline_s=deadline_s)
+        entries = _of_ring(entries, specs_of(infos), _info(infos, name).name)
+    return [(plan, _waits_for(plan, fetched)) for plan in _plans(entries)]
+
+
+def _of_ring(plans: Iterable[ConfigEntry], specs: RingSpecs, name: str) -> list[ConfigEntry]:
+    return [
+        entry for entry in plans if ring_name_of(specs, entry.key.removeprefix(PLAN_PREFIX)) == name
+    ]
+
+
+def _plans(entries: Iterable[ConfigEntry]) -> list[Plan]:
+    try:
+        return [plan_of(entry) for entry in entries]
+    except PlanError as error:
+        raise Rejected("malformed", str(error)) from error
+
+
+def _waits_for(plan: Plan, fetched: Container[str]) -> tuple[str, ...]:
+    return tuple(each for each in plan.gainers if fetched_key(plan, each) not in fetched)
 
 
 def _places(members: Iterable[Member]) -> list[tuple[object, ...]]:
@@ -150,19 +230,23 @@ def _places(members: Iterable[Member]) -> list[tuple[object, ...]]:
 
 
 async def look(
-    client: Client, deadline_s: float | None = None, before: RingView | None = None
+    client: Client, member: str, deadline_s: float | None = None, before: RingView | None = None
 ) -> RingView:
-    """Read the ring and its plans. The ring of ``before``, an earlier view, is reused if it is
-    unchanged. Raises Rejected if a plan cannot be read."""
-    settings = await client.list(SETTING_PREFIX, deadline_s=deadline_s)
-    plans = await client.list(PLAN_PREFIX, deadline_s=deadline_s)
-    fetched = await client.list(FETCHED_PREFIX, deadline_s=deadline_s)
-    members = await client.members(deadline_s=deadline_s)
-    try:
-        found = [plan_of(entry) for entry in plans]
-    except PlanError as error:
-        raise Rejected("malformed", str(error)) from error
-    versions = {entry.key: entry.slot for entry in settings}
+    """Read the ring that ``member`` belongs to, and its plans. The ring of ``before``, an earlier
+    view, is reused if it is unchanged. Raises Rejected if a plan cannot be read."""
+    infos = await client.rings.list(deadline_s=deadline_s)
+    specs = specs_of(infos)
+    name = ring_name_of(specs, member)
+    prefix = specs[name].prefix if name else ""
+    plans = await client.list(PLAN_PREFIX + prefix, deadline_s=deadline_s)
+    fetched = await client.list(FETCHED_PREFIX + prefix, deadline_s=deadline_s)
+    members = await client.members(ring=name, deadline_s=deadline_s)
+    info = _info(infos, name)
+    found = _plans(_of_ring(plans, specs, name))
+    versions = dict(info.versions)
+    if not name:
+        keys = {key_of(each, PREFIX) for each in specs}
+        versions |= {key: at for each in infos for key, at in each.versions.items() if key in keys}
     if (
         before is not None
         and before.settings == versions
@@ -170,9 +254,11 @@ async def look(
     ):
         ring = before.ring
     else:
-        ring = _ring(settings, members)
+        ring = _ring(info, members)
     return RingView(
-        settings.slot,
+        name,
+        specs,
+        infos.slot,
         ring,
         versions,
         {member.id: member for member in members},
@@ -205,14 +291,19 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
     else:
         lease = _checked(row, asked, given, known).lease
     effect = view.effect(asked)
-    if known is not None and known.moves == effect.moves and not edits:
+    if known is not None and (known.ring, known.moves) == (view.name, effect.moves) and not edits:
         return known
     _check_others(view, member, effect)
     if asked.change == "leave":
         _check_enough(view, member)
     made_member = known.made_member if known is not None else row is None
     plan = msgspec.structs.replace(
-        asked, step="prepared", moves=effect.moves, made_member=made_member, lease=lease
+        asked,
+        step="prepared",
+        moves=effect.moves,
+        made_member=made_member,
+        lease=lease,
+        ring=view.name,
     )
     text = plan_text(plan)
     _check_size(view, plan, text)
@@ -220,7 +311,8 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
         edits.append(do.delete_all(fetched_prefix(known)))
     edits.append(do.put(plan.key, text, lease=lease))
     compare: list[Compare] = [
-        when.configs(PLAN_PREFIX, slot_max=view.slot),
+        *view.same_ids(),
+        *view.no_other_plan(),
         when.config(plan.key, slot=known.slot if known is not None else 0),
         _same(member, row),
     ]
@@ -254,12 +346,12 @@ def finished(view: RingView, member: str) -> Edit:
             f"By the plan for {member}, these still have to fetch ranges: {named(missing)}. If "
             f"they have, say so: `trex ring fetched {member}`"
         )
-    settings = (REPLICATION_FACTOR_KEY, SPREAD_KEY, TOKENS_PER_WEIGHT_KEY)
     compare: list[Compare] = [
         when.config(plan.key, slot=plan.slot),
         _same(member, view.members[member]),
-        *(when.config(key, slot=view.settings.get(key, 0)) for key in settings),
-        when.members(slot_max=view.members_slot),
+        *view.unchanged(*SETTINGS),
+        *view.same_ids(),
+        *view.no_other_member(),
         *(when.member(each, exists=True) for each in _near(view, plan)),
     ]
     return plan, compare, [plan.last, *_deletions(plan)]
@@ -395,16 +487,18 @@ def _check_others(view: RingView, member: str, effect: Effect) -> None:
 def _check_enough(view: RingView, member: str) -> None:
     have, wanted = view.ring.members, view.ring.settings.replication_factor
     if have <= wanted:
+        key = key_of(view.name, "replication_factor")
         raise refused(
-            f"{member} is needed: {have} members have ranges, and {REPLICATION_FACTOR_KEY} is "
+            f"{member} is needed: {have} members have ranges, and {key} is "
             f"{wanted}. Have another member join first"
         )
 
 
 def _check_size(view: RingView, plan: Plan, text: str) -> None:
     if len(view.members) > MEMBERS_MAX:
-        raise Rejected("quota", f"Plans work in a cluster of at most {MEMBERS_MAX} members")
-    if len(text.encode()) > PLAN_BYTES_MAX or len(_near(view, plan)) > NEAR_MAX:
+        raise Rejected("quota", f"Plans work in a ring of at most {MEMBERS_MAX} members")
+    near_max = NEAR_MAX - (0 if view.name else 2 * len(view.specs))  # two comparisons for each
+    if len(text.encode()) > PLAN_BYTES_MAX or len(_near(view, plan)) > near_max:
         raise Rejected(
             "quota",
             f"The plan for {plan.member} would move {len(plan.moves)} ranges, too many at once. "

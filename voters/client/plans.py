@@ -28,6 +28,7 @@ from trex_paxos.voters.client.plan_steps import (
     finished,
     look,
     prepared,
+    read_plans,
     refused,
     started,
 )
@@ -45,7 +46,7 @@ WRITE_S_MIN: Final = 0.5
 
 class Plans:
     """The plans of the ring: step-by-step changes, so that data can move before its owners change.
-    Get it from :attr:`Client.plans`.
+    Get it from :attr:`Client.plans`. A plan changes the ring that its member's id belongs to.
 
     Each step returns the plan, whose ``slot`` is that of the step. A step that is already done is
     not repeated. A step that is not possible yet raises Rejected, with what has to come first.
@@ -54,13 +55,15 @@ class Plans:
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    async def list(self, *, deadline_s: float | None = None) -> tuple[Plan, ...]:
-        """All plans, sorted by member."""
-        return tuple((await look(self._client, deadline_s)).plans.values())
+    async def list(
+        self, *, ring: str | None = None, deadline_s: float | None = None
+    ) -> tuple[Plan, ...]:
+        """The plans of all rings, or of one ("": the default ring), sorted by member."""
+        return tuple(plan for plan, _ in await read_plans(self._client, ring, deadline_s))
 
     async def waits_for(self, member: str, *, deadline_s: float | None = None) -> tuple[str, ...]:
         """The members that still have to fetch ranges for the plan of ``member``."""
-        view = await look(self._client, deadline_s)
+        view = await look(self._client, member, deadline_s)
         return view.waits_for(view.plan(member))
 
     # --- the steps --------------------------------------------------------------------------
@@ -116,7 +119,8 @@ class Plans:
         """Start the plan: the members that gain ranges now fetch them. First wait until all writers
         have applied the slot of ``plan``, so that no write is missed. Given the id of a member,
         this uses its current plan."""
-        return await self._step(lambda view: started(view, plan), deadline_s)
+        member = plan if isinstance(plan, str) else plan.member
+        return await self._step(member, lambda view: started(view, plan), deadline_s)
 
     async def fetched(
         self, plan: Plan | str, *members: str, deadline_s: float | None = None
@@ -127,7 +131,7 @@ class Plans:
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         if isinstance(plan, str):
-            plan = (await look(self._client, deadline_s)).plan(plan)
+            plan = (await look(self._client, plan, deadline_s)).plan(plan)
         if plan.step != "started":
             raise refused(f"The plan for {plan.member} is not started, so nobody fetches yet")
         if others := [each for each in members if each not in plan.gainers]:
@@ -143,12 +147,12 @@ class Plans:
     async def finish(self, member: str, *, deadline_s: float | None = None) -> Plan:
         """Change the ring. Members that lose ranges may delete them once all readers have applied
         the slot of this step."""
-        return await self._step(lambda view: finished(view, member), deadline_s)
+        return await self._step(member, lambda view: finished(view, member), deadline_s)
 
     async def cancel(self, member: str, *, deadline_s: float | None = None) -> Plan:
         """Cancel the plan for ``member``. The ring stays as it is. If the plan added the member, it
         is removed."""
-        return await self._step(lambda view: cancelled(view, member), deadline_s)
+        return await self._step(member, lambda view: cancelled(view, member), deadline_s)
 
     async def run(
         self,
@@ -159,9 +163,9 @@ class Plans:
         deadline_s: float | None = None,
     ) -> Plan:
         """Run the remaining steps of the plan for ``member``. Between steps, wait until the members
-        that match ``where`` have applied each step (see :meth:`Client.wait_applied`), and until all
-        that gain ranges have fetched them. ``waits`` is called with a message that names the
-        members being waited for.
+        of its ring that match ``where`` have applied each step (see :meth:`Client.wait_applied`),
+        and until all that gain ranges have fetched them. ``waits`` is called with a message that
+        names the members being waited for.
 
         If it is interrupted, any client can call it again to continue. At the deadline (None: no
         deadline) it raises :class:`Behind`, and the plan stays as it is.
@@ -178,13 +182,15 @@ class Plans:
 
         async def applied(plan: Plan) -> Plan:
             left_s = ends - anyio.current_time()
-            await wait_applied(self._client, plan.slot, where, deadline_s=left_s, waits=report)
+            await wait_applied(
+                self._client, plan.slot, where, deadline_s=left_s, waits=report, ring=plan.ring
+            )
             return plan
 
-        plan = (await look(self._client)).plan(member)
+        plan = (await look(self._client, member)).plan(member)
         while True:
             try:
-                plan = await self._step(functools.partial(prepared, asked=plan))
+                plan = await self._step(member, functools.partial(prepared, asked=plan))
                 if plan.step == "prepared":
                     await applied(plan)
                     plan = await self.start(plan)
@@ -198,7 +204,7 @@ class Plans:
                     raise
                 continue
             except Rejected as error:
-                view = await look(self._client)
+                view = await look(self._client, member)
                 if error.reason != "not_found" or not view.is_done(plan):
                     raise
                 if plan.lease and await self._client.lease_info(plan.lease) is None:
@@ -226,7 +232,9 @@ class Plans:
         ends = anyio.current_time() + wait_s
         while True:
             try:
-                return await self._step(lambda view: prepared(view, asked, given), deadline_s)
+                return await self._step(
+                    asked.member, lambda view: prepared(view, asked, given), deadline_s
+                )
             except InTheWayError as error:
                 left_s = ends - anyio.current_time()
                 if left_s <= 0:
@@ -235,7 +243,10 @@ class Plans:
                 await self._client.wait_changed(other.key, other.slot, deadline_s=left_s)
 
     async def _step(
-        self, decide: Callable[[RingView], Plan | Edit], deadline_s: float | None = None
+        self,
+        member: str,
+        decide: Callable[[RingView], Plan | Edit],
+        deadline_s: float | None = None,
     ) -> Plan:
         """Write the edit that ``decide`` computes from the ring and its plans, unless the step is
         already done."""
@@ -252,7 +263,7 @@ class Plans:
                 )
             if view is not None:  # a last read that is cut short would look like a lost quorum
                 left_s = max(left_s, WRITE_S_MIN)
-            view = await look(self._client, left_s, view)
+            view = await look(self._client, member, left_s, view)
             try:
                 decided = decide(view)
             except Rejected as error:

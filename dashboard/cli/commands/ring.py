@@ -16,14 +16,16 @@ from trex_paxos.dashboard.cli.common import (
     Rows,
     end,
     on_cluster,
+    output,
     say,
 )
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.plans import Plan
+    from trex_paxos.core.metadata.ring import Ring
     from trex_paxos.voters.client import Client
 
-ring_app = typer.Typer(help="Show each member's share of the ring, and change it in steps.")
+ring_app = typer.Typer(help="Show each member's share of a ring; create and change rings.")
 
 PLANS: Final = "RING_"
 """Part of the environment variables of the options that describe a plan."""
@@ -38,18 +40,33 @@ Wait = Annotated[
 ]
 
 
+RingName = Annotated[
+    str | None,
+    typer.Option("--ring", envvar="TREX_RING", help="A named ring (default: the default ring)."),
+]
+MemberRing = Annotated[
+    str | None,
+    typer.Option("--ring", envvar="TREX_RING", help="Refuse unless MEMBER belongs to this ring."),
+]
+NewName = Annotated[str, typer.Argument(metavar="NAME")]
+EVEN: Final = 1.5
+"""Up to this ratio of the largest share to the smallest, a ring counts as even."""
+
+
 @ring_app.callback(invoke_without_command=True)
 @on_cluster()
-async def ring(client: Client, call: Call) -> None:
-    """Show how many ranges of the ring each member owns, and its share of all keys.
+async def ring(client: Client, call: Call, name: RingName = None) -> None:
+    """Show how many ranges of the ring each member owns, its share of all keys, and how uneven the
+    shares are.
 
-    The subcommands change the ring in steps, so that data can move before its owners change: join,
-    leave or move prepares a plan, and run takes it through all steps.
+    The subcommands create rings, and change a ring in steps, so that data can move before its
+    owners change: join, leave or move prepares a plan, and run takes it through all steps.
     """
     from trex_paxos.voters.client.plan_steps import read_ring
 
+    placed, members = await read_ring(client, name or "")
     owned: dict[str, list[int]] = {}
-    for span in (await read_ring(client)).ranges():
+    for span in placed.ranges():
         if span.replicas:
             sums = owned.setdefault(span.replicas[0], [0, 0])
             sums[0] += 1
@@ -59,13 +76,93 @@ async def ring(client: Client, call: Call) -> None:
         for member, (count, keys) in sorted(owned.items())
     ]
     call.show(rows, "The ring has no members")
+    shares = [
+        owned[each.id][1] / each.weight
+        for each in members
+        if each.id in owned and each.tokens is None
+    ]
+    if len(shares) > 1 and not call.as_json:
+        with output():
+            typer.echo("\n" + _evenness(name or "", placed, max(shares) / min(shares)))
+
+
+def _evenness(name: str, placed: Ring, ratio: float) -> str:
+    """How uneven a ring is, and what evens it out."""
+    from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX, TOKENS_MAX
+    from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_MAX
+    from trex_paxos.core.metadata.rings.specs import key_of
+
+    key, now = key_of(name, "tokens_per_weight"), placed.settings.tokens_per_weight
+    most = NAMED_TOKENS_PER_WEIGHT_MAX if name else TOKENS_PER_WEIGHT_MAX
+    most = min(most, now * TOKENS_MAX // placed.tokens)
+    text = f"The shares differ by up to {ratio:.1f} to 1 for equal weight. {key} is {now}"
+    if now >= most:
+        other = "" if name else "\nA named ring has more tokens: see `trex ring create --help`."
+        return f"{text}, the most it can be.{other}"
+    if ratio <= EVEN:
+        return f"{text}; more would make them more even."
+    return (
+        f"{text}. To even them out:\n  trex config put {key} {most}\n"
+        "That moves data: most keys get other owners at once, without a plan."
+    )
+
+
+@ring_app.command("create")
+@on_cluster()
+async def ring_create(
+    client: Client,
+    name: NewName,
+    prefix: Annotated[
+        str,
+        typer.Option(
+            "--prefix", envvar="TREX_RING_PREFIX", help="How the ids of its members begin."
+        ),
+    ],
+    replicas: Annotated[
+        int | None,
+        typer.Option(
+            "--replicas",
+            envvar="TREX_RING_REPLICAS",
+            help="How many members hold each key (default: 3).",
+        ),
+    ] = None,
+) -> Rows:
+    """Create the ring NAME. The members whose ids begin with --prefix form it, and are not in the
+    default ring. There must be no such member yet. It needs feature level 5."""
+    done = await client.rings.create(name, prefix=prefix, replicas=replicas)
+    return [{"ring": name, "prefix": prefix, "slot": done.slot}]
+
+
+@ring_app.command("list")
+@on_cluster()
+async def ring_list(client: Client, call: Call, local: Local = False) -> None:
+    """List the rings with their settings. The default ring has no name and no prefix."""
+    rows: Rows = [
+        {
+            "ring": info.name or ("" if call.as_json else "(default)"),
+            "prefix": info.prefix,
+            "members": info.members,
+            "replication_factor": info.replication_factor,
+            "spread": info.spread,
+            "tokens_per_weight": info.tokens_per_weight,
+        }
+        for info in await client.rings.list(linearizable=not local)
+    ]
+    call.show(rows, "There is no ring whose members this certificate may read")
+
+
+@ring_app.command("delete")
+@on_cluster()
+async def ring_delete(client: Client, name: NewName) -> Rows:
+    """Delete the ring NAME with its settings. It must have no members."""
+    return [{"ring": name, "slot": (await client.rings.delete(name)).slot}]
 
 
 @ring_app.command("owner")
 @on_cluster()
-async def ring_owner(client: Client, key: Key, local: Local = False) -> Rows:
+async def ring_owner(client: Client, key: Key, name: RingName = None, local: Local = False) -> Rows:
     """Show which member owns KEY, and which members hold its replicas."""
-    placed = await client.owner(key, linearizable=not local)
+    placed = await client.owner(key, ring=name or "", linearizable=not local)
     if not placed.replicas:
         end(REFUSED, "The ring has no members")
     row: dict[str, object] = {
@@ -78,6 +175,25 @@ async def ring_owner(client: Client, key: Key, local: Local = False) -> Rows:
 
 
 # --- plans -------------------------------------------------------------------------------------
+
+
+async def check_ring(client: Client, member: str, name: str | None) -> None:
+    """End the command unless ``member`` belongs to the ring ``name``, if one is given."""
+    if name is None:
+        return
+    from trex_paxos.core.metadata.rings.specs import no_ring, ring_name_of
+    from trex_paxos.voters.client.plan_steps import specs_of
+
+    specs = specs_of(await client.rings.list())
+    if name and name not in specs:
+        end(REFUSED, no_ring(name))
+    if (its := ring_name_of(specs, member)) != name:
+        why = (
+            f"the ids in the ring {name} begin with {specs[name].prefix!r}"
+            if name
+            else f"it belongs to the ring {its}"
+        )
+        end(REFUSED, f"{member} is not for this ring: {why}. Nothing was changed")
 
 
 def _row(plan: Plan, fetching: tuple[str, ...]) -> dict[str, object]:
@@ -104,16 +220,19 @@ async def ring_plans(
     client: Client,
     call: Call,
     member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
+    name: Annotated[
+        str | None, typer.Option("--ring", envvar="TREX_RING", help="Only the plans of this ring.")
+    ] = None,
 ) -> None:
     """List the ring changes in progress, and the members that still have to fetch ranges. With
     MEMBER, list the ranges that its plan moves."""
-    from trex_paxos.voters.client.plan_steps import look
+    from trex_paxos.voters.client.plan_steps import look, read_plans
 
-    view = await look(client)
     if member is None:
-        rows = [_row(plan, view.waits_for(plan)) for plan in view.plans.values()]
-        call.show(rows, "There are no plans")
+        call.show([_row(*each) for each in await read_plans(client, name)], "There are no plans")
         return
+    await check_ring(client, member, name)
+    view = await look(client, member)
     moves: list[dict[str, object]] = [
         {
             "start": move.start,
@@ -138,9 +257,11 @@ async def ring_join(
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     lease: Annotated[int | None, flag("lease", PLANS)] = None,
     wait: Wait = 0.0,
+    name: MemberRing = None,
 ) -> Rows:
     """Prepare a plan that gives MEMBER ranges of the ring. If there is no such member, it is added
     in the state joining."""
+    await check_ring(client, member, name)
     return _after_step(
         await client.plans.join(
             member,
@@ -157,8 +278,11 @@ async def ring_join(
 
 @ring_app.command("leave")
 @on_cluster()
-async def ring_leave(client: Client, member: MemberId, wait: Wait = 0.0) -> Rows:
+async def ring_leave(
+    client: Client, member: MemberId, wait: Wait = 0.0, name: MemberRing = None
+) -> Rows:
     """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them."""
+    await check_ring(client, member, name)
     return _after_step(await client.plans.leave(member, wait_s=wait))
 
 
@@ -171,8 +295,10 @@ async def ring_move(
     weight: Annotated[int | None, flag("weight", PLANS)] = None,
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     wait: Wait = 0.0,
+    name: MemberRing = None,
 ) -> Rows:
     """Prepare a plan that changes the weight, zone or tokens of MEMBER."""
+    await check_ring(client, member, name)
     tokens = tuple(token) if token else None
     return _after_step(
         await client.plans.move(member, zone=zone, weight=weight, tokens=tokens, wait_s=wait)
@@ -181,9 +307,10 @@ async def ring_move(
 
 @ring_app.command("start")
 @on_cluster()
-async def ring_start(client: Client, member: MemberId) -> Rows:
+async def ring_start(client: Client, member: MemberId, name: MemberRing = None) -> Rows:
     """Start the transfer: members that gain ranges in the plan for MEMBER begin to fetch them.
     First make sure that all writers have applied the slot of the plan, or use `trex ring run`."""
+    await check_ring(client, member, name)
     return _after_step(await client.plans.start(member))
 
 
@@ -193,28 +320,32 @@ async def ring_fetched(
     client: Client,
     member: MemberId,
     by: Annotated[list[str] | None, typer.Argument(metavar="[BY]...")] = None,
+    name: MemberRing = None,
 ) -> Rows:
     """Record that the members BY (default: all) have fetched the ranges that they gain in the plan
     for MEMBER."""
     from trex_paxos.voters.client.plan_steps import look
 
+    await check_ring(client, member, name)
     await client.plans.fetched(member, *(by or ()))
-    view = await look(client)
+    view = await look(client, member)
     plan = view.plan(member)
     return [_row(plan, view.waits_for(plan))]
 
 
 @ring_app.command("finish")
 @on_cluster()
-async def ring_finish(client: Client, member: MemberId) -> Rows:
+async def ring_finish(client: Client, member: MemberId, name: MemberRing = None) -> Rows:
     """Apply the plan for MEMBER to the ring, once all members have fetched their ranges."""
+    await check_ring(client, member, name)
     return _after_step(await client.plans.finish(member), "finished")
 
 
 @ring_app.command("cancel")
 @on_cluster()
-async def ring_cancel(client: Client, member: MemberId) -> Rows:
+async def ring_cancel(client: Client, member: MemberId, name: MemberRing = None) -> Rows:
     """Cancel the plan for MEMBER. The ring stays unchanged."""
+    await check_ring(client, member, name)
     return _after_step(await client.plans.cancel(member), "cancelled")
 
 
@@ -240,12 +371,13 @@ def ring_run(
             help="Stop after this many seconds (default: no limit).",
         ),
     ] = None,
+    name: MemberRing = None,
 ) -> None:
     """Take the plan for MEMBER through all remaining steps.
 
-    Between steps it waits until all members have applied the step, and until those that gain ranges
-    have fetched them. Each member needs a listener with its name. You can stop it at any time, and
-    run it again to continue, also on another machine.
+    Between steps it waits until all members of the ring have applied the step, and until those that
+    gain ranges have fetched them. Each member needs a listener with its name. You can stop it at
+    any time, and run it again to continue, also on another machine.
     """
     from trex_paxos.voters.driver.errors import Behind
 
@@ -253,6 +385,7 @@ def ring_run(
     again = f"`trex ring run {member}` goes on with the plan"
 
     async def work(client: Client) -> Rows:
+        await check_ring(client, member, name)
         plan = await client.plans.run(member, where=given, waits=say, deadline_s=deadline)
         return _after_step(plan, "finished")
 

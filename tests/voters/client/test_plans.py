@@ -313,9 +313,9 @@ async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, m
         async def too_late(**_):
             return answer
 
-        async def look(client, deadline_s, before):
+        async def look(client, member, deadline_s, before):
             assert before is None or deadline_s >= plans_module.WRITE_S_MIN
-            return await plan_steps.look(client, deadline_s, before)
+            return await plan_steps.look(client, member, deadline_s, before)
 
         monkeypatch.setattr(plans_module, "look", look)
         monkeypatch.setattr(client, "txn", too_late)
