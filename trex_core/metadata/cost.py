@@ -8,9 +8,12 @@ from typing import Final
 
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import (
+    BytesPut,
     ClaimEnd,
     CommandError,
+    ConfigDelete,
     ConfigDeleteRange,
+    ConfigPut,
     ConfigRange,
     ConfigRangeCompare,
     LeaseExpire,
@@ -23,6 +26,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvRevoke, KvTxn, layers_of
 from trex_paxos.core.metadata.kv.keys import count_in
 from trex_paxos.core.metadata.kv.transitions import lease_named
+from trex_paxos.core.metadata.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.state import MetadataState
 
 QUICK_ROWS: Final = 256
@@ -31,6 +35,8 @@ QUICK_BYTES: Final = 16 << 10
 """A longer transaction is not decoded for an estimate, because that alone may take long."""
 RANGE_ROWS: Final = 4
 """Finding a range of level 4 takes about as long as touching this many rows."""
+RING_KEY_ROWS: Final = 16
+"""Changing a key of a ring, which is checked against all others, takes as long as this many."""
 _TAGS: Final = frozenset(
     bytes((tag,))
     for kind in (Txn, LeaseRevoke, LeaseExpire, ClaimEnd, KvTxn, KvDelete, KvRevoke)
@@ -68,6 +74,8 @@ def _further_rows(state: MetadataState, part: object) -> int:
     match part:
         case ConfigRangeCompare() | ConfigRange() | ConfigDeleteRange():
             return state.keys.count(part.start, part.end or None, QUICK_ROWS)
+        case ConfigPut() | BytesPut() | ConfigDelete() if part.key.startswith(SETTING_PREFIX):
+            return RING_KEY_ROWS
         case MemberRangeCompare() | MemberRange():
             return state.ids.count(part.start, part.end or None, QUICK_ROWS)
         case LeaseRevoke(lease=lease) | LeaseExpire(lease=lease):

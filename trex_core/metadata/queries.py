@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sized
 from itertools import islice
 from typing import Final, TypeVar
 
@@ -57,8 +57,8 @@ from trex_paxos.core.metadata.state import MetadataState, token_counts
 
 RING_CHANGES_MAX: Final = 4096
 """If more members than this change between two reads of the ring, it is rebuilt instead."""
-PARTS_PER_STEP: Final = 16
-"""One step frees this many ``Ring.parts`` of a ring that is rebuilt."""
+FREED_PER_STEP: Final = 4096
+"""One step frees ``Ring.parts`` of an old ring, until they had this many tokens."""
 
 
 def version_of(state: MetadataState, kind: str, key: str) -> int:
@@ -144,7 +144,7 @@ class KeptRing:
         else:
             parts, ring = [] if ring is None else ring.parts(), None
             while parts:
-                del parts[-PARTS_PER_STEP:]
+                _free_some(parts)
                 yield
             given = state.members
             if state.rings:
@@ -164,12 +164,16 @@ class KeptRings:
         self.default: Final = KeptRing()
         self._kept: Final = {"": self.default}
         self._specs: object = None
+        self._unused: list[Sized] = []
+        """The parts of deleted rings. Freeing them all at once may take long."""
 
     def named(self, state: MetadataState, name: str) -> KeptRing | None:
         """The cache of a ring; None if ``state`` has no such ring."""
-        if name not in self._kept and name in state.rings:
+        if name and name not in state.rings:
+            return None
+        if name not in self._kept:
             self._kept[name] = KeptRing(name)
-        return self._kept.get(name)
+        return self._kept[name]
 
     def note(self, state: MetadataState, changes: Iterable[Change]) -> None:
         """Record the ``changes`` that led to ``state``."""
@@ -179,13 +183,20 @@ class KeptRings:
         if state.rings is not self._specs:
             self._specs = state.rings
             for name in self._kept.keys() - {"", *state.rings}:
-                del self._kept[name]
+                ring = self._kept.pop(name).ring
+                self._unused += [] if ring is None else ring.parts()
+        _free_some(self._unused)
 
     def forget(self) -> None:
         """As :meth:`KeptRing.forget`, for all rings."""
-        self.default.forget()
-        self._kept.clear()
-        self._kept[""] = self.default
+        for kept in self._kept.values():
+            kept.forget()
+
+
+def _free_some(parts: list[Sized]) -> None:
+    freed = 0
+    while parts and freed < FREED_PER_STEP:
+        freed += len(parts.pop())
 
 
 def _batches(

@@ -77,8 +77,8 @@ def _check_new(state: MetadataState, new: RingSpec) -> None:
         if other.prefix.startswith(new.prefix) or new.prefix.startswith(other.prefix):
             raise Rejection(
                 Reason.INVALID,
-                f"the prefix overlaps that of the ring {other.name}, and a member can be in one "
-                "ring only; choose another prefix",
+                "the prefix overlaps that of another ring (see trex ring list), and a member can "
+                "be in one ring only; choose another prefix",
             )
     if _has_members(state, new):
         raise Rejection(
