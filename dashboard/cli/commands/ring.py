@@ -42,11 +42,9 @@ Wait = Annotated[
 
 RingName = Annotated[
     str | None,
-    typer.Option("--ring", envvar="TREX_RING", help="A named ring (default: the default ring)."),
-]
-MemberRing = Annotated[
-    str | None,
-    typer.Option("--ring", envvar="TREX_RING", help="Refuse unless MEMBER belongs to this ring."),
+    typer.Option(
+        "--ring", envvar="TREX_RING_NAME", help="The name of a ring. A MEMBER must belong to it."
+    ),
 ]
 NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5
@@ -220,9 +218,7 @@ async def ring_plans(
     client: Client,
     call: Call,
     member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
-    name: Annotated[
-        str | None, typer.Option("--ring", envvar="TREX_RING", help="Only the plans of this ring.")
-    ] = None,
+    name: RingName = None,
 ) -> None:
     """List the ring changes in progress, and the members that still have to fetch ranges. With
     MEMBER, list the ranges that its plan moves."""
@@ -257,7 +253,7 @@ async def ring_join(
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     lease: Annotated[int | None, flag("lease", PLANS)] = None,
     wait: Wait = 0.0,
-    name: MemberRing = None,
+    name: RingName = None,
 ) -> Rows:
     """Prepare a plan that gives MEMBER ranges of the ring. If there is no such member, it is added
     in the state joining."""
@@ -279,7 +275,7 @@ async def ring_join(
 @ring_app.command("leave")
 @on_cluster()
 async def ring_leave(
-    client: Client, member: MemberId, wait: Wait = 0.0, name: MemberRing = None
+    client: Client, member: MemberId, wait: Wait = 0.0, name: RingName = None
 ) -> Rows:
     """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them."""
     await check_ring(client, member, name)
@@ -295,7 +291,7 @@ async def ring_move(
     weight: Annotated[int | None, flag("weight", PLANS)] = None,
     token: Annotated[list[int] | None, flag("token", PLANS)] = None,
     wait: Wait = 0.0,
-    name: MemberRing = None,
+    name: RingName = None,
 ) -> Rows:
     """Prepare a plan that changes the weight, zone or tokens of MEMBER."""
     await check_ring(client, member, name)
@@ -307,7 +303,7 @@ async def ring_move(
 
 @ring_app.command("start")
 @on_cluster()
-async def ring_start(client: Client, member: MemberId, name: MemberRing = None) -> Rows:
+async def ring_start(client: Client, member: MemberId, name: RingName = None) -> Rows:
     """Start the transfer: members that gain ranges in the plan for MEMBER begin to fetch them.
     First make sure that all writers have applied the slot of the plan, or use `trex ring run`."""
     await check_ring(client, member, name)
@@ -320,7 +316,7 @@ async def ring_fetched(
     client: Client,
     member: MemberId,
     by: Annotated[list[str] | None, typer.Argument(metavar="[BY]...")] = None,
-    name: MemberRing = None,
+    name: RingName = None,
 ) -> Rows:
     """Record that the members BY (default: all) have fetched the ranges that they gain in the plan
     for MEMBER."""
@@ -335,7 +331,7 @@ async def ring_fetched(
 
 @ring_app.command("finish")
 @on_cluster()
-async def ring_finish(client: Client, member: MemberId, name: MemberRing = None) -> Rows:
+async def ring_finish(client: Client, member: MemberId, name: RingName = None) -> Rows:
     """Apply the plan for MEMBER to the ring, once all members have fetched their ranges."""
     await check_ring(client, member, name)
     return _after_step(await client.plans.finish(member), "finished")
@@ -343,7 +339,7 @@ async def ring_finish(client: Client, member: MemberId, name: MemberRing = None)
 
 @ring_app.command("cancel")
 @on_cluster()
-async def ring_cancel(client: Client, member: MemberId, name: MemberRing = None) -> Rows:
+async def ring_cancel(client: Client, member: MemberId, name: RingName = None) -> Rows:
     """Cancel the plan for MEMBER. The ring stays unchanged."""
     await check_ring(client, member, name)
     return _after_step(await client.plans.cancel(member), "cancelled")
@@ -371,7 +367,7 @@ def ring_run(
             help="Stop after this many seconds (default: no limit).",
         ),
     ] = None,
-    name: MemberRing = None,
+    name: RingName = None,
 ) -> None:
     """Take the plan for MEMBER through all remaining steps.
 

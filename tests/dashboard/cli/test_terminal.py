@@ -44,6 +44,11 @@ members update X --state X
 members
 members list
 ring
+ring create r --prefix X9
+ring create X --prefix X
+ring list
+ring --ring X
+ring delete r
 ring owner X
 ring join X2 --zone X
 ring plans
