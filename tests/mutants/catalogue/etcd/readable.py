@@ -171,7 +171,7 @@ MUTANTS = (
     _of(
         "both",
         "both limits hold",
-        "store/readable",
+        "../writes/rights",
         "if all(prefix",
         "if any(prefix",
         "test_two_limits_leave_what_both_allow",
