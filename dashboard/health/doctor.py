@@ -704,7 +704,8 @@ def _journal(evidence: Evidence) -> Iterator[Finding]:
 def _listeners(evidence: Evidence) -> Iterator[Finding]:
     digests = [each.digest.listeners for each in evidence.view.voters if each.digest is not None]
     if not digests:
-        yield Finding("listeners", "note", "cluster", "not known: no voter sends heartbeats")
+        why = _NOT_ALLOWED if evidence.no_stream else "not known: no voter sends heartbeats"
+        yield Finding("listeners", "note", "cluster", why)
         return
     seen = len(evidence.view.listeners)
     states = [each.report.etcd for each in evidence.view.listeners.values() if not each.silent]

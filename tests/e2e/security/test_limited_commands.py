@@ -61,7 +61,7 @@ async def test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_
         answer = await answer_to(config.voter(1).archive_port, billing, request)
         assert b"may not receive the stream" in answer
         doctor = await in_thread(cluster, "doctor", "--json", name="billing")
-        assert doctor.stdout.count("not checked: this certificate may not receive the stream") == 3
+        assert doctor.stdout.count("not checked: this certificate may not receive the stream") == 4
 
 
 async def answer_to(port: int, papers: Credentials, request: bytes) -> bytes:

@@ -57,6 +57,7 @@ async def test_lists_and_ranges_are_cut_and_names_outside_are_refused(here, monk
         done = await billing.txn(
             compare=[ConfigRangeCompare("secrets/", "secrets0", False)], then=[ConfigRange("c", "")]
         )
+        assert done.held, "no key of secrets/ shows"
         assert [each.key for each in done.results[0].entries] == ["shared/a"]
 
         before = done.slot
