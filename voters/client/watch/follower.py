@@ -67,7 +67,7 @@ class PortFollower:
         self._dialer = PortDialer(folder)
         self._kind = question.kind
         self._began_s: float | None = None
-        self._has_news = False
+        self._has_news = self._is_in_doubt = False
         self.position: Final = WatchPosition(question.since)
         self.via = ""
         """The address that is followed, or was followed last."""
@@ -116,13 +116,17 @@ class PortFollower:
         raise AssertionError("there is always a next address")
 
     def _has_worked(self, failure: Exception, now_s: float) -> bool:
-        """Whether the connection that has ended with ``failure`` was of use."""
+        """Whether the connection that has ended with ``failure`` was of use. One that only began
+        to follow counts too, but not twice in a row: such a port must be given up at some time."""
         if self._began_s is None or isinstance(failure, ConfigError):
             return False
         is_steady = now_s - self._began_s >= STEADY_S and not isinstance(failure, TimeoutError)
         if self._has_news or is_steady:
             self.position.resumed()
-        return self._has_news or is_steady
+            self._is_in_doubt = False
+            return True
+        was_in_doubt, self._is_in_doubt = self._is_in_doubt, True
+        return not was_in_doubt
 
     async def _follow(
         self,

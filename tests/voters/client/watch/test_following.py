@@ -219,11 +219,27 @@ async def test_nobody_waits_for_ever(ports, monkeypatch):
     monkeypatch.setattr(watches, "OUTAGE_S", 0.05)
     relay = await ports.relay(await ports.serve("http"))
     async with client.watch(ports.prefix, via=relay.address) as watch:
-        await ports.admin.put(ports.prefix, "")
-        await following(watch)
         relay.cut()
         with pytest.raises(Unavailable, match=r"for 0\.05 s"):
             await following(watch)
+
+
+async def test_a_proxy_that_holds_events_back_is_given_up(ports, monkeypatch):
+    async def handle(reader, writer):
+        for status, body in ((404, b'{"error":"unknown_path"}'), (200, b"{}")):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(
+                b"HTTP/1.1 %d \r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body)
+            )
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 \r\n\r\n")
+        await reader.read()
+
+    monkeypatch.setattr(http_port, "SILENCE_S", 0.01)
+    monkeypatch.setattr(watches, "OUTAGE_S", 0.05)
+    via = f"127.0.0.1:{await ports.server(handle)}"
+    with pytest.raises(Unavailable, match=r"for 0\.05 s"):
+        await following((await ports.client()).watch(via=via, since=1))
 
 
 @pytest.mark.parametrize(
