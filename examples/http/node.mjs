@@ -1,0 +1,58 @@
+// A node of a ring, in plain JavaScript (Node 18 or later):
+//
+//   node node.mjs ADDRESS CREDENTIALS RING ID
+//
+// It joins on a lease, and joins again if the lease is lost. When it is killed, the lease ends and
+// it leaves the ring. It prints a line when it joins or loses its lease, and whenever the ring
+// changes. TTL_MS sets the time of the lease.
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { Listener, Ring } from "./trex.mjs";
+
+const [address, credentials, name, id] = process.argv.slice(2);
+if (!id) {
+  console.error("usage: node node.mjs https://HOST:PORT CREDENTIALS RING ID");
+  process.exit(2);
+}
+const TTL_MS = Number(process.env.TTL_MS ?? 5000);
+const listener = new Listener(address, credentials);
+const print = (line) => console.log(JSON.stringify(line));
+
+async function stayMember() {
+  for (;;) {
+    try {
+      const { lease } = await listener.ask("POST", "/v1/leases", { ttl_ms: TTL_MS });
+      // If the member is still there from an earlier run, this moves it to the new lease.
+      const fields = { lease, attributes: { pid: String(process.pid) } };
+      await listener.ask("PUT", `/v1/members/${encodeURIComponent(id)}`, fields);
+      print({ joined: id });
+      for (;;) {
+        await sleep(TTL_MS / 4);
+        await listener.ask("POST", `/v1/leases/${lease}/renew`);
+      }
+    } catch (error) {
+      // Starting again is safe after an unknown outcome: a lease that nobody renews ends.
+      if (error.code === "lease_not_found") print({ lost: id });
+      else if (error.code !== "outcome_unknown") throw error;
+    }
+  }
+}
+
+async function followRing() {
+  let [slot, shown] = [0, ""];
+  for (;;) {
+    // The answer comes as soon as the ring has changed after `slot`, and else after 30 s.
+    const path = `/v1/ring?ring=${encodeURIComponent(name)}&after=${slot}`;
+    const { as_of, ranges } = await listener.ask("GET", path);
+    const members = [...new Set(ranges.flatMap((range) => range.replicas))].sort();
+    const [owner = null] = new Ring(ranges).replicas("user:42");
+    const line = JSON.stringify({ members, owner });
+    if (line !== shown) console.log(line);
+    [slot, shown] = [as_of, line];
+  }
+}
+
+await Promise.all([stayMember(), followRing()]).catch((error) => {
+  console.error(error.message);
+  process.exit(1);
+});

@@ -1,0 +1,111 @@
+// A client of a listener's HTTP service, in plain JavaScript (Node 18 or later).
+
+import { createHash, randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const SILENCE_MS = 60_000; // a stream has a comment every 15 s, and other requests wait for 30 s
+const PAUSE_MS = 250;
+
+export class Listener {
+  /** `address` is unix:PATH or a URL. For https, `credentials` is a folder of `trex cert issue`. */
+  constructor(address, credentials) {
+    const file = (name) => readFileSync(`${credentials}/${name}`);
+    const isUnix = address.startsWith("unix:");
+    this.url = new URL(isUnix ? "http://localhost" : address);
+    this.options = {
+      timeout: SILENCE_MS,
+      ...(isUnix && { socketPath: address.slice(5) }),
+      ...(credentials && { ca: file("ca.pem"), cert: file("node.pem"), key: file("node.key") }),
+    };
+  }
+
+  /** The response to one request, once its head has come. */
+  open(method, path, headers = {}, body = undefined) {
+    return new Promise((resolve, reject) => {
+      const protocol = this.url.protocol === "https:" ? https : http;
+      const request = protocol.request(this.url, { ...this.options, method, path, headers });
+      request.on("response", resolve).on("error", reject);
+      request.on("timeout", () => request.destroy(new Error(`no word for ${SILENCE_MS} ms`)));
+      request.end(body);
+    });
+  }
+
+  /**
+   * The answer to a request, which is repeated until the cluster has answered. Its Idempotency-Key
+   * makes that safe for writes. A refusal is thrown, with its `error` as `code`.
+   */
+  async ask(method, path, body = undefined) {
+    const headers = { "idempotency-key": randomUUID() };
+    for (; ; await sleep(PAUSE_MS)) {
+      let status, answer;
+      try {
+        const response = await this.open(method, path, headers, JSON.stringify(body));
+        let text = "";
+        for await (const part of response.setEncoding("utf8")) text += part;
+        [status, answer] = [response.statusCode, JSON.parse(text)];
+      } catch (error) {
+        console.error(`${error.message}; asking again`);
+        continue;
+      }
+      if (status === 200) return answer;
+      // A listener that was killed may never learn the outcome: let the caller decide.
+      if ((status < 500 && status !== 429) || status === 504) {
+        throw Object.assign(new Error(answer.message), { code: answer.error });
+      }
+      console.error(`${answer.message}; asking again`);
+    }
+  }
+
+  /** All events after slot `since`, without end. It reconnects and resumes after a failure. */
+  async *events(query, since = 0) {
+    for (let last = String(since); ; await sleep(PAUSE_MS)) {
+      try {
+        const response = await this.open("GET", `/v1/changes?${query}`, { "last-event-id": last });
+        if (response.statusCode !== 200) throw new Error(`status ${response.resume().statusCode}`);
+        for await (const block of blocks(response)) {
+          if (block.data) yield { name: block.event, ...JSON.parse(block.data) };
+          last = block.id ?? last;
+        }
+      } catch (error) {
+        console.error(`${error.message}; connecting again`);
+      }
+    }
+  }
+}
+
+/** The fields of each event, once all of it has arrived. */
+async function* blocks(response) {
+  let text = "";
+  for await (const part of response.setEncoding("utf8")) {
+    let from = Math.max(0, text.length - 1);
+    text += part;
+    for (let end; (end = text.indexOf("\n\n", from)) >= 0; from = 0) {
+      const lines = text.slice(0, end).split("\n");
+      yield Object.fromEntries(lines.map((line) => line.split(/: (.*)/s, 2)));
+      text = text.slice(end + 2);
+    }
+  }
+}
+
+/** The ring, to look up keys locally. */
+export class Ring {
+  constructor(ranges) {
+    this.ranges = ranges.map(({ end, replicas }) => ({ end: BigInt(end), replicas }));
+  }
+
+  /** The members that hold `key`, the owner first. */
+  replicas(key) {
+    const digest = createHash("blake2b512").update("trex key\0").update(key).digest();
+    const token = digest.readBigUInt64BE();
+    let [low, high] = [0, this.ranges.length - 1];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (this.ranges[middle].end < token) low = middle + 1;
+      else high = middle;
+    }
+    return this.ranges[low].replicas;
+  }
+}
