@@ -31,9 +31,10 @@ def ask(operation, mode: GenerationMode) -> list[int]:
     @given(case=operation.as_strategy(mode, query={"wait": f"{PATIENT_S}s"}))
     def one(case):
         answer = case.call_and_validate(excluded_checks=[positive_data_acceptance])
-        # The document cannot say that a condition must hold, or that a transaction makes sense.
-        is_plain = mode is GenerationMode.POSITIVE and not case.body
-        assert answer.status_code != 400 or not is_plain or "txn" in operation.path, answer.text
+        # The document cannot say which bodies, and which settings of a ring, make sense.
+        has_rules = case.body or "txn" in case.path or "config/ring" in answer.request.url
+        if mode is GenerationMode.POSITIVE and not has_rules:
+            assert answer.status_code != 400, answer.text
         statuses.append(answer.status_code)
 
     one()

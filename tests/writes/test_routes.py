@@ -142,10 +142,17 @@ async def test_only_the_leader_says_that_a_lease_lives(web, client, monkeypatch)
     assert (await web.post(f"leases/{lease}/renew")).error == (404, "lease_not_found")
 
 
-async def test_a_lease_that_the_listener_has_not_seen_is_renewed(web, client):
-    for _ in range(5):
-        lease = (await client.grant(600_000)).slot
-        assert (await web.post(f"leases/{lease}/renew")).status == 200
+async def test_a_lease_that_the_listener_has_not_seen_is_renewed(web, client, monkeypatch):
+    barrier = web.listener.barrier
+
+    async def catch_up(_listener, deadline_s):
+        monkeypatch.undo()
+        return await barrier(deadline_s)
+
+    monkeypatch.setattr(type(web.listener), "state", web.listener.state)
+    monkeypatch.setattr(type(web.listener), "barrier", catch_up)
+    lease = (await client.grant(600_000)).slot
+    assert (await web.post(f"leases/{lease}/renew")).status == 200
 
 
 async def test_a_transaction_is_answered_as_by_the_command(web, client):
