@@ -121,11 +121,18 @@ async def _watch_port(
 
 
 def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
+    import logging
+
     import anyio
 
     from trex_paxos.listeners.listener import DeadlineError
     from trex_paxos.listeners.source.network import SourceError
 
+    def is_news(record: logging.LogRecord) -> bool:
+        return record.msg != "listener.metadata.absent"  # an error says it in words
+
+    log = logging.getLogger("trex.listener")
+    log.addFilter(is_news)
     try:
         anyio.run(_watch, call, since, kind, prefix, count)
     except SourceError as error:
@@ -137,11 +144,11 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
             "voters run (`trex status`), and that multicast reaches this machine (`[stream] "
             "interface` in the cluster file)",
         )
+    finally:
+        log.removeFilter(is_news)
 
 
 async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
-    import logging
-
     from trex_paxos.core.machine import OWN_MACHINE
     from trex_paxos.core.monitoring.vitals import NO_METADATA
     from trex_paxos.listeners.listener import open_listener
@@ -151,8 +158,6 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
     credentials = call.credentials_folder(base)
     options = ListenerOptions(helps=False)
     name = f"trex-watch-{os.getpid()}"
-    # The error below says it in words.
-    logging.getLogger("trex.listener").addFilter(lambda r: r.msg != "listener.metadata.absent")
     async with open_listener(cluster, credentials, name=name, options=options) as listener:
         await listener.wait_ready(call.deadline_s)
         if listener.status.machine == OWN_MACHINE:
