@@ -17,6 +17,7 @@ from bisect import bisect_left
 from collections import Counter
 from types import SimpleNamespace
 
+from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import (
     ConfigPut,
     LevelRaise,
@@ -120,6 +121,7 @@ class Chaos:
     def client(self):
         return Client(
             SimpleNamespace(
+                _identity=SimpleNamespace(grant=Grant("admin", "admin")),
                 deadline_s=1e6,
                 round_trip_s=0.0,
                 cluster=SimpleNamespace(voter_ids=(1,)),

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.core.metadata.commands import (
     TXN_COMPARES_MAX,
     TXN_ROWS_MAX,
@@ -55,7 +56,8 @@ from trex_paxos.core.metadata.rings.specs import (
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.rings import unknown_ring
 from trex_paxos.voters.client.wait_applied import named
-from trex_paxos.voters.driver.errors import Rejected
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import Rejected, Unauthorized
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
@@ -238,6 +240,10 @@ async def look(
     specs = specs_of(infos)
     name = ring_name_of(specs, member)
     prefix = specs[name].prefix if name else ""
+    grant = grant_held_by(client.driver)
+    for start in (PLAN_PREFIX + prefix, FETCHED_PREFIX + prefix):
+        if not may_read(grant, start):  # a list that is cut would hide the plans of others
+            raise Unauthorized(why_unreadable(grant, f"all of {start!r}, which a plan needs"))
     plans = await client.list(PLAN_PREFIX + prefix, deadline_s=deadline_s)
     fetched = await client.list(FETCHED_PREFIX + prefix, deadline_s=deadline_s)
     members = await client.members(ring=name, deadline_s=deadline_s)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from trex_paxos.core.access.reading import may_read_ring
 from trex_paxos.core.metadata.commands import Placement, encode_reply
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import placement, ring_key
@@ -75,7 +76,9 @@ class RingReads:
         while self.waiting:
             read = self.waiting[0]
             kept = machine.kept_rings.named(machine.state, read.ring)
-            if kept is None:  # the ring was deleted meanwhile
+            # Meanwhile, the ring may have been deleted, and then created with another prefix.
+            grant = read.caller.holder.grant
+            if kept is None or not may_read_ring(grant, machine.state, read.ring):
                 self._reply(self._replica.applied, None)
             elif kept.ring is None or kept.slot < read.slot:
                 kept.step(machine.state)
