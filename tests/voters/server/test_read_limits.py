@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+from types import SimpleNamespace
+
 import anyio
 import msgspec
 import pytest
@@ -13,10 +16,13 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.commands import ClaimPut, ConfigRange, ConfigRangeCompare
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvTxn
-from trex_paxos.core.wire.messages import Levels, ListenerLevel
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.wire.messages import Levels, ListenerLevel, Query
 from trex_paxos.voters import Unauthorized, connect, do
 from trex_paxos.voters.server import voter
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.sliced.ring_reads import RingReads
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 BILLING = Grant("billing", "writer", ("billing/",), ("shared/",))
@@ -125,6 +131,28 @@ async def test_a_member_joins_its_own_ring_and_sees_no_other(here):
                 with pytest.raises(Unauthorized, match=f"a ring named '{name}'"):
                     await billing.owner("key", ring=name)
         assert not await admin.members(ring="billing")
+        with pytest.raises(Unauthorized, match="'ring-plans/billing/', which a plan needs"):
+            await billing.plans.join("billing/2")
+
+
+def test_a_ring_that_is_replaced_while_a_question_waits_is_not_shown():
+    replica, replies = Replica(MetadataMachine(), bytes(32)), []
+    slots = itertools.count(1)
+
+    def apply(*some) -> None:
+        for command in some:
+            replica.machine.apply(next(slots), commands.encode_command(command))
+
+    apply(commands.LevelRaise(5), commands.ConfigPut("ring/r/prefix", "billing/"))
+    reads = RingReads(replica, pytest.fail)
+    caller = SimpleNamespace(holder=SimpleNamespace(grant=BILLING), reply=replies.append)
+    assert reads.take(
+        caller, Query(1, commands.encode_question(commands.NamedOwner("r", "k")), True)
+    )
+    apply(commands.ConfigDelete("ring/r/prefix"), commands.ConfigPut("ring/r/prefix", "secrets/"))
+    apply(commands.MemberJoin("secrets/1"))
+    reads.answer(lambda: False)
+    assert [commands.decode_reply(each.body) for each in replies] == [None]
 
 
 async def test_certificates_without_a_limit_on_reading_read_everything(here):
