@@ -216,12 +216,16 @@ class _Progress:
         self._latest: dict[int, Copied] = {}
 
     def __call__(self, copied: Copied) -> None:
+        from trex_paxos.core.seed import LIFE_SLOTS
+
         first = copied.voter not in self._latest
         self._latest[copied.voter] = copied
         if self._live:
             copied = min(self._latest.values(), key=lambda each: each.slot)
         what = "has a new disk" if copied.is_known else "is new"
-        text = f"Voter {copied.voter} {what}. Copied {copied.slot:,} of {copied.of:,} slots."
+        begin = copied.of - copied.of % LIFE_SLOTS  # a restored cluster has no slots below it
+        has, of = max(0, copied.slot - begin), copied.of - begin
+        text = f"Voter {copied.voter} {what}. Copied {has:,} of {of:,} slots."
         if self._live:
             typer.echo(f"\r{text:<{self._width}}", nl=False, err=True)
             self._width = len(text)

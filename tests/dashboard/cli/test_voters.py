@@ -17,12 +17,15 @@ from tests.credentials import folder
 from tests.dashboard.cli.test_cli import Ran, patient
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.seed import LIFE_SLOTS
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.messages import Eras, Refusal, RefusalReason
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.admin.cluster_init import init_cluster
 from trex_paxos.dashboard.cli.commands import voters
+from trex_paxos.dashboard.cli.commands.voters import _Progress
 from trex_paxos.voters.client import change_voters
+from trex_paxos.voters.client.change_voters import Copied
 
 
 @pytest.fixture
@@ -272,3 +275,8 @@ def _signs_as(base: Path, cluster, voter: int) -> bytes:
     lines = (base / f"credentials/voter-{voter}/keys.toml").read_text().splitlines()
     secret = next(line for line in lines if line.startswith("signing")).split('"')[1]
     return Signer(bytes.fromhex(secret), cluster.cluster_id_bytes, voter).public
+
+
+def test_progress_counts_from_the_first_slot_of_a_restored_cluster(capsys):
+    _Progress()(Copied(3, 0, LIFE_SLOTS + 4, is_known=True))
+    assert capsys.readouterr().err == "Voter 3 has a new disk. Copied 0 of 4 slots.\n"
