@@ -217,6 +217,22 @@ async def test_it_joins_again_through_failures(here, monkeypatch, caplog, kind, 
     assert said == ["lost", "callback_failed", "waiting", "joined"]
 
 
+async def test_a_first_join_of_unknown_outcome_leaves_no_member(here, monkeypatch):
+    monkeypatch.setattr(registration, "RELEASE_S", SOON_S)
+    async with client_of(here) as client:
+        txn = client.txn
+
+        async def unanswered(**given):
+            await txn(**given)
+            raise OutcomeUnknown("no answer", None, "")
+
+        monkeypatch.setattr(client, "txn", unanswered)
+        with pytest.raises(OutcomeUnknown):
+            async with client.registered(ID, ttl_ms=LONG_MS):
+                pass
+        assert await client.member(ID) is None
+
+
 async def test_a_lease_that_ends_before_the_first_join_is_replaced(here, monkeypatch):
     async with client_of(here) as client:
         grant = client.grant

@@ -8,8 +8,43 @@ LEASES = "voters/client/leases.py"
 LOCKS = "voters/client/locks.py"
 PLAN_STEPS = "voters/client/plan_steps.py"
 PLANS = "voters/client/plans.py"
+REGISTRATION = "voters/client/registration.py"
 
 MUTANTS = (
+    one(
+        "registration-takes-any-member",
+        "a registration never takes the member of another process",
+        REGISTRATION,
+        "found is None or found.lease in self._leases",
+        "True",
+        "voters/client/test_registration.py::test_the_id_of_another_is_never_taken",
+        dies_of="Failed",
+    ),
+    one(
+        "registration-moves-unchecked",
+        "a member is moved only while it is on an own lease",
+        REGISTRATION,
+        "when.member(self._id, lease=own.lease)",
+        "when.member(self._id, exists=True)",
+        "voters/client/test_registration.py::test_a_member_that_changes_hands_during_the_move_is_left_alone",
+    ),
+    one(
+        "registration-removes-any-member",
+        "a registration removes only a member on its own lease",
+        REGISTRATION,
+        "compare=[when.member(self._id, lease=lease)]",
+        "compare=[]",
+        "voters/client/test_registration.py::test_it_waits_while_another_has_its_id_and_does_not_remove_that_one",
+        dies_of="AttributeError",
+    ),
+    one(
+        "registration-forgets-unknown-join",
+        "a join whose outcome is unknown may have made the member",
+        REGISTRATION,
+        "if not isinstance(error, OutcomeUnknown):",
+        "if True:",
+        "voters/client/test_registration.py::test_a_first_join_of_unknown_outcome_leaves_no_member",
+    ),
     one(
         "replaced-twice-is-removed",
         "a change that is asked for again does nothing",
