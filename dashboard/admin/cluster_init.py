@@ -7,6 +7,7 @@ settings that their version does not know.
 
 from __future__ import annotations
 
+import json
 import secrets
 import tempfile
 import textwrap
@@ -26,10 +27,11 @@ from trex_paxos.core.cluster import (
     ListenersConfig,
     StreamConfig,
     TimingConfig,
+    VoterEntry,
     parse_cluster,
 )
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, make_authority
+from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, Authority, make_authority
 from trex_paxos.dashboard.admin.ports import PORTS_A_VOTER, PortBlock
 from trex_paxos.voters.config import LIFE_FILE, voter_paths
 from trex_paxos.voters.recovery.restore import Life, format_files
@@ -99,6 +101,10 @@ TABLES: Final[dict[str, type[msgspec.Struct]]] = {
 }
 
 
+def _toml(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
 def _setting_lines(table: str, changed: Mapping[str, object]) -> list[str]:
     """The lines of a table: settings that are not the default, and the others as comments."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(TABLES[table])}
@@ -108,10 +114,7 @@ def _setting_lines(table: str, changed: Mapping[str, object]) -> list[str]:
         shown = f'"{default}"' if isinstance(default, str) else str(default)
         lines.append(f"# {meaning} (default: {shown})")
         if setting in changed:
-            value = changed[setting]
-            lines.append(
-                f'{setting} = "{value}"' if isinstance(value, str) else f"{setting} = {value}"
-            )
+            lines.append(f"{setting} = {_toml(changed[setting])}")
         else:
             lines.append(f"# {setting} = {shown}")
     return lines
@@ -137,31 +140,60 @@ def cluster_file(
     if not local and all(map(is_ipv6, hosts)):
         group = f"ff15::{0x8000 + secrets.randbelow(0x8000):x}:{1 + secrets.randbelow(0xFFFF):x}"
         stream["interface"] = AUTO  # the kernel would choose any
+    stream |= {"group": group, "port": ports[len(hosts) * PORTS_A_VOTER]}
+    voters = []
+    for voter, host in enumerate(hosts, 1):
+        peer, client, archive = ports[(voter - 1) * PORTS_A_VOTER :][:PORTS_A_VOTER]
+        voters.append(VoterEntry(voter, host, peer, client, archive, f"voter-{voter}"))
+    tables = {"stream": stream, "timing": timing, "journal": journal, "listeners": {}}
+    return _file(name, secrets.token_hex(16), tables, voters)
+
+
+def file_of(config: ClusterConfig) -> str:
+    """The text of the cluster file that holds ``config``."""
+    tables = {
+        table: {
+            field.name: value
+            for field in msgspec.structs.fields(kind)
+            if (value := getattr(getattr(config, table), field.name)) != field.default
+        }
+        for table, kind in TABLES.items()
+    }
+    return _file(config.name, config.cluster_id, tables, config.voters)
+
+
+def _file(
+    name: str,
+    cluster_id: str,
+    tables: Mapping[str, Mapping[str, object]],
+    voters: Iterable[VoterEntry],
+) -> str:
+    stream, listeners = tables["stream"], tables["listeners"]
+    unused = ["# To use these settings, remove the # before [listeners] too.", "# [listeners]"]
     lines = [
         "# The cluster file. Copy it unchanged to the machine of every voter, listener and client.",
         "# Settings in comments show their default. Unknown settings are refused.",
         "",
         "# display name of this cluster",
-        f'name = "{name}"',
+        f"name = {_toml(name)}",
         "# never change it: every message and every journal contains it (32 hexadecimal digits)",
-        f'cluster_id = "{secrets.token_hex(16)}"',
+        f'cluster_id = "{cluster_id}"',
         "",
         "# Voters multicast every change here. Listeners ask for repairs on the next port. Where",
         "# multicast does not arrive, listeners get the same through TCP.",
         "[stream]",
-        f'group = "{group}"',
-        f"port = {ports[len(hosts) * PORTS_A_VOTER]}",
+        f"group = {_toml(stream['group'])}",
+        f"port = {stream['port']}",
         *_setting_lines("stream", stream),
         "",
         "[timing]",
-        *_setting_lines("timing", timing),
+        *_setting_lines("timing", tables["timing"]),
         "",
         "[journal]",
-        *_setting_lines("journal", journal),
+        *_setting_lines("journal", tables["journal"]),
         "",
-        "# To use these settings, remove the # before [listeners] too.",
-        "# [listeners]",
-        *_setting_lines("listeners", {}),
+        *(["[listeners]"] if listeners else unused),
+        *_setting_lines("listeners", listeners),
         "",
         "# The voters.",
         *(
@@ -172,22 +204,10 @@ def cluster_file(
             )
         ),
     ]
-    for voter, host in enumerate(hosts, 1):
-        peer, client, archive = ports[(voter - 1) * PORTS_A_VOTER :][:PORTS_A_VOTER]
-        lines += [
-            "[[voters]]",
-            f"id = {voter}",
-            f'host = "{host}"',
-            f"peer_port = {peer}",
-            f"client_port = {client}",
-            f"archive_port = {archive}",
-            f'directory = "voter-{voter}"',
-            '# journal_directory = ""',
-            '# listen_host = ""',
-            '# http = ""',
-            '# health = ""',
-            "",
-        ]
+    for voter in voters:
+        values = msgspec.structs.asdict(voter).items()
+        written = (f"{'# ' if value == '' else ''}{key} = {_toml(value)}" for key, value in values)
+        lines += ["[[voters]]", *written, ""]
     return "\n".join(lines[:-1]) + "\n"
 
 
@@ -236,8 +256,17 @@ def init_cluster(
                 "port is 65535"
             )
         ports = range(first, first + needed)
+    return write_cluster(directory, cluster_file(name, places, ports, mode=mode), life)
+
+
+def write_cluster(
+    directory: Path,
+    text: str,
+    life: Callable[[ClusterConfig], Iterable[bytes]] | None,
+    issue: Callable[[Authority], None] = lambda _: None,
+) -> tuple[Path, ClusterConfig]:
+    """As :func:`init_cluster`, with ``text`` as the cluster file. ``issue`` adds credentials."""
     path = directory / "cluster.toml"
-    text = cluster_file(name, places, ports, mode=mode)
     config = parse_cluster(text, str(path))
     made = [directory / AUTHORITY_FOLDER, directory / FOLDER, path]
     if life is not None:
@@ -249,7 +278,7 @@ def init_cluster(
         directory.mkdir(parents=True, exist_ok=True)
         # All or nothing: after a failure it is safe to run the command again.
         with tempfile.TemporaryDirectory(prefix=".init-", dir=directory) as draft:
-            make_authority(Path(draft), config)
+            issue(make_authority(Path(draft), config))
             (Path(draft) / path.name).write_text(text, encoding="utf-8")
             if life is not None:
                 write_whole(Path(draft) / LIFE_FILE, life(config))

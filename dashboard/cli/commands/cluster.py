@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -23,12 +23,14 @@ from trex_paxos.dashboard.cli.common import (
     on_cluster,
     reader_may_leave,
     reports_errors,
+    say,
 )
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.machine import Machine
     from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.admin.successor import OldCluster, Witness
     from trex_paxos.dashboard.health.rules import Health
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
@@ -39,6 +41,8 @@ app = typer.Typer()
 STATUS_S: Final = 1.0
 """Seconds that a voter may take to answer a status request, once a majority has answered. With a
 longer ``--deadline`` than the default, it grows in proportion."""
+OLD_S: Final = 2.0
+"""Seconds that `trex init --like` waits for the voters of the old cluster."""
 
 
 leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
@@ -52,6 +56,7 @@ async def ask_statuses(driver: Driver, deadline_s: float) -> dict[int, Status | 
 @app.command()
 @reports_errors
 def init(
+    context: typer.Context,
     directory: Annotated[Path, typer.Argument(metavar="DIR")],
     voters: Annotated[
         int, typer.Option("--voters", envvar="TREX_VOTERS", help="1, 3, 5 or 7.")
@@ -92,6 +97,14 @@ def init(
             help="Begin with the data in this backup, or in these files of `trex-voter salvage`.",
         ),
     ] = None,
+    like: Annotated[
+        Path | None,
+        typer.Option(
+            "--like", envvar="TREX_INIT_LIKE", metavar="OLD",
+            help="Take the addresses and settings of the cluster in this folder, and issue the "
+            "certificates of its authority again, except revoked ones.",
+        ),
+    ] = None,
     after_slot: Annotated[
         int,
         typer.Option(
@@ -125,8 +138,10 @@ def init(
     ] = None,
 ) -> None:  # fmt: skip
     """Create a cluster: write DIR/cluster.toml with every setting, and the certificates and keys.
-    With --seed, the cluster starts with the data of an old one."""
+    With --seed, the cluster starts with the data of an old one. With --like, it has that one's
+    addresses, and certificates with the same names and rights."""
     from trex_paxos.core.credentials import FOLDER
+    from trex_paxos.dashboard.admin import successor
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
     from trex_paxos.dashboard.admin.cluster_init import format_voters, init_cluster
     from trex_paxos.voters.config import LIFE_FILE
@@ -146,10 +161,25 @@ def init(
             "--service and --machine are for a restore with --seed. A new cluster gets its machine "
             "from its voters: `trex-voter run --service MODULE:CLASS`",
         )
+    sources = {each: context.get_parameter_source(each) for each in context.params}
+    typed = {each for each, source in sources.items() if source and source.name == "COMMANDLINE"}
+    if like and (clash := sorted(typed & {"voters", "host", "base_port", "stream"})):
+        end(
+            USAGE,
+            f"--like takes addresses and settings from the old cluster file. Omit "
+            f"--{clash[0].replace('_', '-')}, or change a copy of that file",
+        )
+    old = successor.read_old(like) if like else None
     life, runs = None, ""
+    witnesses: list[Witness] = []
     if seed:
-        life, runs = _seed_encoder(seed, after_slot, accept_loss, machine_named(service, machine))
-    path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
+        given = machine_named(service, machine)
+        life, runs, witnesses = _seed_encoder(seed, after_slot, accept_loss, given, old)
+    if old is None:
+        path, config = init_cluster(directory, voters, host or [], base_port, name, life, stream)
+    else:
+        renamed = name if "name" in typed else None
+        path, config = _init_like(directory, old, witnesses, renamed, life, format_)
     print(path)
     typer.echo(
         f"Certificates and keys are in {path.parent / FOLDER}, a folder for each node. Copy each "
@@ -172,6 +202,62 @@ def init(
         typer.echo(f"  {step}", err=True)
 
 
+def _init_like(
+    directory: Path,
+    old: OldCluster,
+    witnesses: list[Witness],
+    name: str | None,
+    life: Callable[[ClusterConfig], Iterable[bytes]] | None,
+    format_: bool,
+) -> tuple[Path, ClusterConfig]:
+    """Make a cluster like ``old``, and print what to copy where."""
+    import anyio
+
+    from trex_paxos.dashboard.admin.successor import init_like, outside
+
+    if format_ and (places := outside(directory, old.config)):
+        end(
+            REFUSED,
+            f"The old cluster keeps data in {places[0]}, which --format would write to. Omit it, "
+            "move the old data away, and use `trex-voter format`",
+        )
+    running = anyio.run(_ask_old, old)
+    made = init_like(directory, old, [*witnesses, *running], name, life)
+    say(f"Every node and client needs {made.path}, and its own folder:")
+    for line in made.copies:
+        say(f"  {line}")
+    for note in made.notes:
+        say(f"{note}.")
+    if life is None:
+        say("The new cluster is empty. To restore data, make it with --seed FILE instead.")
+    if running:
+        say("The old cluster still answers. Stop its voters before the new ones take their ports.")
+    return made.path, made.config
+
+
+async def _ask_old(old: OldCluster) -> list[Witness]:
+    """What the old cluster knows, if any of its voters answers."""
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.core.credentials import FOLDER
+    from trex_paxos.dashboard.admin.successor import Witness
+    from trex_paxos.dashboard.health.revoked import read_revoked
+    from trex_paxos.runtime.cluster_file import ADMIN
+    from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.driver.errors import TrexError, Unavailable
+
+    folder, revoked = old.base / FOLDER / ADMIN, None
+    try:
+        driver = Driver(old.config, folder)
+        found = await driver.statuses(OLD_S)
+    except (TrexError, ConfigError):
+        return []
+    if all(isinstance(each, Unavailable) for each in found.values()):
+        return []
+    with suppress(TrexError, ConfigError):
+        revoked = await read_revoked(driver.cluster, folder, found)
+    return [Witness("the old cluster", driver.eras, revoked)]
+
+
 def _start_step(path: Path, machine: str, service: str | None) -> str:
     """What starts voter N of a cluster with the machine named ``machine``."""
     from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX
@@ -186,14 +272,19 @@ def _start_step(path: Path, machine: str, service: str | None) -> str:
 
 
 def _seed_encoder(
-    files: list[Path], after_slot: int, accept_loss: bool, machine: Machine | None
-) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str]:
-    """A function that encodes the seed of the new cluster, and the name of its machine. Asks the
-    user if writes may be lost."""
+    files: list[Path],
+    after_slot: int,
+    accept_loss: bool,
+    machine: Machine | None,
+    old: OldCluster | None,
+) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
+    """A function that encodes the seed of the new cluster, the name of its machine, and what the
+    seed knows of ``old``. Asks the user if writes may be lost."""
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.metadata.state import StateError
     from trex_paxos.core.seed import AFTER_SLOT_MAX
     from trex_paxos.dashboard.admin import backup
+    from trex_paxos.dashboard.admin.successor import witness_of
     from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
 
     if after_slot > AFTER_SLOT_MAX:
@@ -216,11 +307,15 @@ def _seed_encoder(
 
     with refusing():
         replica = first_life(merged, machine)
+        witnesses = [] if old is None else [witness_of(replica)]
+    if old is not None and merged.newest.tail.cluster_id not in (b"", old.config.cluster_id_bytes):
+        say(f"The data is of another cluster than that in {old.base}.")
+        witnesses = []
     typer.echo(backup.in_words(merged), err=True)
     typer.echo(backup.slots_in_words(merged), err=True)
     if not (merged.is_backup or merged.is_whole or accept_loss):
         _confirm_loss()
-    return encode, machine_name(replica)
+    return encode, machine_name(replica), witnesses
 
 
 def _confirm_loss() -> None:

@@ -82,7 +82,9 @@ async def test_all_five_voters_are_lost_and_a_backup_brings_them_back(tmp_path: 
         kill_all(list(cluster.children.values()))
         stored = take_stored(config_of(cluster), cluster.directory / "here", "here")
     (tmp_path / "stored.backup").write_bytes(stored)
-    shutil.rmtree(tmp_path / "old")
+    for each in (tmp_path / "old").iterdir():
+        if each.is_dir() and each.name != "authority":
+            shutil.rmtree(each)
     rows = {key: (value, slot) for key, value, slot in answer.rows}
     assert rows == rows_of(tmp_path / "trex.backup")
     assert before.items() <= rows.items(), "all that was acknowledged before is in it"

@@ -1,0 +1,298 @@
+"""A new cluster like an old one: the same addresses and settings, and its certificates again.
+
+Of the old cluster's folder, only the cluster file, the authority's copies of the certificates and
+the lists of revoked ones are needed. Nothing there is written. No key is carried over.
+"""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+import time
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from trex_paxos.core.access import (
+    REVOKED_KEY,
+    Holder,
+    holder_of,
+    revoked_in,
+    revoked_serials,
+    voter_name,
+    voter_of,
+)
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.credentials import CERTIFICATE_FILE, FOLDER, issue_command
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.metadata.calls import split_state
+from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.wire.messages import Eras
+from trex_paxos.dashboard.admin.authority import (
+    AUTHORITY_DAYS,
+    AUTHORITY_FOLDER,
+    DAY,
+    FILE_NAME_BYTES_MAX,
+    ISSUED_FOLDER,
+    REVOKED_FILE,
+    Authority,
+)
+from trex_paxos.dashboard.admin.cluster_init import file_of, write_cluster
+from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
+from trex_paxos.runtime.credentials import date, etcd_hosts
+from trex_paxos.runtime.files import read_regular
+from trex_paxos.voters.config import voter_paths
+from trex_paxos.voters.recovery.restore import machine_name
+from trex_paxos.voters.server.replica import Replica
+
+LISTENER: Final = "listener"
+
+
+class OldCertificate(msgspec.Struct, frozen=True):
+    """A certificate of the old authority. ``hosts`` is None unless it is for etcd's clients."""
+
+    holder: Holder
+    hosts: tuple[str, ...] | None
+
+
+class OldCluster(msgspec.Struct, frozen=True):
+    """The folder ``base`` of an old cluster. ``issued`` has its certificates, the oldest first."""
+
+    base: Path
+    config: ClusterConfig
+    issued: tuple[OldCertificate, ...]
+    revoked: frozenset[str]
+
+
+class Witness(msgspec.Struct, frozen=True):
+    """What a backup or the old cluster itself knows; ``name`` says which. None: it does not."""
+
+    name: str
+    eras: Eras | None
+    revoked: frozenset[str] | None
+
+
+class Successor(msgspec.Struct, frozen=True):
+    """The new cluster. ``copies`` says which folder goes where, and ``notes`` what was left out,
+    or needs a look."""
+
+    path: Path
+    config: ClusterConfig
+    copies: list[str]
+    notes: list[str]
+
+
+def read_old(place: Path) -> OldCluster:
+    """Read an old cluster, given by its folder, its cluster file or its authority's folder. Raises
+    :class:`ConfigError`."""
+    if (place / ISSUED_FOLDER).is_dir() and not (place / "cluster.toml").exists():
+        place = place.resolve().parent
+    file = place if place.is_file() else place / "cluster.toml"
+    if not file.exists():
+        raise ConfigError(
+            f"there is no {file}. --like needs a folder with the old cluster file and the folder "
+            f"`{AUTHORITY_FOLDER}`. Every node has a copy of that file"
+        )
+    config, base = read_cluster(file)
+    folder = base / AUTHORITY_FOLDER
+    found, revoked = [], frozenset[str]()
+    lists = [folder, *(voter_paths(config, each, base).directory for each in config.voter_ids)]
+    path = folder
+    try:
+        for path in (folder / ISSUED_FOLDER).glob("*.pem"):
+            data = read_regular(path)[0]
+            holder = holder_of(data, config.cluster_id_bytes)
+            # Certificates tell their time in whole seconds, and a script issues several in one.
+            current = base / FOLDER / _folder_name(holder) / CERTIFICATE_FILE
+            is_current = current.is_file() and read_regular(current)[0] == data
+            age = (holder.not_before_s, is_current, path.stat().st_mtime_ns, holder.serial)
+            found.append((age, OldCertificate(holder, etcd_hosts(path.parent, path.name))))
+        for path in (each / REVOKED_FILE for each in lists):
+            if path.exists():
+                revoked |= revoked_serials(read_regular(path)[0].decode(errors="replace"))
+    except (OSError, ConfigError) as error:
+        raise ConfigError(
+            f"{path}: {error}. Nothing was written. Bring an intact copy of the old cluster's files"
+        ) from error
+    if not found:
+        raise ConfigError(
+            f"no certificate can be read in {folder / ISSUED_FOLDER}. Copy the old folder "
+            f"`{AUTHORITY_FOLDER}` to {base}. If it is lost, omit --like and use `trex cert issue`"
+        )
+    return OldCluster(base, config, tuple(each for _, each in sorted(found)), revoked)
+
+
+def witness_of(replica: Replica) -> Witness:
+    """What the data in ``replica`` knows. That of a user's ``Machine`` holds no revocations."""
+    revoked = None
+    if machine_name(replica) != OWN_MACHINE:
+        state = state_from(split_state(b"".join(replica.capture().machine))[1])
+        revoked = revoked_in(state.config.get(REVOKED_KEY))
+    return Witness("the backup", replica.eras, revoked)
+
+
+def init_like(
+    directory: Path,
+    old: OldCluster,
+    witnesses: Sequence[Witness],
+    name: str | None = None,
+    life: Callable[[ClusterConfig], Iterable[bytes]] | None = None,
+) -> Successor:
+    """Write a cluster like ``old`` into ``directory``, as ``init_cluster`` does. Raises
+    :class:`ConfigError`."""
+    notes: list[str] = []
+    seated = _seated(old.config, witnesses, notes)
+    config = replace(seated, cluster_id=secrets.token_hex(16), name=name or seated.name)
+    notes.extend(f"Move old data out of {place} first" for place in outside(directory, config))
+    copies = [
+        f"{directory / FOLDER / voter_name(each.id)}: to {each.host}" for each in config.voters
+    ]
+    knowing = [each for each in witnesses if each.revoked is not None]
+    revoked = old.revoked.union(*(each.revoked or () for each in knowing))
+    sources = " and ".join((str(old.base / AUTHORITY_FOLDER), *(each.name for each in knowing)))
+    notes.append(
+        f"Revocations were taken from {sources}{'' if knowing else ' ONLY'}. If a holder was "
+        f"revoked {'later ' if knowing else ''}from another machine, do not hand out its folder"
+    )
+
+    def issue(authority: Authority) -> None:
+        by_name: dict[str, list[OldCertificate]] = {}
+        for each in old.issued:
+            by_name.setdefault(each.holder.grant.name, []).append(each)
+        for _, history in sorted(by_name.items()):
+            newest = history[-1]
+            if _reissue(authority, config, newest, revoked, notes):
+                if newest.holder.grant.role != "voter":
+                    copies.append(_where_to(directory, newest))
+                notes.extend(_others(history, revoked))
+
+    path, config = write_cluster(directory, file_of(config), life, issue)
+    return Successor(path, config, copies, notes)
+
+
+def outside(directory: Path, config: ClusterConfig) -> list[str]:
+    """The voters' directories that would be the old ones, because they are not in ``directory``."""
+    places = (
+        each for voter in config.voters for each in (voter.directory, voter.journal_directory)
+    )
+    base = directory.resolve()
+    return sorted({each for each in places if not (base / each).resolve().is_relative_to(base)})
+
+
+def _seated(config: ClusterConfig, witnesses: Sequence[Witness], notes: list[str]) -> ClusterConfig:
+    """``config`` with the newest known voters. A change of the voters writes no cluster file."""
+    known = [(each.eras.coming or each.eras.now, each.name) for each in witnesses if each.eras]
+    if not known:
+        return config
+    era, source = max(known, key=lambda each: each[0].number)
+    if not era.number:  # the voters had never changed, so the file is at least as new
+        return config
+    try:
+        seated = config.with_seats(era.seats)
+    except ValueError as error:
+        raise ConfigError(
+            f"the voters of {source} do not fit the old cluster file: {error}"
+        ) from error
+    notes.extend(
+        f"Voter {voter} is left out: the old cluster file lacks its address"
+        for voter in era.voters
+        if voter not in seated.voter_ids
+    )
+    notes.extend(
+        f"Voter {voter.id} is at {voter.host}, client port {voter.client_port}, as in {source}. "
+        "The old cluster file differs"
+        for voter in seated.voters
+        if voter not in config.voters
+    )
+    notes.extend(
+        f"Voter {voter} of the old cluster file is left out: it has no seat in {source}"
+        for voter in config.voter_ids
+        if voter not in seated.voter_ids
+    )
+    return seated
+
+
+def _reissue(
+    authority: Authority,
+    config: ClusterConfig,
+    old: OldCertificate,
+    revoked: frozenset[str],
+    notes: list[str],
+) -> bool:
+    """Issue the like of ``old``, unless its holder has lost its access. Returns whether it has new
+    credentials. Those of the voters, ``admin`` and ``listener`` exist already."""
+    holder, grant = old.holder, old.holder.grant
+    folder = authority.folder.parent / FOLDER / _folder_name(holder)
+    is_revoked = holder.serial in revoked
+    is_needed = voter_of(grant) in config.voter_ids or grant.name == grant.role == ADMIN
+    is_standard = is_needed or grant.name == grant.role == LISTENER
+    if is_needed and is_revoked:
+        notes.append(
+            f"{grant.name!r} was REVOKED, but the cluster needs one. Do not give its new folder to "
+            "the old holder"
+        )
+        return False
+    if is_revoked:
+        if is_standard:
+            made = holder_of(read_regular(folder / CERTIFICATE_FILE)[0], config.cluster_id_bytes)
+            (authority.folder / ISSUED_FOLDER / f"{made.serial}.pem").unlink()
+            shutil.rmtree(folder)
+        why = "it was revoked"
+    elif grant.role == "voter" and not is_needed:
+        why = "it is no voter of the cluster"
+    elif holder.not_after_s <= time.time() and not is_standard:
+        why = f"it expired on {date(holder.not_after_s)}. To let it in: `{issue_command(grant)}`"
+    elif is_standard and old.hosts is None:
+        return True
+    else:
+        days = round((holder.not_after_s - holder.not_before_s) / DAY.total_seconds())
+        try:
+            authority.issue(
+                grant,
+                folder,
+                min(max(1, days), AUTHORITY_DAYS),
+                for_etcd=old.hosts is not None,
+                hosts=old.hosts or (),
+            )
+        except ConfigError as error:  # an older version allowed it
+            why = str(error)
+        else:
+            return True
+    notes.append(f"{grant.name!r} gets no certificate: {why}")
+    return False
+
+
+def _others(history: Sequence[OldCertificate], revoked: frozenset[str]) -> list[str]:
+    """A note if an older certificate of the name is still valid, and differs from the newest."""
+    newest, now_s = history[-1], time.time()
+    if all(
+        (each.holder.grant, each.hosts) == (newest.holder.grant, newest.hosts)
+        for each in history
+        if each.holder.serial not in revoked and each.holder.not_after_s > now_s
+    ):
+        return []
+    name = newest.holder.grant.name
+    return [f"{name!r} also had a certificate with other rights or hosts. The newest one counts"]
+
+
+def _folder_name(holder: Holder) -> str:
+    """The holder's name, if a folder can have it."""
+    name = holder.grant.name
+    fits = "/" not in name and name not in (".", "..") and len(name.encode()) <= FILE_NAME_BYTES_MAX
+    return name if fits else holder.serial
+
+
+def _where_to(directory: Path, old: OldCertificate) -> str:
+    grant = old.holder.grant
+    limits = [
+        grant.role,
+        *(f"writes {each!r}" for each in grant.prefixes),
+        *(f"reads {each!r}" for each in grant.read_prefixes),
+        *(["follows"] if grant.follows else []),
+        *([] if old.hosts is None else [" at ".join(("for etcd", *old.hosts))]),
+    ]
+    folder = directory / FOLDER / _folder_name(old.holder)
+    return f"{folder}: to {grant.name!r} ({', '.join(limits)})"
