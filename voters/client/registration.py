@@ -142,9 +142,9 @@ class _Registrar:
     def _report(
         self, level: int, event: str, error: TrexError | None, held: HeldLease | None = None
     ) -> None:
+        self.registration._set(held, error)  # noqa: SLF001 - not for the program
         fields: dict[str, object] = {"member": self._id}
         log_event(LOG, level, event, fields | ({"lease": held.id} if held else {"why": str(error)}))
-        self.registration._set(held, error)  # noqa: SLF001 - not for the program
 
     def end(self, why: str) -> None:
         """Tell the program that the member will not join again."""

@@ -161,14 +161,18 @@ async def _keep(
 
     import anyio
 
-    from trex_paxos.runtime.logs import fields_of
+    from trex_paxos.runtime.logs import event_of, fields_of
     from trex_paxos.voters.client.leases import LOG
     from trex_paxos.voters.driver.errors import Fenced, TrexError, Unauthorized
 
     class Reasons(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            if why := fields_of(record).get("why"):
+            event, why = event_of(record), fields_of(record).get("why")
+            is_last = kept is not None and isinstance(kept.error, Unauthorized)
+            if event == "client.member.lost":
                 say(f"trex: {why}")
+            elif event == "client.member.waiting" and not is_last:
+                say(f"Waiting to join: {why}")
 
     kept: Registration | None = None
     failure: Exception | None = None
@@ -213,7 +217,7 @@ async def _keep(
     if kept is not None and kept.error is not None:
         code = NO_QUORUM if kept.error.retry_safe else UNKNOWN
         code = REFUSED if isinstance(kept.error, Unauthorized) else code
-        end(code, f"member {member!r} may not have left yet. It leaves when its lease ends")
+        end(code, f"member {member!r} may stay until its lease ends: {kept.error}")
 
 
 @members_app.command("update")

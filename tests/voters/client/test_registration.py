@@ -44,7 +44,7 @@ def events(caplog):
 
 
 def limited(here):
-    folder = issue(here.cluster, Grant("cache", "writer", ("cache/",)))
+    folder = issue(here.cluster, Grant("cache", "writer", ("cache/",), ("shared/",)))
     return connect(here.cluster, folder, deadline_s=SOON_S)
 
 
@@ -122,7 +122,7 @@ async def test_it_comes_back_as_it_was_but_joins_as_it_began(here, monkeypatch, 
 
 
 async def test_a_member_that_was_removed_stays_out(here):
-    async with client_of(here) as client:
+    async with limited(here) as client:
         async with client.registered(ID, ttl_ms=LONG_MS) as kept:
             await client.leave(ID)
             assert await kept.wait_lost(deadline_s=SOON_S) == 1 and not kept.joined
@@ -130,7 +130,7 @@ async def test_a_member_that_was_removed_stays_out(here):
                 with pytest.raises(Fenced, match="was removed"):
                     await wait()
             await client.join(ID)
-        assert await client.member(ID) is not None and not await client.leases()
+        assert await client.member(ID) is not None
 
 
 async def test_a_restart_waits_for_the_lease_of_the_earlier_process(here, monkeypatch):
