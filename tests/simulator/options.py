@@ -95,6 +95,8 @@ class Options(msgspec.Struct, frozen=True):
     large_bytes: int = 4_000
     etcd: bool = False
     """Whether every third command is one of feature level 4."""
+    rings: bool = False
+    """Whether every second command concerns named rings."""
     levels: float = 0.0
     """Share of commands of a newer feature level, once a majority of the voters knows it."""
     silence_ms: int = 1_000

@@ -69,7 +69,7 @@ class Rings:
             )
         except Rejected as error:
             # The keys are valid, so only a lower level does not know them.
-            if error.reason == Reason.LEVEL or "no such setting" in error.detail:
+            if _is_too_early(error) or "no such setting" in error.detail:
                 raise Rejected(
                     Reason.LEVEL,
                     f"Named rings need feature level {RINGS_LEVEL}, because older nodes would name "
@@ -91,7 +91,7 @@ class Rings:
                 deadline_s=deadline_s,
             )
         except Rejected as error:
-            if error.reason == Reason.LEVEL:
+            if _is_too_early(error):
                 raise unknown_ring(name) from error
             raise _of_ring(error, f"The ring {name} was not deleted") from error
         if not result.held:
@@ -131,6 +131,11 @@ def _check_name(name: str) -> None:
         raise TypeError(f"name must be str, not {name!r:.100}")
     if fault := name_fault(name):
         raise Rejected(Reason.INVALID, f"{name!r:.100} cannot be a named ring: {fault}")
+
+
+def _is_too_early(error: Rejected) -> bool:
+    """Whether the leader or the state machine refused a transaction for the feature level."""
+    return error.reason == Reason.LEVEL or "needs feature level" in error.detail
 
 
 def _of_ring(error: Rejected, what: str) -> Rejected:

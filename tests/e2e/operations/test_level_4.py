@@ -1,4 +1,4 @@
-"""A cluster of the last release is raised to feature level 4, with real processes of both."""
+"""A cluster of the last release is raised to the levels 4 and 5, with real processes of both."""
 
 from __future__ import annotations
 
@@ -86,8 +86,10 @@ async def test_values_of_1_5_mib_reach_every_replica_and_file(tmp_path):
             slots = await write_all(client)
             await start(cluster, "voter-3", None)
             await stop(cluster, "voter-1")  # so voter 3 must catch up
-            slot = (await client.grant(3_600_000)).slot
             assert [each.raw for each in await client.list()] == [b"red", LARGE, b"binary"]
+            await client.rings.create("cache", prefix="cache/")
+            await client.join("cache/1")
+            slot = (await client.grant(3_600_000)).slot
             async with open_listener(config, keys, name="late") as late:
                 await late.wait_applied(slot, DEADLINE_S)
                 assert late.state.config["large"].raw == LARGE
@@ -103,6 +105,7 @@ async def test_values_of_1_5_mib_reach_every_replica_and_file(tmp_path):
         assert trex(cluster, "init", "new", "--seed", "seed", "--accept-loss")[0] == 0
     state = state_from(state_in((tmp_path / "new" / "life.seed").read_bytes()))
     assert (state.config["large"].raw, state.compacted, state.deleted) == (LARGE, LIFE_SLOTS, ())
+    assert (state.rings["cache"].prefix, dict(state.ring_weights)) == ("cache/", {"cache": 1})
 
 
 @pytest.mark.long
@@ -147,7 +150,7 @@ async def test_the_files_and_clients_of_the_last_release_go_on(tmp_path, tmp_pat
         said = (await anyio.run_process(program, env=cluster.environment | older)).stdout
         assert json.loads(said) == ["red", 1000 * TTL_S_MAX, "pink", sizes]
 
-        for folder, words in (("l", "has format 5"), ("older/l", "feature level 4")):
+        for folder, words in (("l", "has format 6"), ("older/l", "feature level 5")):
             listen = ("run", "--name", "l", "--dir", folder)
             code, said = run(cluster, "listeners", *listen, extra=older)
             assert code and words in said, said
