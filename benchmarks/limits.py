@@ -30,6 +30,7 @@ import anyio
 
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import ClaimPut, Command, LeaseGrant, Txn
+from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.listeners.listener import SOCKET_FILE
@@ -127,6 +128,16 @@ async def fill_tokens(client: Client, free: Mapping[str, int]) -> Command:
     return do.join("more")
 
 
+async def fill_rings(client: Client, free: Mapping[str, int]) -> Command:
+    """All named rings, and in the first of them members of the highest weight."""
+    rings = (do.put(f"ring/r{n}/prefix", f"r{n}/") for n in range(limits.RINGS_MAX))
+    await execute(client, transactions(rings), 1)
+    each = limits.WEIGHT_MAX * NAMED_SETTINGS.tokens_per_weight
+    for n in range(free["tokens"] // each):
+        await client.join(f"r0/{n}", weight=limits.WEIGHT_MAX)
+    return do.join("r0/more", weight=limits.WEIGHT_MAX)
+
+
 async def fill_leases(client: Client, free: Mapping[str, int]) -> Command:
     """Leases that outlast the run."""
     await execute(client, [LeaseGrant(LONG_MS)] * free["leases"], 256)
@@ -180,6 +191,7 @@ FILLS: dict[str, Callable[[Client, Mapping[str, int]], Awaitable[Command]]] = {
     "bytes": fill_bytes,
     "members": fill_members,
     "tokens": fill_tokens,
+    "rings": fill_rings,
     "leases": fill_leases,
     "claims": fill_claims,
     "transaction": fill_transaction,
@@ -240,6 +252,10 @@ async def ask_ring(client: Client) -> None:
     await client.put("ring/tokens_per_weight", "7")
     await client.owner("key")
     await client.delete("ring/tokens_per_weight")
+    for ring in (await client.rings.list()).rows[1:2]:
+        await client.owner("key", ring=ring.name)
+        await client.put(f"ring/{ring.name}/tokens_per_weight", "383")
+        await client.owner("key", ring=ring.name)
 
 
 async def administer(client: Client, voters: Iterable[int]) -> None:

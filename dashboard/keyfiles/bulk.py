@@ -39,7 +39,8 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvDone, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
-from trex_paxos.core.metadata.ring import SETTING_PREFIX, setting_fault
+from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.specs import RINGS_LEVEL, key_fault, parts_of
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
@@ -156,7 +157,12 @@ def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
         if key.startswith(TEXT_PREFIXES):
             return f"{key!r} means something to the cluster itself, so its value must be text"
         return ""
-    wrong = setting_fault(key, edit.value) if key.startswith(SETTING_PREFIX) else ""
+    if level < RINGS_LEVEL and parts_of(key):
+        return (
+            f"{key!r} belongs to a named ring. Those need feature level {RINGS_LEVEL}, and the "
+            f"cluster has {level} (`trex upgrade`)"
+        )
+    wrong = key_fault(key, edit.value, level) if key.startswith(SETTING_PREFIX) else ""
     return f"{key!r} is a setting of the ring: {wrong}" if wrong else ""
 
 

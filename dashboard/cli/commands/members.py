@@ -31,6 +31,12 @@ TTL_S: Final = 10.0
 """The default of `members join --ttl`."""
 
 MemberId = Annotated[str, typer.Argument(metavar="MEMBER")]
+RingName = Annotated[
+    str | None,
+    typer.Option(
+        "--ring", envvar="TREX_RING_NAME", help="The name of a ring. A MEMBER must belong to it."
+    ),
+]
 
 
 FLAGS: Final = {
@@ -81,12 +87,33 @@ def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str
     return {key: value for key, _, value in split}
 
 
+async def check_ring(client: Client, member: str, name: str | None) -> None:
+    """End the command unless ``member`` belongs to the ring ``name``, if one is given."""
+    if name is None:
+        return
+    from trex_paxos.core.metadata.rings.specs import no_ring, ring_name_of
+    from trex_paxos.voters.client.plan_steps import specs_of
+
+    specs = specs_of(await client.rings.list())
+    if name and name not in specs:
+        end(REFUSED, no_ring(name))
+    if (its := ring_name_of(specs, member)) != name:
+        why = (
+            f"the ids in the ring {name} begin with {specs[name].prefix!r}"
+            if name
+            else f"it belongs to the ring {its}"
+        )
+        end(REFUSED, f"{member} is not for this ring: {why}. Nothing was changed")
+
+
 @members_app.callback(invoke_without_command=True)
 @members_app.command("list")
 @on_cluster(config_first=True)
-async def members_list(client: Client, call: Call, local: Local = False) -> None:
-    """List the members."""
-    members = await client.members(linearizable=not local)
+async def members_list(
+    client: Client, call: Call, ring: RingName = None, local: Local = False
+) -> None:
+    """List the members, of all rings or of one."""
+    members = await client.members(ring=ring, linearizable=not local)
     call.show([_member(member) for member in members], "There are no members")
 
 
@@ -119,6 +146,7 @@ def members_join(
             f"(default: {TTL_S:g}).",
         ),
     ] = None,
+    ring: RingName = None,
 ) -> None:
     """Add MEMBER, by default in state up with weight 1.
 
@@ -144,12 +172,17 @@ def members_join(
         "tokens": tuple(token) if token else None,
     }
 
-    async def join(client: Client) -> Rows:
+    ttl_ms = round((ttl or TTL_S) * 1000)
+
+    async def join(client: Client) -> Rows | None:
+        await check_ring(client, member, ring)
+        if keep:
+            await _keep(client, call, member, ttl_ms, fields)
+            return None
         done = await client.join(member, lease=lease or 0, **fields)
         return [{"member": member, "slot": done.slot}]
 
-    ttl_ms = round((ttl or TTL_S) * 1000)
-    call.run((lambda client: _keep(client, call, member, ttl_ms, fields)) if keep else join)
+    call.run(join)
 
 
 async def _keep(
@@ -232,12 +265,14 @@ async def members_update(
     attribute: Annotated[list[str] | None, flag("attribute", "MEMBERS_UPDATE_")] = None,
     token: Annotated[list[int] | None, flag("token", "MEMBERS_UPDATE_")] = None,
     lease: Annotated[int | None, flag("lease", "MEMBERS_UPDATE_")] = None,
+    ring: RingName = None,
 ) -> Rows:
     """Change MEMBER. Fields that you omit stay unchanged.
 
     --attribute replaces all attributes. An empty --address or --zone removes it. With --lease 0 the
     member stays when its lease ends.
     """
+    await check_ring(client, member, ring)
     done = await client.update(
         member,
         address=address,
@@ -253,7 +288,8 @@ async def members_update(
 
 @members_app.command("leave")
 @on_cluster()
-async def members_leave(client: Client, member: MemberId) -> Rows:
+async def members_leave(client: Client, member: MemberId, ring: RingName = None) -> Rows:
     """Remove MEMBER."""
+    await check_ring(client, member, ring)
     done = await client.leave(member)
     return [{"member": member, "slot": done.slot}]
