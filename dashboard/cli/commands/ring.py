@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from trex_paxos.dashboard.cli.commands.members import MemberId, attributes, flag
+from trex_paxos.dashboard.cli.commands.members import (
+    MemberId,
+    RingName,
+    attributes,
+    check_ring,
+    flag,
+)
 from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
@@ -40,12 +46,6 @@ Wait = Annotated[
 ]
 
 
-RingName = Annotated[
-    str | None,
-    typer.Option(
-        "--ring", envvar="TREX_RING_NAME", help="The name of a ring. A MEMBER must belong to it."
-    ),
-]
 NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5
 """Up to this ratio of the largest share to the smallest, a ring counts as even."""
@@ -173,25 +173,6 @@ async def ring_owner(client: Client, key: Key, name: RingName = None, local: Loc
 
 
 # --- plans -------------------------------------------------------------------------------------
-
-
-async def check_ring(client: Client, member: str, name: str | None) -> None:
-    """End the command unless ``member`` belongs to the ring ``name``, if one is given."""
-    if name is None:
-        return
-    from trex_paxos.core.metadata.rings.specs import no_ring, ring_name_of
-    from trex_paxos.voters.client.plan_steps import specs_of
-
-    specs = specs_of(await client.rings.list())
-    if name and name not in specs:
-        end(REFUSED, no_ring(name))
-    if (its := ring_name_of(specs, member)) != name:
-        why = (
-            f"the ids in the ring {name} begin with {specs[name].prefix!r}"
-            if name
-            else f"it belongs to the ring {its}"
-        )
-        end(REFUSED, f"{member} is not for this ring: {why}. Nothing was changed")
 
 
 def _row(plan: Plan, fetching: tuple[str, ...]) -> dict[str, object]:

@@ -50,3 +50,54 @@ def test_a_plan_is_cancelled(client):  # noqa: F811 - the fixture
     assert client.plans.cancel("n0").change == "leave"
     assert client.members().rows[0].weight == 1
     assert "There are no plans" in Ran("ring", "plans").err
+
+
+def test_a_named_ring_is_created_used_and_deleted(client):  # noqa: F811 - the fixture
+    assert Ran("ring", "create", "cache", "--prefix", "cache/", "--replicas", "2").code == 0
+    for member in ("billing/api-1", "cache/1", "cache/2", "cache/3"):
+        client.join(member)
+    taken = Ran("ring", "create", "billing", "--prefix", "billing/")
+    assert taken.code == 1 and "they must leave first" in taken.err and "then[" not in taken.err
+    assert [row["member"] for row in Ran("ring", "--json").rows] == ["billing/api-1"]
+    assert len(Ran("ring", "--ring", "cache", "--json").rows) == 3
+    assert len(Ran("members", "--ring", "cache", "--json").rows) == 3
+    (placed,) = Ran("ring", "owner", "k", "--ring", "cache", "--json").rows
+    assert placed["replicas"] == list(client.owner("k", ring="cache").replicas)
+    assert [[*row.values()] for row in Ran("ring", "list", "--json").rows] == [
+        ["", "", 1, 3, "zone", 8],
+        ["cache", "cache/", 3, 2, "zone", 384],
+    ]
+    for group in ("ring", "members"):
+        wrong = Ran(group, "join", "m", "--ring", "cache")
+        assert wrong.code == 1 and "begin with 'cache/'" in wrong.err and not client.member("m")
+    assert step("leave", "cache/3", "--ring", "cache")[:2] == ("leave", "prepared")
+    assert step("plans", "--ring", "cache")[:2] == ("leave", "prepared")
+    assert not Ran("ring", "plans", "--ring", "", "--json").rows
+    assert step("cancel", "cache/3", "--ring", "cache")[:2] == ("leave", "cancelled")
+    assert "has members" in Ran("ring", "delete", "cache").err
+    for number in (1, 2, 3):
+        client.leave(f"cache/{number}")
+    assert Ran("ring", "delete", "cache").code == 0
+    assert "There is no ring named 'cache'" in Ran("ring", "--ring", "cache").err
+    assert [each.name for each in client.rings.list()] == [""]
+
+
+def test_an_uneven_ring_names_the_command_that_evens_it_out(client):  # noqa: F811 - the fixture
+    for number in range(1, 6):
+        client.join(f"cache-{number}")
+    *_, said, command, warning = Ran("ring").out.splitlines()
+    assert "2.3 to 1" in said and "moves data" in warning
+    assert Ran(*command.split()[1:]).code == 0
+    assert "1.3 to 1 for equal weight. ring/tokens_per_weight is 64" in Ran("ring").out
+
+
+def test_a_file_of_keys_makes_and_prunes_rings_by_the_same_rules(client, tmp_path):  # noqa: F811
+    file = tmp_path / "rings.json"
+    file.write_text('{"ring/a/prefix": "a/", "ring/a/spread": "none"}')
+    assert Ran("config", "apply", str(file)).code == 0
+    client.join("a/1")
+    file.write_text('{"ring/spread": "zone"}')
+    prune = ("config", "apply", str(file), "--prune", "--prefix", "ring/")
+    assert "has members" in Ran(*prune).err
+    client.leave("a/1")
+    assert Ran(*prune).code == 0 and len(client.rings.list()) == 1
