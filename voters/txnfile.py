@@ -17,6 +17,8 @@ from typing import Any, Final, Literal, TypeVar, get_args
 import msgspec
 
 from trex_paxos.core.metadata.commands import (
+    TXN_COMPARES_MAX,
+    TXN_OPERATIONS_MAX,
     BytesEntry,
     Compare,
     ConfigEntry,
@@ -126,6 +128,7 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
     try:
         check_depth(text)
         found = msgspec.json.decode(text) if is_json else msgspec.toml.decode(text)
+        _check_lengths(found)
         if is_json:  # JSON keeps the last of two equal names, which would drop comparisons
             json.loads(text, object_pairs_hook=_each_once)
     except FileError:
@@ -140,6 +143,14 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
         [_operation(each, f"then[{at}]") for at, each in enumerate(parts.then)],
         [_operation(each, f"else[{at}]") for at, each in enumerate(parts.otherwise)],
     )
+
+
+def _check_lengths(found: dict[str, object]) -> None:
+    """Refuse what the voters would, before the parts are converted, which takes long."""
+    for name, part in found.items():
+        most = TXN_COMPARES_MAX if name == "compare" else TXN_OPERATIONS_MAX
+        if isinstance(part, list) and len(part) > most:
+            raise FileError(f"{name}: over {most}. Do it in several transactions")
 
 
 def _each_once(pairs: list[tuple[str, object]]) -> None:

@@ -136,7 +136,7 @@ async def test_no_web_page_writes(cluster, client, tmp_path):
                 await web.post("leases", {"ttl_ms": 1000}, **headers),
                 await web.delete("members/page", **headers),
             ):
-                assert answer.error == (403, "foreign_origin"), headers
+                assert answer.status == 403 and answer.json["error"] == "foreign_origin", headers
         assert (await web.put("config/page", host="other.example")).error == (403, "foreign_host")
         assert await client.get("page") is None
 

@@ -8,12 +8,13 @@ import json
 import pytest
 
 from tests.listeners.web import listening
-from tests.writes.served import Caller, serving
+from tests.writes.served import PATIENT_S, Caller, serving
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.dashboard.fmt import plain
 from trex_paxos.listeners.http.app import application
 from trex_paxos.runtime.http.server import serving as serving_app
 from trex_paxos.voters import do
+from trex_paxos.writes import sender
 from trex_paxos.writes.routes import TXN_BYTES_MAX
 
 pytestmark = pytest.mark.anyio
@@ -39,9 +40,10 @@ async def test_a_key_is_deleted_once(web, client):
     assert (await web.delete("config/gone%2Fsoon")).error == (404, "not_found")
 
 
-async def test_a_read_waits_for_the_writes_that_were_answered(web):
+async def test_a_read_waits_for_the_writes_that_were_answered(web, monkeypatch):
+    monkeypatch.setattr(sender, "APPLIED_S", PATIENT_S)
     slot = (await web.put("config/own", b"1")).json["slot"]
-    assert web.watch.written == slot
+    assert web.listener.applied >= web.watch.written == slot
     assert (await web.get("config/own")).json["value"] == "1"
     web.watch.written = 1 << 40  # as if the follower were behind a write
     try:
@@ -214,6 +216,7 @@ async def test_a_rejected_transaction_names_its_part_and_changes_nothing(web, cl
         ("POST", "leases/x/renew", b"", INVALID),
         ("POST", "txn", b"", INVALID),
         ("POST", "txn", b"\xff", INVALID),
+        ("POST", "txn", {"else": 2049 * [{"get": {"key": "a"}}]}, INVALID),
         ("POST", "txn", {"then": [{"get": {"key": "\ud800"}}]}, INVALID),
         ("POST", "txn", {"then": [{"grant": {"ttl_ms": 1 << 70}}]}, INVALID),
         ("POST", "txn", {"then": [{"delete_all": {"prefix": ""}}]}, (403, "forbidden")),

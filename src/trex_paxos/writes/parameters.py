@@ -162,8 +162,9 @@ def headers_of(request: Request, kind: type[_T]) -> _T:
         return converted(given, kind)
     except RefusedError as error:
         why = (
-            f"A header is wrong: {error}. If-Match takes an ETag or *, and If-None-Match only *, "
-            "both for one key or member. An Idempotency-Key has 1 to 255 characters of ASCII"
+            f"{' or '.join(given)} cannot be used like this. If-Match takes an ETag or *, and "
+            "If-None-Match only *, both for one key or member. An Idempotency-Key has 1 to 255 "
+            "characters of ASCII"
         )
         raise RefusedError(400, "invalid", why) from error
 

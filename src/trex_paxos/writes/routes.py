@@ -143,7 +143,7 @@ class WriteService:
             receipt = await self._once.do(keyed, attempt, about.wait_s)
         else:
             receipt = await attempt()
-        sender.watch.written = max(sender.watch.written, receipt.slot)
+        await sender.watch.include(receipt.slot)
         told = slot_headers(receipt.slot)
         if receipt.status != 200:
             del told["etag"]  # it would match what the caller has not seen

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -38,6 +39,8 @@ from trex_paxos.writes.parameters import REQUEST_S
 from trex_paxos.writes.receipts import KEPT_S
 from trex_paxos.writes.rights import command_for, shared_prefixes
 
+APPLIED_S: Final = 1.0
+"""How long the answer to a write waits for the listener to have it, in seconds."""
 _NO_CREDENTIALS: Final = (
     "This listener has no credentials to write with. Run `trex cert issue --role writer etcd`, and "
     "start the listener with that folder as --etcd-credentials"
@@ -50,6 +53,13 @@ class WrittenWatch(Watch):
 
     written = 0
     """The newest slot of such a write."""
+
+    async def include(self, slot: int) -> None:
+        """Have all later reads include ``slot``. Call it before the write is answered. It waits a
+        moment for that slot, so that reads need no voter afterwards."""
+        with suppress(DeadlineError, ListenerStoppedError):
+            await self.listener.wait_applied(slot, APPLIED_S)
+        self.written = max(self.written, slot)
 
     async def reach(self, level: Level, until_s: float) -> None:
         """As :meth:`Watch.reach`."""
