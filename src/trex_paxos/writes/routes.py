@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import anyio
 import msgspec
+from anyio.to_thread import run_sync
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -51,6 +52,8 @@ from trex_paxos.writes.writer import FolderWriter
 
 TXN_BYTES_MAX: Final = 3 << 20
 """Maximum size of a transaction's text, as at the etcd endpoint. Its command may have 1 MiB."""
+LONG_BYTES: Final = 64 << 10
+"""A longer body is parsed by a thread, so that the renewals of others are not held up."""
 _KEY: Final = "/v1/config/{key}"
 _MEMBER: Final = "/v1/members/{id}"
 _LEASE: Final = "/v1/leases/{lease}"
@@ -105,6 +108,7 @@ class WriteService:
     def __init__(self, sender: WriteSender, once: OnceOnly, cluster_id: str) -> None:
         self._sender = sender
         self._once = once
+        self._parsing = anyio.CapacityLimiter(1)
         self._cluster_id = cluster_id
 
     def served(self) -> list[tuple[Operation, Answer]]:
@@ -132,7 +136,9 @@ class WriteService:
         body = await body_of(request, route.bytes_max, BODY_S)
 
         async def attempt() -> Receipt:
-            order = route.order(about, headers, body)
+            make = partial(route.order, about, headers, body)
+            is_long = len(body) > LONG_BYTES
+            order = await run_sync(make, limiter=self._parsing) if is_long else make()
             return await sender.send(order, caller, about.wait_s, has_key=bool(headers.once))
 
         if headers.once:
