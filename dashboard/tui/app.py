@@ -31,6 +31,7 @@ from trex_paxos.dashboard.health.view import Did, Event, View, reduce
 from trex_paxos.dashboard.tui import actions
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
+from trex_paxos.dashboard.tui.tabs.keys import KeysPane
 from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
@@ -69,6 +70,7 @@ PANES: Final[tuple[Callable[[], Pane], ...]] = (
     MembersPane,
     SqlPane,
     LocksPane,
+    KeysPane,
 )
 """The tabs, in order."""
 READ_ONLY: Final = "read-only: start with --admin to do this"
@@ -77,7 +79,7 @@ A_RECORDING: Final = "this is a recording: nothing can be done to what it shows"
 KEYS: Final = """
 | Key | |
 |---|---|
-| 1 to 5 | the tabs (or click) |
+| 1 to 6 | the tabs (or click) |
 | tab, arrows | move; what is selected is what Explain explains |
 | e, Enter | explain what is selected, or the cluster |
 | g | explain a ballot, slot or voter by name |

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar, Final
 
+import msgspec
+from rich.cells import cell_len
 from textual.app import ComposeResult
 
-from trex_paxos.dashboard.fmt import age, count, micros, size
+from trex_paxos.core.addresses import with_port
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.wire.messages import Seat
+from trex_paxos.dashboard.fmt import age, count, micros, one_line, size
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
@@ -15,9 +20,10 @@ from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog
 from trex_paxos.dashboard.tui.widgets.header import NOW_MS, whole_age
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
+from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable, arranged
 from trex_paxos.dashboard.tui.widgets.slots import SlotLane, Sparks
 from trex_paxos.dashboard.tui.widgets.timeline import Timeline
+from trex_paxos.listeners.listener import replica_of
 
 COLUMNS: Final = (
     Column("sign", "", 1),
@@ -31,10 +37,11 @@ COLUMNS: Final = (
     Column("p50", "fsync p50", 9, rank=5, right=True),
     Column("p99", "fsync p99", 9, rank=1, right=True),
     Column("heard", "last heard", 10, grows=2, right=True),
-    Column("version", "version", 8, rank=6, grows=4, right=True),
-    Column("snapshot", "snapshot", 10, rank=7, right=True),
-    Column("free", "disk free", 9, rank=8, right=True),
-    Column("up", "up for", 7, rank=9, right=True),
+    Column("address", "address", 7, rank=6),
+    Column("version", "version", 8, rank=7, grows=4, right=True),
+    Column("snapshot", "snapshot", 10, rank=8, right=True),
+    Column("free", "disk free", 9, rank=9, right=True),
+    Column("up", "up for", 7, rank=10, right=True),
 )
 """The columns of the voters' table. On a narrow screen, the highest rank is dropped first."""
 ROLE_STYLES: Final = {"leader": "lead", "candidate": "stand", "polling": "poll"}
@@ -49,7 +56,24 @@ def is_silent(view: View, voter: VoterView) -> bool:
     return voter.heard_ms is None or view.now_ms - voter.heard_ms > silent_after_ms(voter)
 
 
-def voter_cells(view: View, voter: VoterView, level: Level) -> tuple[Cell, ...]:
+def voter_addresses(feed: Feed) -> dict[int, str]:
+    """Where clients reach each voter: as the log has it, or else as the cluster file does."""
+    places: list[VoterEntry | Seat] = [*feed.cluster.voters, *replica_of(feed.listener).seats]
+    return {at.id: one_line(with_port(at.host, at.client_port)) for at in places if at.host}
+
+
+def voter_columns(address_width: int, width: int) -> tuple[Column, ...]:
+    """COLUMNS for a table of ``width``. An address is shown whole or not at all, and one that does
+    not fit takes no room from other columns."""
+    at = next(at for at, column in enumerate(COLUMNS) if column.name == "address")
+    columns = list(COLUMNS)
+    columns[at] = msgspec.structs.replace(COLUMNS[at], width=max(COLUMNS[at].width, address_width))
+    if at not in dict(arranged(columns, width - len(GUTTER))):
+        columns[at] = msgspec.structs.replace(columns[at], rank=len(COLUMNS))
+    return tuple(columns)
+
+
+def voter_cells(view: View, voter: VoterView, level: Level, address: str = "") -> tuple[Cell, ...]:
     """The row of ``voter``, with a cell for each of COLUMNS. A silent voter's values are dimmed."""
     silent, digest = is_silent(view, voter), voter.digest
     tone = "dim" if silent else ""
@@ -59,6 +83,7 @@ def voter_cells(view: View, voter: VoterView, level: Level) -> tuple[Cell, ...]:
         blank: Cell = ("", tone)
         heard: Cell = ("never", "warn")
         known = {"sign": sign, "voter": name, "role": ("?", "dim"), "heard": heard}
+        known["address"] = (address, tone)
         return tuple(known.get(column.name, blank) for column in COLUMNS)
     ago_ms = view.now_ms - voter.heard_ms
     heard_words = f"{whole_age(ago_ms)} ago" if silent or ago_ms >= NOW_MS else "now"
@@ -71,6 +96,7 @@ def voter_cells(view: View, voter: VoterView, level: Level) -> tuple[Cell, ...]:
         ("journal", size(digest.journal_bytes)),
         ("p50", micros(digest.fsync_p50_us or digest.fsync_us)),
         ("p99", micros(digest.fsync_p99_us)),
+        ("address", address),
         ("version", digest.version),
         ("snapshot", count(digest.snapshot_slot) if digest.snapshot_slot else "-"),
         ("free", size(digest.free_bytes)),
@@ -118,7 +144,8 @@ class Overview(Pane):
 refuses. *accepted* is the highest slot it holds on its disk, *fixed* the highest it knows to be
 decided for ever, *applied* how far its state is. *fsync* is how long its disk takes to make a vote
 durable: commits wait for the quickest majority of these. *last heard* over a second and a half is
-unusual: every voter speaks each 900 ms, the leader each 80.
+unusual: every voter speaks each 900 ms, the leader each 80. *address*, in a wide window, is where
+clients reach it.
 
 **The ballot timeline.** A lane per voter, now at the right. `━ 0.17.3` leads under that ballot,
 `▒` stands, `░` asks whether others hear a leader, `·` follows, `╳` was not heard. With the keys in
@@ -153,14 +180,19 @@ In a healthy cluster nearly all are fixed. ← → choose one.
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw ``view``. Cheap when nothing changed."""
-        del feed
         if len(view.voters) != self._voters:
             self._voters = len(view.voters)
             self._lay_out()
         levels = voter_levels(view)
         by_id = {each.voter: each for each in view.voters}
-        self.query_one(VotersTable).show(
-            tuple(by_id), lambda voter: voter_cells(view, by_id[voter], levels[voter])
+        known = voter_addresses(feed)
+        addresses = {voter: known.get(voter, "?") for voter in by_id}
+        table = self.query_one(VotersTable)
+        longest = max(map(cell_len, addresses.values()), default=0)
+        table.set_columns(voter_columns(longest, self.app.size.width))
+        table.show(
+            tuple(by_id),
+            lambda voter: voter_cells(view, by_id[voter], levels[voter], addresses[voter]),
         )
         self.query_one(Timeline).show(view)
         self.query_one(SlotLane).show(view)

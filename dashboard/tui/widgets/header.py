@@ -20,13 +20,14 @@ from trex_paxos.dashboard.tui.widgets.lines import (
     Picture,
     Piece,
     cut,
-    spread,
     width_of,
     wrap,
 )
 
 LINES_MAX: Final = 3
 """Maximum number of lines of a verdict."""
+TIGHT_COLUMNS: Final = 100
+"""In a narrower window, one space instead of two separates the tabs."""
 NOW_MS: Final = 1_500
 """Data younger than this counts as live. Followers send a heartbeat every 900 ms."""
 
@@ -119,14 +120,18 @@ class Tabs(Lines):
         """Draw the tabs and the longest of ``rights`` that fits. If none fits, shorten the inactive
         tabs to their numbers."""
         self._rights = tuple(rights)
+        width = self.size.width
         labels: list[Piece] = []
         for at, title in enumerate(self._titles):
-            labels.append((f" {at + 1} {title} ", "tab" if at == self.active else ""))
-        width = self.size.width
+            label = f" {at + 1} {title} "
+            if width < TIGHT_COLUMNS and at != self.active:
+                label = label.lstrip() if at > self.active else label.rstrip()
+            labels.append((label, "tab" if at == self.active else ""))
         for tabs in (labels, self._short(labels)):
             for right in self._rights:
-                if width_of(tabs) + width_of(right) < width:
-                    self.put((spread(tuple(tabs), right, width),))
+                gap = width - width_of(tabs) - width_of(right)
+                if gap >= -1:  # both end with a space, and the last one may be cut off
+                    self.put(((*tabs, (" " * gap, ""), *right),))
                     return
         self.put((tuple(labels),))
 

@@ -103,7 +103,7 @@ class RowTable(CursorTable, Generic[K]):
 
     def __init__(self, columns: Sequence[Column], *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
-        self._columns: Final = tuple(columns)
+        self._columns = tuple(columns)
         self._rows: Sequence[K] = ()
         self._cells: Callable[[K], Sequence[Cell]] = lambda _: ()
         self._lines: dict[int, Sequence[Cell]] = {}
@@ -148,6 +148,12 @@ class RowTable(CursorTable, Generic[K]):
         for at in drawn:
             if at >= len(rows):
                 self._redraw(at)
+
+    def set_columns(self, columns: Sequence[Column]) -> None:
+        """Use other widths or ranks. The cells of a row stay in the same order."""
+        if tuple(columns) != self._columns:
+            self._columns, self._arranged_for = tuple(columns), -1
+            self.refresh()
 
     @property
     def selected(self) -> K | None:

@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from tests.dashboard import samples
-from tests.dashboard.stage import on_stage
+from tests.dashboard.stage import on_stage, shown
 from tests.work import Work
-from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, StreamTip, VoterDigest
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Seat, StreamTip, VoterDigest
 from trex_paxos.dashboard.health.view import LogLine, Second, SlotSeen, Span, View, VoterView
 from trex_paxos.dashboard.tui.tabs.overview import COLUMNS, Overview, VotersTable, voter_cells
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog, event_lines, log_picture
@@ -417,11 +417,34 @@ def test_a_row_tells_what_a_voter_said():
         "p50": "900 µs",
         "p99": "2.30 ms",
         "heard": "now",
+        "address": "",
         "version": "0.1.0",
         "snapshot": "-",
         "free": "40.0 GiB",
         "up": "66 min",
     }
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_addresses_are_shown_whole_where_there_is_room():
+    view = seen(voter(1), voter(2), VoterView(9))
+    async with on_stage(Overview(), view, size=(120, 30)) as (stage, pilot):
+        assert "127.0.0.1:7101" in stage.lines()[1] and stage.lines()[3].split()[-1] == "?"
+        replica = stage.listener._replica
+        moved = Seat(2, 1, b"", "fd00::2", 1, 7502, 3)
+        replica.seats = (Seat(1, 1), moved, Seat(9, 1, b"", "new", 1, 7109, 3))
+        await shown(stage, pilot)
+        addresses = [line.split()[-1] for line in stage.lines()[:4]]
+        assert addresses == ["address", "127.0.0.1:7101", "[fd00::2]:7502", "new:7109"]
+        replica.seats = (Seat(9, 1, b"", "trex-9.trex.default.svc.cluster.local", 1, 7109, 3),)
+        await shown(stage, pilot)
+        assert stage.lines()[0].split()[-2:] == ["version", "snapshot"]
+        for width, is_there in ((160, True), (80, False)):
+            await pilot.resize_terminal(width, 30)
+            await shown(stage, pilot)
+            assert ("trex-9.trex.default.svc.cluster.local:7109" in stage.text()) == is_there
+            assert ("address" in stage.text()) == is_there
 
 
 def test_a_silent_voter_does_not_look_as_if_it_led():

@@ -1,0 +1,79 @@
+"""The history of one configuration key, read from the store of the dashboard's listener."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NoStoreError
+from trex_paxos.listeners.sql.queries import SqlError
+
+VERSIONS_MAX: Final = 100
+"""Only this many of the newest changes of a key are read."""
+PREVIEW_CHARS: Final = 200
+"""This much of a value is read for its row in a table."""
+DEADLINE_S: Final = 10.0
+"""Time limit of a query, in seconds."""
+FAILURES: Final = (SqlError, NoStoreError, ListenerStoppedError, TimeoutError)
+"""The errors that reading can raise."""
+
+_OF_KEY: Final = "kind = 'config' AND key = decode(unhex('{key}'))"
+_VERSIONS: Final = f"""
+WITH newest AS (SELECT slot FROM history WHERE {_OF_KEY} ORDER BY slot DESC LIMIT {VERSIONS_MAX}),
+changes AS (
+    SELECT slot, op, left(new ->> 'value', {PREVIEW_CHARS}) AS preview FROM history
+    WHERE {_OF_KEY} AND slot >= (SELECT min(slot) FROM newest)
+)
+SELECT history_from_slot, slot, epoch_ms(time), op, preview
+FROM listener LEFT JOIN (changes LEFT JOIN commits USING (slot)) ON true ORDER BY slot DESC
+"""
+_VALUE: Final = f"""
+SELECT new ->> 'value', from_base64(new ->> 'value_base64'), (new ->> 'lease')::BIGINT
+FROM history WHERE slot = {{slot}} AND {_OF_KEY}
+"""
+
+
+class KeyVersion(msgspec.Struct, frozen=True):
+    """One change of a key. ``op`` is as in the table ``history``. ``preview`` is the beginning of
+    the new value; None if there is none or it is not text."""
+
+    slot: int
+    time_ms: int | None
+    op: str
+    preview: str | None
+
+
+class KeyPast(msgspec.Struct, frozen=True):
+    """The newest changes of a key, newest first. The store has none from before ``from_slot``."""
+
+    versions: tuple[KeyVersion, ...]
+    from_slot: int
+
+
+class KeyWritten(msgspec.Struct, frozen=True):
+    """What ``slot`` wrote to a key. ``lease`` is 0 for none."""
+
+    value: str | bytes
+    slot: int
+    lease: int
+
+
+async def read_past(listener: Listener, key: str, slot: int) -> KeyPast:
+    """The history of ``key``, at least up to ``slot``. Raises one of FAILURES."""
+    sql = _VERSIONS.format(key=_hex(key))
+    rows = (await listener.sql(sql, at_least=slot, deadline_s=DEADLINE_S)).rows
+    versions = tuple(KeyVersion(*row[1:]) for row in rows if row[1] is not None)
+    return KeyPast(versions, (rows[0][0] or 1) if rows else 1)
+
+
+async def read_written(listener: Listener, key: str, slot: int) -> KeyWritten:
+    """What ``slot`` wrote to ``key``. Raises one of FAILURES."""
+    sql = _VALUE.format(key=_hex(key), slot=slot)
+    for text, data, lease in (await listener.sql(sql, deadline_s=DEADLINE_S)).rows:
+        return KeyWritten(data if text is None else text, slot, lease or 0)
+    raise SqlError(f"the history no longer has slot {slot:,}")
+
+
+def _hex(key: str) -> str:
+    return key.encode(errors="replace").hex()

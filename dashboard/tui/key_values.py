@@ -1,0 +1,79 @@
+"""The value of a configuration key as lines of a screen: text, indented JSON, or bytes in hex."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from rich.cells import chop_cells
+
+from trex_paxos.dashboard.fmt import one_line, visible
+
+SHOWN_MAX: Final = 65_536
+"""Only this many characters of a value are shown, or bytes if it is not text."""
+INDENTED_MAX: Final = 4 * SHOWN_MAX
+"""JSON that indenting would make longer than this is shown as it is."""
+_PRINTABLE: Final = bytes(each if 32 <= each < 127 else ord(".") for each in range(256))
+
+
+class ValueLines(msgspec.Struct, frozen=True):
+    """A value ready for the screen. ``form`` says how it is shown."""
+
+    form: str
+    lines: tuple[str, ...]
+
+
+def value_lines(value: str | bytes, width: int) -> ValueLines:
+    """The first SHOWN_MAX of ``value`` in lines of ``width`` columns, safe to print."""
+    if isinstance(value, bytes):
+        return ValueLines("not text, in hex", _hex_lines(value[:SHOWN_MAX], width))
+    if not value:
+        return ValueLines("empty", ())
+    indented = _indented(value)
+    if indented is not None:
+        return ValueLines("JSON, indented", folded(indented, width))
+    return ValueLines("text", folded(value[:SHOWN_MAX], width))
+
+
+def folded(text: str, width: int) -> tuple[str, ...]:
+    """``text`` with control characters escaped, broken at its line breaks and after ``width``
+    columns. Unlike wrapping at words, this keeps every space."""
+    lines: list[str] = []
+    for line in map(visible, text.split("\n")):
+        if not line.isascii():
+            lines += chop_cells(line, width)
+        elif len(line) > width:
+            lines += [line[at : at + width] for at in range(0, len(line), width)]
+        else:
+            lines.append(line)
+    return tuple(lines)
+
+
+def key_lines(key: str, width: int, lines_max: int) -> tuple[str, ...]:
+    """``key`` in at most ``lines_max`` lines. If it is longer, its beginning is left out."""
+    lines = folded(one_line(key), width - 1)
+    if len(lines) <= lines_max:
+        return lines
+    return ("…" + lines[-lines_max], *lines[len(lines) - lines_max + 1 :])
+
+
+def _indented(text: str) -> str | None:
+    """A JSON object or array, indented; None for other text. Only white space changes: numbers,
+    escapes and repeated names stay as they were written."""
+    if len(text) > SHOWN_MAX or not text.lstrip().startswith(("{", "[")):
+        return None
+    try:
+        indented = msgspec.json.format(text, indent=2)
+    except (msgspec.DecodeError, RecursionError):
+        return None
+    return indented if len(indented) <= INDENTED_MAX else None
+
+
+def _hex_lines(data: bytes, width: int) -> tuple[str, ...]:
+    """Lines of an offset, bytes in hex, and the same bytes in ASCII."""
+    step = next((each for each in (16, 8) if 6 + 4 * each <= width), 4)
+    text = data.translate(_PRINTABLE).decode()
+    return tuple(
+        f"{at:04x} {data[at : at + step].hex(' '):{3 * step}} {text[at : at + step]}"
+        for at in range(0, len(data), step)
+    )
