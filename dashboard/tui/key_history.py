@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NoStoreError
-from trex_paxos.listeners.sql.queries import SqlError
+from trex_paxos.listeners.sql.queries import SqlError, SqlMemoryError
 
 VERSIONS_MAX: Final = 100
 """Only this many of the newest changes of a key are read."""
@@ -19,10 +19,11 @@ FAILURES: Final = (SqlError, NoStoreError, ListenerStoppedError, TimeoutError)
 """The errors that reading can raise."""
 
 _OF_KEY: Final = "kind = 'config' AND key = decode(unhex('{key}'))"
+_PREVIEW: Final = f"left(new ->> 'value', {PREVIEW_CHARS})"
 _VERSIONS: Final = f"""
 WITH newest AS (SELECT slot FROM history WHERE {_OF_KEY} ORDER BY slot DESC LIMIT {VERSIONS_MAX}),
 changes AS (
-    SELECT slot, op, left(new ->> 'value', {PREVIEW_CHARS}) AS preview FROM history
+    SELECT slot, op, {{preview}} AS preview FROM history
     WHERE {_OF_KEY} AND slot >= (SELECT min(slot) FROM newest)
 )
 SELECT history_from_slot, slot, epoch_ms(time), op, preview
@@ -36,7 +37,7 @@ FROM history WHERE slot = {{slot}} AND {_OF_KEY}
 
 class KeyVersion(msgspec.Struct, frozen=True):
     """One change of a key. ``op`` is as in the table ``history``. ``preview`` is the beginning of
-    the new value; None if there is none or it is not text."""
+    the new value; None if there is none, it is not text, or it was not read."""
 
     slot: int
     time_ms: int | None
@@ -45,10 +46,12 @@ class KeyVersion(msgspec.Struct, frozen=True):
 
 
 class KeyPast(msgspec.Struct, frozen=True):
-    """The newest changes of a key, newest first. The store has none from before ``from_slot``."""
+    """The newest changes of a key, newest first. The store has none from before ``from_slot``.
+    Without ``previews``, the values were too large to read them all."""
 
     versions: tuple[KeyVersion, ...]
     from_slot: int
+    previews: bool
 
 
 class KeyWritten(msgspec.Struct, frozen=True):
@@ -59,12 +62,17 @@ class KeyWritten(msgspec.Struct, frozen=True):
     lease: int
 
 
-async def read_past(listener: Listener, key: str, slot: int) -> KeyPast:
+async def read_past(listener: Listener, key: str, slot: int, *, previews: bool = True) -> KeyPast:
     """The history of ``key``, at least up to ``slot``. Raises one of FAILURES."""
-    sql = _VERSIONS.format(key=_hex(key))
-    rows = (await listener.sql(sql, at_least=slot, deadline_s=DEADLINE_S)).rows
+    sql = _VERSIONS.format(key=_hex(key), preview=_PREVIEW if previews else "NULL")
+    try:
+        rows = (await listener.sql(sql, at_least=slot, deadline_s=DEADLINE_S)).rows
+    except SqlMemoryError:
+        if not previews:
+            raise
+        return await read_past(listener, key, slot, previews=False)
     versions = tuple(KeyVersion(*row[1:]) for row in rows if row[1] is not None)
-    return KeyPast(versions, (rows[0][0] or 1) if rows else 1)
+    return KeyPast(versions, (rows[0][0] or 1) if rows else 1, previews)
 
 
 async def read_written(listener: Listener, key: str, slot: int) -> KeyWritten:

@@ -147,7 +147,8 @@ class KeyDetail(Vertical):
         await asyncio.sleep(self._rest_s)
         change, began_s = self._change, monotonic()
         try:
-            past = await read_past(listener, key, self._state.slot)
+            previews = self._past is None or self._past.previews
+            past = await read_past(listener, key, self._state.slot, previews=previews)
         except FAILURES as error:
             self._failure = f"The history cannot be read now: {one_line(str(error))}"
             self._rest_s = PAUSE_S_MAX
@@ -243,6 +244,8 @@ class KeyDetail(Vertical):
             if abs(self._now_ms - version.time_ms) >= TODAY_MS:
                 when = strftime("%Y-%m-%d", localtime(version.time_ms / 1000))
         what: Cell = ("(not text)", "dim") if version.preview is None else (version.preview, "")
+        if self._past is not None and not self._past.previews:
+            what = ("(select to see)", "dim")
         if version.op == "delete":
             what = ("✗ deleted", "warn")
         return (count(version.slot), ""), (when, "dim"), what

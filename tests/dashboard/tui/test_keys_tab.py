@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from rich.cells import cell_len
 
+from tests.dashboard.fakes import FakeListener
 from tests.dashboard.pictures import screen_text
 from tests.dashboard.stage import Stage
 from tests.dashboard.tui.test_key_tree import SHAPES
@@ -27,7 +28,7 @@ from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.dashboard.tui.tabs import key_detail
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane, KeyTable
 from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.listeners.sql.queries import QueryResult, SqlDeadlineError, SqlError
+from trex_paxos.listeners.sql.queries import QueryResult, SqlDeadlineError, SqlError, SqlMemoryError
 from trex_paxos.testing import open_cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -153,6 +154,17 @@ async def test_it_says_what_is_missing():
         await sees("as of slot 1 (not up to date)", "cannot be read now: history is filled up to")
         outcome = ((7, None, None, None, None),)
         await sees("No history before slot 7")
+
+
+async def test_values_that_are_too_large_to_read_together_are_still_listed():
+    async def answer(sql):
+        if "new" in sql.replace("newest", ""):
+            raise SqlMemoryError("the query needs more memory than it may have")
+        return QueryResult((), (), ((1, 1, None, "insert", None),), 1, 0)
+
+    listener = FakeListener(holding({"a": "1"}), 1, answer)
+    async with tab(listener=listener) as (_, _, sees):
+        await sees("1 - (select to see)")
 
 
 async def test_the_history_follows_a_real_cluster_and_shows_older_values():
