@@ -98,7 +98,7 @@ def test_every_write_keeps_the_rules(write):
     ],
 )
 def test_no_deletion_takes_a_ring_from_its_members(delete):
-    log = log_of(create("a", "a/"), do.join("a/", state="draining"), do.join("a0"))
+    log = log_of(create("a", "a/"), do.join("a/", state="draining", tokens=(1,)), do.join("a0"))
     assert log.reason(delete) == Reason.INVALID
     log.do(c.MemberLeave("a/"))
     assert isinstance(log.do(delete), c.Done)
@@ -423,6 +423,12 @@ def test_finding_a_light_member_does_not_pass_all_tokens_of_a_heavy_one():
     placed._entries.chunks = Chunks(placed._entries.chunks)
     assert placed._walk(0, 1) == (("a/1", "a/2"), placed.tokens)
     assert len(read) < len(placed._entries.chunks) / 3
+
+
+def test_a_long_walk_goes_on_while_the_other_members_have_more_tokens():
+    joins = (do.join(f"a/{n}", tokens=tuple(range(n * 1000, n * 1000 + 500))) for n in range(3))
+    placed = ring_of(log_of(create("a", "a/"), *joins).state, "a")
+    assert placed._walk(0, 0) == (("a/0", "a/1", "a/2"), 1001)
 
 
 def test_a_deleted_ring_is_freed_in_steps():

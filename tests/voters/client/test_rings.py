@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from types import SimpleNamespace
 
 import pytest
@@ -174,6 +175,16 @@ async def test_plans_need_the_prefixes_that_the_manual_names(admin, holder):
             with pytest.raises(Unauthorized):
                 await step("store/3")
     assert not await admin.list("ring-fetched/")
+
+
+def test_building_a_ring_leaves_the_garbage_collector_no_heap_of_work():
+    machine = MetadataMachine(log_of(create("cache", "cache/"), do.join("cache/1")).state)
+    reads = RingReads(SimpleNamespace(machine=machine, applied=9), None)
+    caller = SimpleNamespace(holder=SimpleNamespace(grant=CACHE), reply=lambda _: None)
+    reads.take(caller, Query(1, c.encode_question(c.NamedOwner("cache", "k")), True))
+    reads.answer(lambda: False)
+    chunks = set(map(id, machine.ring_named("cache").parts()))
+    assert chunks.isdisjoint(map(id, gc.get_objects(0)))
 
 
 @pytest.mark.parametrize("then", [(), (create("cache", "secret/"), do.join("secret/1"))])

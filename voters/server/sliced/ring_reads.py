@@ -7,6 +7,7 @@ it gets an answer however often the members change meanwhile.
 
 from __future__ import annotations
 
+import gc
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -82,6 +83,10 @@ class RingReads:
                 self._reply(self._replica.applied, None)
             elif kept.ring is None or kept.slot < read.slot:
                 kept.step(machine.state)
+                # Sorting makes few but large tuples. Python would search all of them at once, for
+                # longer than a heartbeat. It never searches a tuple of tokens a second time.
+                if gc.isenabled():
+                    gc.collect(0)
             else:
                 self._reply(max(read.applied, kept.slot), placement(kept.ring, read.key))
             if enough():
