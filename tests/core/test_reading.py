@@ -164,6 +164,23 @@ def test_no_page_depends_on_what_lies_outside():
     assert tuple(each.key for each in ask(whole, c.ConfigList()).entries) == OURS
 
 
+def test_a_list_of_leases_has_only_those_that_hold_something_readable(monkeypatch):
+    monkeypatch.setattr("trex_core.access.reading.PAGE_ROWS_MAX", 2)
+    log, ours = world(), []
+    for name in ("secrets/db", "shared/a", "z"):
+        for attach in (
+            lambda name, lease: c.KeyPut(name, "", lease),
+            lambda name, lease: c.MemberJoin(name, lease=lease),
+            lambda name, lease: c.ClaimPut("lock", name, lease),
+        ):
+            lease = log.do(c.LeaseGrant(1000)).slot
+            log.do(attach(name, lease))
+            ours += [lease] * (name in OURS)
+    for after, ids, more in ((0, ours[:2], True), (ours[0], ours[1:], False), (ours[2], [], False)):
+        page = ask(log, c.LeaseList(after, 2))
+        assert ([each.id for each in page.leases], page.more) == (ids, more)
+
+
 def test_a_page_costs_nothing_for_what_lies_outside(monkeypatch):
     log = world(*OURS, *(f"secrets/{n}" for n in range(100)))
     since, visited = Ordered.since, []

@@ -2,7 +2,8 @@
 
 A named thing outside the limit is refused, the same whether it exists or not. A list or a range is
 cut to the limit. A claim is asked for by its number, so one outside the limit appears to be absent.
-Leases are not cut: a lease is a number and a time to live, and names nothing that is on it.
+A lease is a number and a time to live, and names nothing that is on it. A list of leases has only
+those that hold something readable, or it would count the members and locks of others.
 
 :func:`limited` judges a request when it arrives, as does ``why_denied``. The other functions
 answer it from the state.
@@ -24,8 +25,10 @@ from trex_paxos.core.access.grants import (
     why_unreadable,
 )
 from trex_paxos.core.machine import TooOld
+from trex_paxos.core.maps import map_of
 from trex_paxos.core.metadata import queries
 from trex_paxos.core.metadata.commands import (
+    PAGE_ROWS_MAX,
     TXN_COMPARES_MAX,
     TXN_OPERATIONS_MAX,
     ClaimGet,
@@ -261,6 +264,11 @@ def answer_within(
         case ClaimList(kind=kind):
             names = _Readable(state.claims.names, [(kind, prefix) for prefix in readable])
             state = replace(state, claims=replace(state.claims, names=names))
+        case LeaseList(after=after):
+            later = (each for each in sorted(state.leases) if each > after)
+            shown = (each for each in later if _holds_any(state, each, readable))
+            page = {each: state.leases[each] for each in islice(shown, PAGE_ROWS_MAX + 1)}
+            state = replace(state, leases=map_of(page))
         case ClaimGet(id=claim) if _is_hidden(grant, state, claim):
             return encode_reply(None)
         case RingList():
@@ -269,6 +277,15 @@ def answer_within(
         case _:
             pass
     return queries.answer(state, data, rings)
+
+
+def _holds_any(state: MetadataState, lease: int, prefixes: tuple[str, ...]) -> bool:
+    """Whether ``lease`` holds a key, member or claim that begins with one of ``prefixes``."""
+    for name in chain(state.held.get(lease, ()), state.leased.get(lease, ())):
+        if name.startswith(prefixes):
+            return True
+    claims = state.claims
+    return any(claims.rows[n].name.startswith(prefixes) for n in claims.on_lease.get(lease, ()))
 
 
 def version_within(grant: Grant, state: MetadataState, request: Await) -> int:

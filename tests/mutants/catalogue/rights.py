@@ -55,6 +55,7 @@ _EDITS = (
     ("list-members", "a list of members is cut", READING, "state = replace(state, ids=_Readable(state.ids, readable))", "pass", PAGES),
     ("list-claims", "a list of claims is cut", READING, "state = replace(state, claims=replace(state.claims, names=names))", "pass", PAGES),
     ("list-scans", "a list does not visit what lies outside", READING, "                    break\n", "                    continue\n", RULE + "a_page_costs_nothing_for_what_lies_outside"),
+    ("list-leases", "a list of leases is cut", READING, " if _holds_any(state, each, readable))", ")", RULE + "a_list_of_leases_has_only_those_that_hold_something_readable"),
     ("get-claim", "a claim outside is absent", READING, "if _is_hidden(grant, state, claim):", "if False:", RULE + "a_claim_outside_the_limit_is_absent"),
     ("await-claim", "to a watch too", READING, 'if found and request.table == "claim" and', "if False and", RULE + "a_claim_outside_the_limit_is_absent"),
     ("status-counts", "a status has no counts of rows", READING, "used=(), ", "", STATUS),
