@@ -8,8 +8,9 @@ from tests.writes.served import PATIENT_S, holding, issued, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import encode_command
 from trex_paxos.core.metadata.kv.commands import KvGrant
+from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.voters import do
-from trex_paxos.writes.rights import shared_prefixes
+from trex_paxos.writes.rights import check_role, shared_prefixes
 
 pytestmark = pytest.mark.anyio
 FORBIDDEN = (403, "forbidden")
@@ -46,6 +47,11 @@ async def test_a_role_that_only_reads_changes_nothing(cluster, secure, client, r
         await caller.delete(f"leases/{lease}"),
     ):
         assert answer.error == FORBIDDEN and "needs the role writer" in answer.json["message"]
+
+
+def test_a_voter_is_told_that_it_only_reads_here():
+    with pytest.raises(RefusedError, match="has the role voter, which only reads at a listener"):
+        check_role(Grant("voter-1", "voter"))
 
 
 async def test_a_writer_stays_within_its_prefixes(cluster, secure):

@@ -25,6 +25,12 @@ def shared_prefixes(*limits: tuple[str, ...]) -> tuple[str, ...]:
 
 def check_role(caller: Grant | None) -> None:
     """Raise :class:`RefusedError` if the role of ``caller`` allows no write."""
+    if caller is not None and caller.role == "voter":
+        why = (
+            f"{caller.name!r} has the role voter, which only reads at a listener. To write here, "
+            "it needs the role writer: `trex cert issue --role writer NAME`"
+        )
+        raise RefusedError(403, "forbidden", why)
     if caller is not None and (why := why_denied(caller, Renew(0, ()), what_changes)):
         raise RefusedError(403, "forbidden", why)
 

@@ -39,6 +39,14 @@ MUTANTS = (
         OF_RIGHTS + "a_role_that_only_reads_changes_nothing",
     ),
     one(
+        "write-by-a-voter",
+        "a voter with a seat is not told that it has none",
+        RIGHTS,
+        'caller.role == "voter":',
+        "False:",
+        OF_RIGHTS + "a_voter_is_told_that_it_only_reads_here",
+    ),
+    one(
         "write-outside-the-prefixes",
         "the caller's grant must allow a write",
         RIGHTS,
