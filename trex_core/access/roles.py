@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from typing import Final, TypeAlias
 
 from trex_paxos.core.access.grants import RESERVED_PREFIX, ROLES, Grant, voter_of
-from trex_paxos.core.metadata.calls import is_service
+from trex_paxos.core.metadata.calls import is_for_admins, is_service
 from trex_paxos.core.metadata.commands import Named, level_of, prefix_end
 from trex_paxos.core.wire.messages import (
     AppliedWait,
@@ -56,9 +56,9 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
         return next(filter(None, (_too_wide(*named) for named in names(request.command))), "")
     match request:
         case Submit() if _is_call(request.command, names):
-            return _no_writer(grant, voters) or _limited(grant)
+            return _no_writer(grant, voters) or _no_caller(grant, request.command)
         case Query() if _is_call(request.query, names):
-            return _limited(grant)
+            return _no_caller(grant, request.query)
         case Submit() if request.kind == Kind.COMMAND:
             lacks = _no_writer(grant, voters)
             each = (
@@ -112,6 +112,11 @@ def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
 def _is_call(data: bytes, names: Names) -> bool:
     """Whether ``data`` is for a service. The bytes of a custom state machine may look like that."""
     return is_service(data) and names is not nothing_named
+
+
+def _no_caller(grant: Grant, request: bytes) -> str:
+    """Why ``grant`` does not allow this request of a service; "" if it does."""
+    return _lacks(grant, "move buckets", _ADMINS) if is_for_admins(request) else _limited(grant)
 
 
 def _limited(grant: Grant) -> str:

@@ -12,7 +12,7 @@ and snapshots are metadata of feature level 255, and it stops with ``TooOld``::
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeAlias, TypeVar
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -21,16 +21,22 @@ from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.wire.messages import Number
 
+BUCKETS: Final = 256
+"""The number of instances of a sharded class."""
+
+Bucket: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=BUCKETS)]
 _T = TypeVar("_T")
 
 
-class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class ServiceCall(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag=1):
     """A call of a command or a query that needs the service level ``level``. ``arguments`` are
-    those that the caller gave, by name, each encoded by its annotation."""
+    those that the caller gave, by name, each encoded by its annotation. Only a call of a sharded
+    class has a ``bucket``."""
 
     method: str
     level: Number
     arguments: dict[str, bytes]
+    bucket: Bucket | None = None
 
 
 class ServiceRaise(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -50,6 +56,65 @@ class ServiceParse(msgspec.Struct, frozen=True, array_like=True, tag=4):
     method: str
     texts: tuple[str, ...]
     named: dict[str, str]
+
+
+class ShardsAsk(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """A query for a group's class and buckets. It returns a ``service.buckets.GroupReport``."""
+
+
+class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """The command that makes a group a member of a set, under the id ``group``. The ``founders``
+    of the set share the buckets at first."""
+
+    group: str
+    founders: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BUCKETS)]
+
+
+class BucketPart(msgspec.Struct, frozen=True, array_like=True):
+    """The bytes from ``offset`` of a bucket's data, which has ``size`` bytes and ``digest``.
+    ``source`` describes the service that wrote them. ``shape`` is that of the receiving class."""
+
+    offset: Number
+    size: Number
+    digest: bytes
+    data: bytes
+    source: ServiceHead
+    shape: bytes = b""
+
+
+class BucketStep(msgspec.Struct, frozen=True, array_like=True, tag=7):
+    """A command that is one step of moving a bucket away from ``epoch`` (``service.buckets``)."""
+
+    step: Literal["freeze", "install", "drop", "refuse", "thaw"]
+    set_id: str
+    bucket: Bucket
+    epoch: Number
+    to: str = ""
+    part: BucketPart | None = None
+
+
+class BucketRead(msgspec.Struct, frozen=True, array_like=True, tag=8):
+    """A query for a :class:`BucketPart` of a bucket that is frozen at ``epoch``. It returns nil
+    while the voter is encoding the bucket, and the result is :class:`Moved` if it is not frozen."""
+
+    bucket: Bucket
+    epoch: Number
+    offset: Number
+
+
+class BucketSize(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """A query for an estimate of a bucket's size, in bytes."""
+
+    bucket: Bucket
+
+
+class BucketPlace(msgspec.Struct, frozen=True, array_like=True):
+    """What one group knows of one bucket. ``to`` is the group that a frozen or dropped bucket goes
+    to."""
+
+    status: Literal["none", "serving", "frozen", "dropped", "refused"] = "none"
+    epoch: Number = 0
+    to: str = ""
 
 
 class MethodSummary(msgspec.Struct, frozen=True, array_like=True):
@@ -90,7 +155,13 @@ class Declined(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
     why: str = ""
 
 
-class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
+class Moved(msgspec.Struct, frozen=True, array_like=True, tag=74):
+    """The method was not run, because this group does not serve its bucket."""
+
+    place: BucketPlace
+
+
+class ServiceHead(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """What a snapshot says about its service: its name and level, the highest level of the class
     that wrote it, and the time of its newest command in milliseconds since 1970."""
 
@@ -98,10 +169,14 @@ class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
     level: Number
     level_known: Number
     time_ms: int
+    is_sharded: bool = False
 
 
-ServiceRequest: TypeAlias = ServiceCall | ServiceRaise | ServiceDescribe | ServiceParse
-CallResult: TypeAlias = Returned | Raised | Lost | Declined
+ShardRequest: TypeAlias = ShardsAsk | ShardsInit | BucketStep | BucketRead | BucketSize
+ServiceRequest: TypeAlias = (
+    ServiceCall | ServiceRaise | ServiceDescribe | ServiceParse | ShardRequest
+)
+CallResult: TypeAlias = Returned | Raised | Lost | Declined | Moved
 
 _MARK: Final = b"\xc1\xff"
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -109,6 +184,7 @@ _request: Final = msgspec.msgpack.Decoder(ServiceRequest)
 _result: Final = msgspec.msgpack.Decoder(CallResult)
 _head: Final = msgspec.msgpack.Decoder(ServiceHead)
 _STATE_MARK: Final = piece_of(_encoder.encode((_MARK[1], 0)))
+_MOVED: Final = _encoder.encode(Moved(BucketPlace()))[:2]
 _WITH_TEXTS: Final = frozenset(
     _encoder.encode(each)[:2] for each in (Raised(""), Lost(), Declined())
 )
@@ -117,6 +193,16 @@ _WITH_TEXTS: Final = frozenset(
 def is_service(data: bytes) -> bool:
     """Whether a command or query is for the service, and not for the metadata."""
     return data[:2] == _MARK
+
+
+def is_for_admins(data: bytes) -> bool:
+    """Whether a request of a service changes the shards or reads a bucket's data."""
+    if data[2:4] in (b"\x94\x01", b"\x95\x01"):  # a call, which need not be decoded
+        return False
+    try:
+        return isinstance(decode_request(data), ShardsInit | BucketStep | BucketRead)
+    except CommandError:
+        return False  # no voter takes it
 
 
 def encode_request(request: ServiceRequest) -> bytes:
@@ -141,6 +227,12 @@ def decode_call_result(data: bytes) -> CallResult:
     return result
 
 
+def moved_to(result: bytes) -> BucketPlace | None:
+    """The place in a result that is :class:`Moved`; None for any other result."""
+    decoded = decode_call_result(result) if result[:2] == _MOVED else None
+    return decoded.place if isinstance(decoded, Moved) else None
+
+
 def without_texts(result: bytes) -> bytes:
     """A result of the service or the metadata, without the texts that may differ between versions
     of Python. Equal replicas have equal results in this form."""
@@ -160,6 +252,10 @@ def describe_request(data: bytes) -> tuple[str, str | None]:
         return "call", request.method
     if isinstance(request, ServiceRaise):
         return "service_level_raise", str(request.level)
+    if isinstance(request, ShardsInit):
+        return "shards_init", None
+    if isinstance(request, BucketStep):
+        return f"bucket_{request.step}", str(request.bucket)
     return "malformed", None
 
 

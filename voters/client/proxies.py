@@ -7,13 +7,21 @@ none can hide a method of the service.
 from __future__ import annotations
 
 import functools
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
+from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import service_machine
-from trex_paxos.core.metadata.calls import Declined, Lost, Raised, Returned, decode_call_result
+from trex_paxos.core.metadata.calls import (
+    Declined,
+    Lost,
+    Moved,
+    Raised,
+    Returned,
+    decode_call_result,
+)
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
@@ -24,10 +32,18 @@ from trex_paxos.service.outcomes import error_of
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
-from trex_paxos.voters.driver.errors import Failed, OutcomeUnknown, Rejected, ResultLost
+from trex_paxos.voters.driver.errors import (
+    Failed,
+    OutcomeUnknown,
+    Rejected,
+    ResultLost,
+    Unavailable,
+)
+from trex_paxos.voters.shards.groups import Folders, ShardGroup, find_groups, open_groups
+from trex_paxos.voters.shards.router import Router
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.blocking import BlockingClient
+    from trex_paxos.voters.client.blocking import BlockingClient, Threaded
 
 T = TypeVar("T")
 
@@ -38,46 +54,73 @@ T = TypeVar("T")
 @in_own_task
 async def connect_service(
     service: type[T],
-    cluster: ClusterSource = None,
-    credentials: Path | str | None = None,
+    cluster: ClusterSource | Sequence[ClusterSource] = None,
+    credentials: Folders = None,
     *,
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> AsyncIterator[type[T]]:
     """Open a proxy of the class ``service``, whose commands and queries are awaited. The other
-    arguments are those of :func:`connect`. Raises ServiceError and ConfigError.
+    arguments are those of :func:`connect`. For a sharded class, ``cluster`` is a list with each
+    group's cluster file, and ``credentials`` one of their folders. Raises ServiceError and
+    ConfigError.
 
     A call raises what the method raised, if that is built in or listed in the class's ``raises``,
     and else Failed. It raises ``TypeError`` for a bad argument before anything is sent, ResultLost,
     and the errors of a :class:`Client`.
     """
-    machine = service_machine(service_of(service).name)
-    async with client_for(
-        machine, cluster, credentials, deadline_s=deadline_s, in_flight_max=in_flight_max
-    ) as client:
-        yield proxy_of(service, client)
+    defined = service_of(service)
+    async with _opener(defined, cluster, credentials, deadline_s, in_flight_max)() as caller:
+        yield cast("type[T]", _async_proxy(defined, caller))
 
 
 def connect_service_blocking(
     service: type[T],
-    cluster: ClusterSource = None,
-    credentials: Path | str | None = None,
+    cluster: ClusterSource | Sequence[ClusterSource] = None,
+    credentials: Folders = None,
     *,
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> AbstractContextManager[T]:
     """As :func:`connect_service`, for programs with threads. Any thread may call the proxy, also in
     a forked process. It works without ``with`` too, and is then closed when the program ends."""
-    from trex_paxos.voters.client.blocking import BlockingClient
+    from trex_paxos.voters.client.blocking import Threaded
 
-    machine = service_machine(service_of(service).name)
-    cluster, folder = find_cluster(cluster, credentials, ADMIN)
-    opener = functools.partial(client_for, machine, cluster, folder.absolute())
-    client = BlockingClient(lambda: opener(deadline_s=deadline_s, in_flight_max=in_flight_max))
-    proxy: Any = blocking_proxy_of(service, client)
+    defined = service_of(service)
+    client = Threaded(_opener(defined, cluster, credentials, deadline_s, in_flight_max))
+    proxy: Any = _blocking_proxy(defined, client, lambda: client.client)
     type(proxy).__enter__ = lambda self: self
     type(proxy).__exit__ = lambda *_: client.close()
     return cast("AbstractContextManager[T]", proxy)
+
+
+def _opener(
+    service: Service,
+    cluster: ClusterSource | Sequence[ClusterSource],
+    credentials: Folders,
+    deadline_s: float,
+    in_flight_max: int,
+) -> Callable[[], AbstractAsyncContextManager[Driver | Router]]:
+    """Read the cluster files now, and return the function that opens a caller of ``service``."""
+    found = find_groups(cluster, credentials)
+    if len(found) > 1 and not service.keys:
+        raise ConfigError(
+            f"{service.cls.__name__} has no keys, so it runs on one cluster. Name one cluster "
+            'file, or give its methods keys, as in @command(key="name")'
+        )
+
+    @in_own_task
+    async def opened() -> AsyncIterator[Driver | Router]:
+        machine = service_machine(service.name)
+        async with open_groups(found, machine, deadline_s, in_flight_max) as groups:
+            yield Router(groups, service.keys) if service.keys else groups[0].driver
+
+    return opened
+
+
+def _caller(service: Service, driver: Driver) -> Driver | Router:
+    """The caller of ``service`` on one cluster."""
+    return Router([ShardGroup("this cluster", driver)], service.keys) if service.keys else driver
 
 
 @in_own_task
@@ -103,10 +146,20 @@ async def client_for(
 def proxy_of(service: type[T], client: Client) -> type[T]:
     """A proxy that calls through ``client``. Its type is that of the class, on which a type checker
     sees the marked methods as async ones."""
-    defined, driver = service_of(service), client.driver
+    defined = service_of(service)
+    return cast("type[T]", _async_proxy(defined, _caller(defined, client.driver)))
 
+
+def blocking_proxy_of(service: type[T], client: BlockingClient) -> T:
+    """A proxy that calls through ``client``. The caller's thread encodes and decodes."""
+    defined = service_of(service)
+    caller = functools.lru_cache(maxsize=1)(functools.partial(_caller, defined))
+    return cast("T", _blocking_proxy(defined, client, lambda: caller(client.client.driver)))
+
+
+def _async_proxy(defined: Service, caller: Driver | Router) -> object:
     def remote(method: Method) -> Callable[..., Any]:
-        send = driver.submit if method.is_command else driver.query
+        send = caller.submit if method.is_command else caller.query
 
         async def call(*args: object, **kwargs: object) -> object:
             try:
@@ -120,34 +173,33 @@ def proxy_of(service: type[T], client: Client) -> type[T]:
 
     async def resolve(error: OutcomeUnknown, method: Method, deadline_s: float | None) -> object:
         try:
-            return _value_of(await driver.resolve(error, deadline_s), method, defined)
+            return _value_of(await caller.resolve(error, deadline_s), method, defined)
         except OutcomeUnknown as again:
             _mark(again, method)
             raise
 
-    return cast("type[T]", _proxy(defined, remote, resolve))
+    return _proxy(defined, remote, resolve)
 
 
-def blocking_proxy_of(service: type[T], client: BlockingClient) -> T:
-    """A proxy that calls through ``client``. The caller's thread encodes and decodes."""
-    defined = service_of(service)
-
-    def run(method: Method, send: Callable[..., Any], *arguments: object) -> object:
+def _blocking_proxy(
+    defined: Service, client: Threaded[Any], caller: Callable[[], Driver | Router]
+) -> object:
+    def run(method: Method, send: str, *arguments: object) -> object:
         try:
-            reply = client.run(functools.partial(send, client.client.driver, *arguments))
+            reply = client.run(functools.partial(getattr(caller(), send), *arguments))
         except OutcomeUnknown as error:
             _mark(error, method)
             raise
         return _value_of(reply, method, defined)
 
     def remote(method: Method) -> Callable[..., Any]:
-        send = Driver.submit if method.is_command else Driver.query
+        send = "submit" if method.is_command else "query"
         return lambda *args, **kwargs: run(method, send, method.encode_call(args, kwargs))
 
     def resolve(error: OutcomeUnknown, method: Method, deadline_s: float | None) -> object:
-        return run(method, Driver.resolve, error, deadline_s)
+        return run(method, "resolve", error, deadline_s)
 
-    return cast("T", _proxy(defined, remote, resolve))
+    return _proxy(defined, remote, resolve)
 
 
 def _proxy(
@@ -213,9 +265,13 @@ def returned(reply: Outcome | Answer, title: str, service: Service | None = None
             raise _lost(reply, title, why)
         case Declined(why):
             raise Rejected("refused", why)
+        case Moved():
+            raise Unavailable(f"{title} was not run: this group does not serve its bucket")
 
 
-def _value_of(reply: Outcome | Answer, method: Method, service: Service) -> object:
+def _value_of(reply: Outcome | Answer | list[Answer], method: Method, service: Service) -> object:
+    if isinstance(reply, list):  # from each bucket
+        return [_value_of(each, method, service) for each in reply]
     data = returned(reply, method.title, service)
     try:
         return method.result.decode(data)

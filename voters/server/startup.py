@@ -31,7 +31,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import HttpOptions, bound
-from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.sharded import machine_for
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.machine_check import MachineCheck
@@ -200,7 +200,7 @@ def _machine(machine: Machine | None, service: type | None) -> Machine:
         return MetadataMachine() if machine is None else machine
     if machine is not None:
         raise TypeError("a voter runs one state machine: give `service` or `machine`, not both")
-    return ServiceMachine(service)
+    return machine_for(service)
 
 
 @in_own_task

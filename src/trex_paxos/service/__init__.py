@@ -4,7 +4,8 @@ The annotated attributes of the class are its state. In a command, :data:`curren
 the random numbers that are equal at every replica. See docs/guides/service.md.
 """
 
+from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.context import current
 from trex_paxos.service.marks import ServiceError, command, query
 
-__all__ = ["ServiceError", "command", "current", "query"]
+__all__ = ["ServiceError", "bucket_of", "command", "current", "query"]

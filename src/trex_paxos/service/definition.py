@@ -26,6 +26,8 @@ class Service:
         self.cls: Final[type[Any]] = cls
         self.name: Final = _name_of(cls)
         self.methods: Final = _methods_of(cls)
+        self.keys: Final = _keys_of(self.methods)
+        """The key of each method that has one. The class is sharded if there are any."""
         self.level_known: Final = _level_of(cls, self.methods)
         self.raises: Final = _raises_of(cls)
         """The exceptions that callers get as they are, by name, besides the built-in ones."""
@@ -120,6 +122,17 @@ def _methods_of(cls: type) -> dict[str, Method]:
             "trex_paxos.service"
         )
     return {name: Method(cls, name, each, getattr(each, MARK)) for name, each in methods.items()}
+
+
+def _keys_of(methods: dict[str, Method]) -> dict[str, str]:
+    keys = {name: method.key for name, method in methods.items() if method.key}
+    for method in methods.values() if keys else ():
+        if method.is_command and not method.key:
+            raise ServiceError(
+                f"{method.title} has no key, but {min(keys)} has one. Each command of a sharded "
+                'class needs a key, as in @command(key="name"), because no call spans buckets'
+            )
+    return keys
 
 
 def _raises_of(cls: type) -> dict[str, type[Exception]]:

@@ -14,12 +14,15 @@ from trex_paxos.core.metadata.calls import (
     CallResult,
     Declined,
     Lost,
+    Moved,
     Returned,
     ServiceCall,
     ServiceDescribe,
     ServiceHead,
     ServiceParse,
     ServiceRaise,
+    ServiceRequest,
+    ShardRequest,
     decode_request,
     encode_call_result,
     encode_request,
@@ -76,7 +79,7 @@ class ServiceMachine(MetadataMachine):
         self.service_level = 1
         self._time_ms = 0
         self._databases = [name for name, codec in self.service.attributes.items() if not codec]
-        self._loaded: tuple[bytes, ServiceHead, bytes, state.Loaded] | None = None
+        self._loaded: tuple[bytes, ServiceHead, bytes, Any] | None = None
 
     def service_level_command(self, level: int) -> bytes:
         """The command that raises the service's level."""
@@ -88,7 +91,7 @@ class ServiceMachine(MetadataMachine):
         try:
             call = decode_request(command)
             if not isinstance(call, ServiceCall):
-                return "a client can only call the commands of the service"
+                return self._why_not_proposed(call)
             self._method(call, is_command=True).decode_call(call)
         except (CommandError, TypeError) as error:
             return str(error)
@@ -98,8 +101,11 @@ class ServiceMachine(MetadataMachine):
         """Why a call that :meth:`why_no_call` has accepted would stop another voter; "" if it would
         not. ``lacking`` has, by voter, what its class lacks of :attr:`interface`."""
         call = decode_request(command)
-        assert isinstance(call, ServiceCall)
-        for name in self.service.methods[call.method].names_in(call):
+        if isinstance(call, ServiceCall):
+            names = self.service.methods[call.method].names_in(call)
+        else:  # a step of the shards needs a sharded class
+            names = [f"{method}(key={key})" for method, key in self.service.keys.items()][:1]
+        for name in names:
             for voter, hashes in lacking.items():
                 if crc32(name.encode()) in hashes:
                     return (
@@ -130,6 +136,8 @@ class ServiceMachine(MetadataMachine):
             self._check_level(request.level)
             self.service_level = max(self.service_level, request.level)
             return _NONE
+        if isinstance(request, ShardRequest):
+            return encode_call_result(self._apply_to_shards(slot, request))
         if not isinstance(request, ServiceCall) or request.level > self.service_level:
             return encode_call_result(Declined("this is no command of the service's level"))
         try:
@@ -137,11 +145,14 @@ class ServiceMachine(MetadataMachine):
             args, kwargs = method.decode_call(request)
         except TypeError as error:  # the leader's class took it, so to go on would be to differ
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
+        if isinstance(instance := self._instance_for(request), Moved):
+            return encode_call_result(instance)
         self._time_ms = max(self._time_ms, self.slot_time_ms())
         context = Context()  # without the program's variables, such as the precision of decimals
         context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
         try:
-            return encode_call_result(with_room(context.run, self._run, slot, method, args, kwargs))
+            result = with_room(context.run, self._run, slot, instance, method, args, kwargs)
+            return encode_call_result(result)
         except MemoryError as error:
             raise MemoryError(
                 f"{method.title} ran out of memory in slot {slot}, and runs again at the next "
@@ -164,9 +175,7 @@ class ServiceMachine(MetadataMachine):
 
     def snapshot(self) -> Iterator[bytes]:
         """Encode the current state. Reading the chunks may raise ``StateUnwritable``."""
-        service = self.service
-        head = ServiceHead(service.name, self.service_level, service.level_known, self._time_ms)
-        return joined_state(head, super().snapshot(), state.captured(service, self.instance))
+        return joined_state(self._head(), super().snapshot(), self._captured())
 
     def prepare_restore(self, data: bytes | None) -> None:
         """As for the metadata."""
@@ -178,7 +187,7 @@ class ServiceMachine(MetadataMachine):
         ready, self._loaded = self._loaded, None
         _, head, metadata, loaded = ready if ready and ready[0] is data else self._load(data)
         try:
-            instance = state.restored(self.service, loaded)
+            instance = self._restored(loaded)
         except MemoryError:
             raise
         except Exception as error:
@@ -186,14 +195,53 @@ class ServiceMachine(MetadataMachine):
         super().restore(metadata)
         self.instance, self.service_level, self._time_ms = instance, head.level, head.time_ms
 
-    def _load(self, data: bytes) -> tuple[bytes, ServiceHead, bytes, state.Loaded]:
+    # --- what a sharded service does otherwise ----------------------------------------------
+
+    def _instance_for(self, call: ServiceCall) -> object:  # noqa: ARG002
+        """The instance that runs ``call``, or :class:`Moved`."""
+        return self.instance
+
+    def _why_not_proposed(self, request: ServiceRequest) -> str:  # noqa: ARG002
+        return "a client can only call the commands of the service"
+
+    def _apply_to_shards(self, slot: int, request: ShardRequest) -> CallResult:  # noqa: ARG002
+        raise ClassTooOld(f"slot {slot} is for a sharded class, and this one has no keys")
+
+    def _answer_of_shards(self, request: ShardRequest) -> CallResult:  # noqa: ARG002
+        return Declined(self._not_sharded())
+
+    def _captured(self) -> Iterator[bytes]:
+        return state.captured(self.service, self.instance)
+
+    def _state_from(self, data: bytes, *, is_newer: bool) -> Any:  # noqa: ANN401
+        return state.decoded(self.service, data, is_newer=is_newer)
+
+    def _restored(self, loaded: Any) -> object:  # noqa: ANN401 - from _state_from
+        return state.restored(self.service, loaded)
+
+    # --- helpers ----------------------------------------------------------------------------
+
+    def _not_sharded(self) -> str:
+        return f"the class {self.service.name} of these voters has no keys, so it is not sharded"
+
+    def _head(self) -> ServiceHead:
+        service = self.service
+        levels = self.service_level, service.level_known
+        return ServiceHead(service.name, *levels, self._time_ms, bool(service.keys))
+
+    def _load(self, data: bytes) -> tuple[bytes, ServiceHead, bytes, Any]:
         head, metadata, own = split_state(data)
         if head is None or head.name != self.service.name:
             found = "no service" if head is None else f"the service {head.name!r}"
             raise StateError(f"the snapshot holds {found}, and this is {self.service.name!r}")
+        if head.is_sharded != bool(self.service.keys):
+            raise StateError(
+                f"the class that wrote the snapshot {'had' if head.is_sharded else 'had no'} keys. "
+                "A cluster cannot change that: start it with that class"
+            )
         self._check_level(head.level)
         is_newer = head.level_known > self.service.level_known
-        return data, head, metadata, state.decoded(self.service, own, is_newer=is_newer)
+        return data, head, metadata, self._state_from(own, is_newer=is_newer)
 
     def _check_level(self, level: int) -> None:
         if level > self.service.level_known:
@@ -214,6 +262,8 @@ class ServiceMachine(MetadataMachine):
         method = self.service.methods.get(call.method) or self._named(call.method)
         if method.level > self.service_level:
             raise TypeError(self.why_not_reached(method.name, method.level))
+        if call.bucket is not None and not self.service.keys:
+            raise TypeError(self._not_sharded())
         if method.is_command != is_command:
             raise TypeError(f"{method.title} is a {'query' if is_command else 'command'} here")
         return method
@@ -222,24 +272,29 @@ class ServiceMachine(MetadataMachine):
         match decode_request(query):
             case ServiceCall() as call:
                 method = self._method(call, is_command=False)
-                return self._run(0, method, *method.decode_call(call))
+                args, kwargs = method.decode_call(call)
+                if isinstance(instance := self._instance_for(call), Moved):
+                    return instance
+                return self._run(0, instance, method, args, kwargs)
             case ServiceDescribe():
                 summaries = [method.summary for method in self.service.methods.values()]
                 return Returned(encode_unsorted(summaries))
             case ServiceParse(name, texts, named):
                 return Returned(self._named(name).parse_call(texts, named))
-            case ServiceRaise():  # pragma: no branch - there is no other request
+            case ServiceRaise():
                 return Declined("this is no query")
+            case request:
+                return self._answer_of_shards(request)
 
     def _run(
-        self, slot: int, method: Method, args: list[Any], kwargs: dict[str, Any]
+        self, slot: int, instance: object, method: Method, args: list[Any], kwargs: dict[str, Any]
     ) -> CallResult:
         try:
             try:
-                value = method.function(self.instance, *args, **kwargs)
+                value = method.function(instance, *args, **kwargs)
             finally:
                 if self._databases and method.is_command:
-                    self._commit()
+                    self._commit(instance)
         except BaseException as error:
             if _is_of_this_host(error, method):
                 raise
@@ -256,9 +311,9 @@ class ServiceMachine(MetadataMachine):
             return Lost(f"its result has {len(data)} bytes, and the limit is {VALUE_BYTES_MAX}")
         return Returned(data)
 
-    def _commit(self) -> None:
+    def _commit(self, instance: object) -> None:
         """End the transactions of a command. A failed commit is the command's error."""
-        databases = [getattr(self.instance, name) for name in self._databases]
+        databases = [getattr(instance, name) for name in self._databases]
         try:
             for database in databases:
                 database.commit()

@@ -27,6 +27,7 @@ class MethodMark(NamedTuple):
 
     is_command: bool
     level: int
+    key: str | None = None
 
 
 class Marked(Protocol[_P, _R_co]):
@@ -41,7 +42,7 @@ class Marked(Protocol[_P, _R_co]):
 
 
 class Marker:
-    """The decorator :data:`command` or :data:`query`, with or without ``(level=N)``."""
+    """The decorator :data:`command` or :data:`query`, with or without ``(level=N, key=NAME)``."""
 
     def __init__(self, mark: MethodMark) -> None:
         self._mark = mark
@@ -49,12 +50,18 @@ class Marker:
     @overload
     def __call__(self, method: Callable[Concatenate[Any, _P], _R_co], /) -> Marked[_P, _R_co]: ...
     @overload
-    def __call__(self, /, *, level: int) -> Marker: ...
-    def __call__(self, method: object = None, /, *, level: int | None = None) -> object:
-        """Mark ``method``, or return the decorator for a method that needs ``level``."""
+    def __call__(self, /, *, level: int = ..., key: str = ...) -> Marker: ...
+    def __call__(
+        self, method: object = None, /, *, level: int | None = None, key: str | None = None
+    ) -> object:
+        """Mark ``method``, or return the decorator for a method with a ``level`` or a ``key``."""
         if level is not None and (type(level) is not int or not 1 <= level <= LEVEL_MAX):
             raise ServiceError(f"a level is a whole number from 1 to {LEVEL_MAX}, not {level!r}")
         mark = self._mark if level is None else self._mark._replace(level=level)
+        if key is not None:
+            if not isinstance(key, str):
+                raise ServiceError(f"a key is the name of an argument, not {key!r}")
+            mark = mark._replace(key=key)
         if method is None:
             return Marker(mark)
         if not isinstance(method, FunctionType):
@@ -74,6 +81,8 @@ class Marker:
 
 command: Final = Marker(MethodMark(is_command=True, level=1))
 """Marks a method that changes the state. Every replica runs it, once, in the same order.
-``@command(level=2)`` marks one that is refused until the service's level has been raised to 2."""
+``@command(level=2)`` marks one that is refused until the service's level has been raised to 2.
+``@command(key="name")`` names the argument that decides the bucket, and makes the class sharded."""
 query: Final = Marker(MethodMark(is_command=False, level=1))
-"""Marks a method that only reads the state. One replica runs it. It takes ``level`` too."""
+"""Marks a method that only reads the state. One replica runs it. It takes ``level`` and ``key``
+too."""

@@ -8,12 +8,15 @@ from contextlib import suppress
 from typing import Any, Final, get_type_hints
 
 import msgspec
+from msgspec import inspect as types
 
 from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_request
+from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.codec import Codec, check_depth, decode_untyped, keys_in
 from trex_paxos.service.marks import MethodMark, ServiceError
 
 _Parameter: Final = inspect.Parameter
+_KEY_TYPES: Final = (types.StrType, types.BytesType, types.IntType, types.UUIDType)
 
 
 def codec_for(what: str, annotation: object) -> Codec:
@@ -66,6 +69,22 @@ class Method:
         self._required = {each.name for each in parameters if each.default is each.empty}
         self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
         self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
+        self.key: Final = None if mark.key is None else self._checked_key(mark.key)
+        """The argument that decides the bucket of a call."""
+
+    def _checked_key(self, key: str) -> str:
+        if key not in self._required:
+            raise ServiceError(
+                f"the key of {self.title} is {key!r}. It must name an argument without a default"
+            )
+        codec = self.parameters[key]
+        kind = types.type_info(codec.annotation)
+        if not isinstance(kind.type if isinstance(kind, types.Metadata) else kind, _KEY_TYPES):
+            raise ServiceError(
+                f"the key {key!r} of {self.title} is {codec.name}. A key is a str, bytes, int "
+                "or UUID"
+            )
+        return key
 
     def _codec(self, parameter: inspect.Parameter, hints: dict[str, Any]) -> Codec:
         what = f"the argument {parameter.name!r} of {self.title}"
@@ -95,7 +114,7 @@ class Method:
     def names_in(self, call: ServiceCall | None = None) -> list[str]:
         """What a class must know to run ``call``: this method, and the arguments and their fields
         that the call has. Without a call, all that this method knows."""
-        names = [self.name]
+        names = [self.name, *([f"{self.name}(key={self.key})"] if self.key else [])]
         for name, codec in self.parameters.items():
             if call is None or name in call.arguments:
                 fields = set(codec.fields)
@@ -107,17 +126,19 @@ class Method:
 
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """The request for a call with these arguments. Raises ``TypeError`` for a bad one."""
-        arguments = {}
+        arguments, bucket = {}, None
         for name, value in self._bound(args, kwargs):
             codec = self.parameters[name]
             try:
                 if not codec.is_flat:
                     check_depth(value)
                 arguments[name] = data = codec.encode(value)
-                _decoded(codec, data)
+                decoded = _decoded(codec, data)
+                if name == self.key:
+                    bucket = bucket_of(decoded)
             except Exception as error:
                 raise self._bad(name, error) from error
-        return encode_request(ServiceCall(self.name, self.level, arguments))
+        return encode_request(ServiceCall(self.name, self.level, arguments, bucket))
 
     def parse_call(self, texts: Sequence[str], named: Mapping[str, str]) -> bytes:
         """As :meth:`encode_call`, for the words of a command line."""
@@ -145,6 +166,8 @@ class Method:
                 raise self._bad(name, error) from error
         if len(values) < len(self.parameters) and not self._required <= values.keys():
             raise TypeError(f"{self.title} needs the argument {min(self._required - {*values})!r}")
+        if self.key and call.bucket != bucket_of(values[self.key]):
+            raise TypeError(f"{self.title} has the key {self.key!r} here, but not at its caller")
         return self._split(values) if self._unnamed else ([], values)
 
     def _split(self, values: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
@@ -164,7 +187,7 @@ class Method:
         return TypeError(f"the argument {name!r} of {self.title} must be {expected}: {error}")
 
 
-def _decoded(codec: Codec, data: bytes) -> object:
+def _decoded(codec: Codec, data: bytes) -> Any:  # noqa: ANN401 - a value of the annotation
     value = codec.decode(data)
     if codec.fields and codec.encode(value) != data:
         codec.check_nothing_dropped(decode_untyped(data), value)

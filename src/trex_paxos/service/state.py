@@ -26,6 +26,8 @@ from trex_paxos.service.sqlite_pages import scrubbed
 
 PIECE_ITEMS: Final = 1000
 """Maximum number of an attribute's items in one piece."""
+SAMPLE_ITEMS: Final = 32
+"""Number of a collection's items from which its size is estimated."""
 
 Loaded: TypeAlias = dict[str, Any] | bytes
 """A decoded state: the values by attribute, or the bytes for a class's own ``restore``."""
@@ -62,10 +64,11 @@ def new_instance(service: Service) -> Any:  # noqa: ANN401 - of the user's class
     return instance
 
 
-def captured(service: Service, instance: Any) -> Iterator[bytes]:  # noqa: ANN401
+def captured(service: Service, instance: Any, *, is_frozen: bool = False) -> Iterator[bytes]:  # noqa: ANN401
     """Encode the state now. The chunks may be read later, in any thread. Reading them also decodes
-    them, and raises ``StateUnwritable`` if they could not be made or could not be loaded."""
-    parts: dict[str, list[bytes]] = {}
+    them, and raises ``StateUnwritable`` if they could not be made or could not be loaded. A state
+    that ``is_frozen`` never changes, so it is encoded only as the chunks are read."""
+    parts: dict[str, Iterable[bytes]] = {}
     name = "snapshot"
     try:
         if service.has_own_snapshot:
@@ -76,7 +79,8 @@ def captured(service: Service, instance: Any) -> Iterator[bytes]:  # noqa: ANN40
             return _failing(StateUnwritable(why))
         for name, codec in service.attributes.items():
             value = getattr(instance, name)
-            parts[name] = list(map(encode_unsorted, _cut(value))) if codec else [_image(value)]
+            encoded = map(encode_unsorted, _cut(value)) if codec else [_image(value)]
+            parts[name] = encoded if is_frozen else list(encoded)
     except Exception as error:  # noqa: BLE001 - whatever the user's objects raise
         return _failing(_unwritable(service, name, "cannot be written", error))
     return _checked(service, parts)
@@ -124,6 +128,25 @@ def restored(service: Service, loaded: Loaded) -> Any:  # noqa: ANN401 - of the 
     return instance
 
 
+def estimated_bytes(service: Service, instance: Any) -> int:  # noqa: ANN401
+    """About the size of the encoded state, from samples of its collections."""
+    if service.has_own_snapshot:
+        own = instance.snapshot()
+        return len(own) if isinstance(own, bytes | bytearray | memoryview) else sum(map(len, own))
+    pages = "select page_count * page_size from pragma_page_count, pragma_page_size"
+    values = ((getattr(instance, name), codec) for name, codec in service.attributes.items())
+    return sum(
+        _estimate(value) if codec else value.execute(pages).fetchone()[0] for value, codec in values
+    )
+
+
+def _estimate(value: object) -> int:
+    if not isinstance(value, dict | list | set | frozenset | tuple) or not value:
+        return len(encode_unsorted(value))
+    sample = list(islice(value.items() if isinstance(value, dict) else value, SAMPLE_ITEMS))
+    return sum(map(_estimate, sample)) * len(value) // len(sample)
+
+
 def _decode(codec: Codec, part: bytes) -> object:
     return with_room(lambda: codec.decode(part))
 
@@ -169,24 +192,29 @@ def _image(database: Any) -> bytes:  # noqa: ANN401 - sqlite3 is imported only b
     return bytes(image)
 
 
-def _checked(service: Service, parts: dict[str, list[bytes]]) -> Iterator[bytes]:
+def _checked(service: Service, parts: dict[str, Iterable[bytes]]) -> Iterator[bytes]:
     for name, encoded in parts.items():
         codec = service.attributes[name]
         try:
             for part in _sorted(codec, encoded) if codec else map(scrubbed, encoded):
-                yield piece_of(encode_unsorted((name, part, codec.fields if codec else ())))
+                if part is None:
+                    yield b""
+                else:
+                    yield piece_of(encode_unsorted((name, part, codec.fields if codec else ())))
         except Exception as error:
             fault = f"is not of the type {codec.name}" if codec else "is damaged"
             raise _unwritable(service, name, fault, error) from error
 
 
-def _sorted(codec: Codec, encoded: list[bytes]) -> Iterator[bytes]:
-    """Decode each part once, and yield the parts with their sets sorted."""
-    runs = []
+def _sorted(codec: Codec, encoded: Iterable[bytes]) -> Iterator[bytes | None]:
+    """Decode each part once, and yield the parts with their sets sorted. None is only a chance for
+    the reader to pause."""
+    runs: list[Any] = []
     for part in encoded:
         value = codec.decode(part)
-        if isinstance(value, set | frozenset) and len(encoded) > 1:
+        if isinstance(value, set | frozenset) and (runs or len(value) == PIECE_ITEMS):
             runs.append(ranked(value))
+            yield None
         else:
             yield codec.encode(value) if codec.has_sets else part
     merged = heapq.merge(*runs, key=lambda each: each.rank)

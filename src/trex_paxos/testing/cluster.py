@@ -39,7 +39,7 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.service.definition import service_of
-from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.sharded import machine_for
 from trex_paxos.testing.archive import ArchiveTask
 from trex_paxos.testing.group import VoterGroup
 from trex_paxos.voters.client.api import Client, connect
@@ -386,7 +386,7 @@ async def open_cluster(
     if service is not None:
         if machine is not None:
             raise ValueError("A cluster runs a service or a machine. Give only one of the two")
-        level, machine = _checked_level(service, level), functools.partial(ServiceMachine, service)
+        level, machine = _checked_level(service, level), functools.partial(machine_for, service)
     elif level is not None:
         raise ValueError("level is the level of a service. Give service= too")
     with closing(PortBlock()) as block, tempfile.TemporaryDirectory(prefix="trex-test-") as folder:

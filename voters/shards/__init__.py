@@ -1,0 +1,1 @@
+"""The client's side of a sharded service: its groups, routing calls, and moving buckets."""

@@ -1,0 +1,308 @@
+"""Moving buckets between groups, by the steps of ``service.buckets``.
+
+A mover keeps nothing: the groups' tables say what is left to do. So it may be killed at any moment
+and started again, and several may run at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.calls import (
+    BUCKETS,
+    BucketPart,
+    BucketPlace,
+    BucketRead,
+    BucketSize,
+    BucketStep,
+    ShardsInit,
+    encode_request,
+    moved_to,
+)
+from trex_paxos.core.wire.messages import Answer, Outcome
+from trex_paxos.service.buckets import StepResult, founded, last_step
+from trex_paxos.voters.driver.errors import Rejected, TrexError
+from trex_paxos.voters.shards.groups import ShardGroup, check_together, newest, why_unserved
+
+
+class BucketProgress(NamedTuple):
+    """A mover has sent ``step`` to ``group``. For an install, ``done`` of ``size`` bytes are
+    there."""
+
+    step: str
+    bucket: int
+    group: ShardGroup
+    done: int = 0
+    size: int = 0
+
+
+class Mover:
+    """An admin of ``groups``, which ends all its work within ``deadline_s``. Its methods raise
+    ``ConfigError`` for groups that do not fit together, ``Rejected``, and a driver's errors."""
+
+    def __init__(
+        self,
+        groups: Sequence[ShardGroup],
+        deadline_s: float,
+        on_progress: Callable[[BucketProgress], None] = lambda _: None,
+    ) -> None:
+        self.groups = groups
+        self._ends = asyncio.get_running_loop().time() + deadline_s
+        self._on_progress = on_progress
+
+    @property
+    def _left_s(self) -> float:
+        return self._ends - asyncio.get_running_loop().time()
+
+    # --- looking ----------------------------------------------------------------------------
+
+    async def look(self) -> None:
+        """Renew the table of each group."""
+        asked = (group.ask(self._left_s) for group in self.groups)
+        for result in await asyncio.gather(*asked, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+        check_together(self.groups)
+
+    async def faults(self) -> dict[int, str]:
+        """What is wrong with each bucket that two groups claim, or that none holds. The groups
+        answer at different moments, so only what two looks agree on counts."""
+        await self.look()
+        before = [group.table.places for group in self.groups]
+        await self.look()
+        pairs = list(zip(before, (group.table.places for group in self.groups), strict=True))
+        steady = (at for at in range(BUCKETS) if all(old[at] == new[at] for old, new in pairs))
+        return {bucket: why for bucket in steady if (why := self._fault(bucket))}
+
+    async def size_of(self, group: ShardGroup, bucket: int) -> int:
+        """About how many bytes ``group`` holds of ``bucket``."""
+        return group.value_in(await self._query(group, BucketSize(bucket)), int)
+
+    def served_by(self, group: ShardGroup) -> list[int]:
+        """The buckets that ``group`` served at the last look."""
+        return [at for at, place in enumerate(group.table.places) if place.status == "serving"]
+
+    def moves(self) -> list[tuple[ShardGroup, int]]:
+        """The frozen buckets at the last look, each with the group that it leaves."""
+        return [
+            (group, bucket)
+            for group in self.groups
+            for bucket, place in enumerate(group.table.places)
+            if place.status == "frozen"
+        ]
+
+    def _fault(self, bucket: int) -> str:
+        holder, place = newest(self.groups, bucket)
+        if stale := self._stale(bucket):
+            return (
+                f"two groups claim bucket {bucket}: {stale[0].name} at epoch "
+                f"{stale[0].table.places[bucket].epoch}, and {holder.name} has had it at epoch "
+                f"{place.epoch}. That follows a restore from an older backup. See "
+                "`trex shards repair`"
+            )
+        return "" if place.status in ("serving", "frozen") else why_unserved(self.groups, bucket)
+
+    def _stale(self, bucket: int) -> list[ShardGroup]:
+        """The groups that would serve or pass on ``bucket``, although another has had it since."""
+        holder, _ = newest(self.groups, bucket)
+        ids = {group.id: group for group in self.groups}
+
+        def claims(place: BucketPlace) -> bool:
+            if place.status != "frozen" or place.to not in ids:
+                return place.status == "serving"
+            return last_step(place.epoch, ids[place.to].table.places[bucket]) != "drop"
+
+        return [g for g in self.groups if g is not holder and claims(g.table.places[bucket])]
+
+    # --- the commands of an admin -----------------------------------------------------------
+
+    async def init(self) -> None:
+        """Give the buckets their first owners. Repeating it changes nothing."""
+        await self.look()
+        founders = tuple(sorted(group.id for group in self.groups))
+        for group in self.groups:
+            if group.table.founders not in ((), founders):
+                raise ConfigError(
+                    f"{group.name} was given its buckets with other groups than these. To add a "
+                    "group, run `trex shards balance`"
+                )
+            self._check_class(self.groups[0], group)
+        for group in sorted(self.groups, key=lambda each: each.id):  # so that rivals meet early
+            await self._join(group, founders)
+        await self.look()
+
+    async def balance(self) -> int:
+        """Spread the buckets evenly over the groups. Returns how many were moved."""
+        return await self._spread(None)
+
+    async def drain(self, group: ShardGroup) -> int:
+        """Move all buckets of ``group`` to the others. Returns how many were moved."""
+        if len(self.groups) < 2:
+            raise ConfigError(f"name another group that can take the buckets of {group.name}")
+        return await self._spread(group)
+
+    async def cancel(self) -> int:
+        """End the moves under way: undo each, unless its bucket has arrived already. Returns how
+        many were undone."""
+        await self.look()
+        undone = 0
+        for source, bucket in self.moves():
+            epoch = source.table.places[bucket].epoch
+            target = self._target(source, bucket)
+            await self._join(target, source.table.founders)
+            seen = await self._step(target, BucketStep("refuse", "", bucket, epoch))
+            undone += await self._end(source, bucket, epoch, seen.place) == "thaw"
+        return undone
+
+    async def repair(self) -> list[int]:
+        """After a restore: keep only the newest copy of each bucket, and make an empty one where
+        none is left. What was written to another copy is lost. Returns the buckets."""
+        faulty = sorted(await self.faults())
+        for bucket in faulty:  # first see that all can be repaired
+            holder, place = newest(self.groups, bucket)
+            if not place.epoch:
+                raise ConfigError(why_unserved(self.groups, bucket))
+            if place.status == "dropped":
+                self._target(holder, bucket)
+        for bucket in faulty:
+            await self._repair(bucket)
+        return faulty
+
+    async def _repair(self, bucket: int) -> None:
+        holder, newest_place = newest(self.groups, bucket)
+        copies = sorted(self._stale(bucket), key=lambda group: group.table.places[bucket].epoch)
+        if newest_place.status == "dropped" and not copies:
+            target = self._target(holder, bucket)
+            await self._join(target, holder.table.founders)
+            epoch = max(group.table.places[bucket].epoch for group in self.groups)
+            await self._step(target, BucketStep("install", "", bucket, epoch))
+        elif newest_place.status == "dropped":
+            holder = copies.pop()  # each thaw raises its epoch
+            while (epoch := holder.table.places[bucket].epoch) <= newest_place.epoch:
+                await self._step(holder, BucketStep("freeze", "", bucket, epoch, holder.id))
+                await self._step(holder, BucketStep("thaw", "", bucket, epoch))
+        for group in copies:
+            epoch = group.table.places[bucket].epoch
+            await self._step(group, BucketStep("freeze", "", bucket, epoch, holder.id))
+            await self._step(group, BucketStep("drop", "", bucket, epoch))
+
+    async def _spread(self, drained: ShardGroup | None) -> int:
+        if faults := await self.faults():
+            raise ConfigError(faults[min(faults)])
+        takers, moved = [group for group in self.groups if group is not drained], 0
+        while True:  # the deadline ends it
+            for source, bucket in self.moves():
+                moved += await self._finish(source, bucket)
+            served = {group: self.served_by(group) for group in self.groups}
+            source = drained or max(takers, key=lambda group: len(served[group]))
+            target = min(takers, key=lambda group: len(served[group]))
+            if len(served[source]) > (0 if drained else len(served[target]) + 1):
+                await self.freeze(source, served[source][-1], target)
+            elif sum(map(len, served.values())) == BUCKETS and not self.moves():
+                return moved
+            elif faults := await self.faults():
+                raise ConfigError(faults[min(faults)])
+            await self.look()
+
+    # --- one move ---------------------------------------------------------------------------
+
+    async def freeze(self, source: ShardGroup, bucket: int, target: ShardGroup) -> None:
+        """Begin to move ``bucket``, if ``target`` can take it (S1)."""
+        self._check_class(source, target)
+        await self._join(target, source.table.founders)
+        epoch = source.table.places[bucket].epoch
+        await self._step(source, BucketStep("freeze", "", bucket, epoch, target.id))
+
+    async def _finish(self, source: ShardGroup, bucket: int) -> bool:
+        """Take the remaining steps of a frozen bucket. Returns whether it has moved."""
+        target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
+        await self._join(target, source.table.founders)
+        result = StepResult(target.table.places[bucket])
+        while last_step(epoch, result.place) is None:
+            self._check_class(source, target)
+            reply = await self._query(source, BucketRead(bucket, epoch, result.received))
+            if (place := moved_to(reply.body)) is not None:  # another mover has ended it
+                source.note(bucket, place)
+                return False
+            part: BucketPart | None = source.value_in(reply, BucketPart | None)  # type: ignore[arg-type]
+            if part is not None:
+                assert target.report is not None
+                part = msgspec.structs.replace(part, shape=target.report.shape)
+                step = BucketStep("install", "", bucket, epoch, part=part)
+                before, result = result, await self._step(target, step)
+                if result == before:  # it has parts of other bytes: a new leader encoded these
+                    result = StepResult(result.place)
+        return await self._end(source, bucket, epoch, result.place) == "drop"
+
+    async def _end(self, source: ShardGroup, bucket: int, epoch: int, seen: BucketPlace) -> str:
+        step = last_step(epoch, seen)
+        assert step is not None, "the receiving group has decided"
+        await self._step(source, BucketStep(step, "", bucket, epoch))
+        return step
+
+    def _target(self, source: ShardGroup, bucket: int) -> ShardGroup:
+        to = source.table.places[bucket].to
+        for group in self.groups:
+            if group.id == to:
+                return group
+        raise ConfigError(
+            f"bucket {bucket} goes from {source.name} to a group that you did not name, with the "
+            f"cluster id {to}. Add its cluster file"
+        )
+
+    def _check_class(self, source: ShardGroup, target: ShardGroup) -> None:
+        old, new = source.report, target.report
+        assert old is not None
+        assert new is not None
+        if new.level < old.level:
+            raise ConfigError(
+                f"{target.name} is at level {new.level} of the service, and {source.name} at "
+                f"{old.level}. Raise the first with `trex upgrade raise`"
+            )
+        if new.level_known == old.level_known and new.shape != old.shape:
+            raise ConfigError(
+                f"the class {old.name} has other attributes in {target.name} than in "
+                f"{source.name}. Run the same version in both"
+            )
+
+    async def _join(self, group: ShardGroup, founders: tuple[str, ...]) -> None:
+        if group.table.founders:
+            return
+        for bucket, place in enumerate(founded(group.id, founders).places):
+            if place.epoch and newest(self.groups, bucket)[1].epoch:
+                raise ConfigError(
+                    f"{group.name} has lost its state: it would serve bucket {bucket} anew, which "
+                    "has moved on. Restore it from a backup that was made after `trex shards init`"
+                )
+        group.value_in(await self._submit(group, ShardsInit(group.id, founders)), type(None))
+        await group.ask(self._left_s)
+
+    async def _step(self, group: ShardGroup, step: BucketStep) -> StepResult:
+        reply = await self._submit(group, msgspec.structs.replace(step, set_id=group.table.set_id))
+        try:
+            result = group.value_in(reply, StepResult)
+        except Rejected as error:
+            advice = "`trex shards cancel` undoes the move"
+            raise Rejected(error.reason, f"{group.name}: {error.detail}. {advice}") from None
+        group.note(step.bucket, result.place)
+        size = step.part.size if step.part else 0
+        done = size if result.place.epoch > step.epoch else result.received
+        self._on_progress(BucketProgress(step.step, step.bucket, group, done, size))
+        return result
+
+    async def _submit(self, group: ShardGroup, request: ShardsInit | BucketStep) -> Outcome:
+        try:
+            return await group.driver.submit(encode_request(request), self._left_s)
+        except TrexError as error:
+            raise group.named(error) from None
+
+    async def _query(self, group: ShardGroup, request: BucketRead | BucketSize) -> Answer:
+        try:
+            return await group.driver.query(encode_request(request), deadline_s=self._left_s)
+        except TrexError as error:
+            raise group.named(error) from None
