@@ -41,16 +41,17 @@ MUTANTS = (
         "call-is-read-locally",
         "a query through a proxy is linearizable",
         PROXIES,
-        "else driver.query\n",
-        "else functools.partial(driver.query, linearizable=False)\n",
+        "else caller.query\n",
+        "else functools.partial(caller.query, linearizable=False)\n",
         TEST_PROXIES + "test_a_query_is_confirmed_by_a_quorum",
     ),
     one(
         "call-is-read-locally-by-threads",
         "a query through a blocking proxy is linearizable",
         PROXIES,
-        "else Driver.query\n",
-        "else functools.partial(Driver.query, linearizable=False)\n",
+        "getattr(caller(), send), *arguments))\n",
+        "getattr(caller(), send), *arguments, "
+        '**({"linearizable": False} if send == "query" else {})))\n',
         TEST_PROXIES + "test_a_query_is_confirmed_by_a_quorum",
     ),
     one(

@@ -129,7 +129,7 @@ _ROWS = (
         "large-sets-are-sorted-in-parts",
         "equal states give equal bytes, also in several pieces",
         "state.py",
-        " and len(encoded) > 1:",
+        " and (runs or len(value) == PIECE_ITEMS):",
         " and False:",
         _EQUAL,
     ),
