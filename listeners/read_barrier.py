@@ -36,9 +36,9 @@ from trex_paxos.core.quorum import Majority, Tally
 from trex_paxos.core.wire.messages import AcceptedRequest, AcceptedSlot, AskOther, Era
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 
-KEEP_S: Final = 5.0
-"""Idle time after which a connection to an archive is closed, in seconds. The archive accepts only
-a limited number of connections."""
+KEEP_S: Final = 55.0
+"""Idle time after which a connection to an archive is closed, in seconds: just before the archive
+would close it. A handshake costs the archive as much as many answers, and their rate is limited."""
 RETRY_S: Final = 0.1
 """Retry delay for a voter that fails to answer, in seconds. The first retry is immediate, the
 second waits this long, and then the delay doubles up to RETRY_S_MAX."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import resource
 from collections import Counter
 from contextlib import suppress
 from typing import Final
@@ -11,8 +12,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.access import voter_of, why_no_stream
+from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import (
+    AcceptedRequest,
     AskOther,
     CatchupEntries,
     CatchupMessage,
@@ -37,6 +40,17 @@ CONNECTIONS_MAX: Final = 128
 """Maximum number of catch-up connections. A further one evicts a connection that sends no requests,
 or one of the certificate with the most connections. Failing that, it is referred to another
 archive."""
+READERS_MAX: Final = 12_000
+"""Maximum number of readers: connections whose latest request was that of a read barrier. They do
+not count against CONNECTIONS_MAX, and use at most half of the files that the process may open. A
+further one is answered, and evicts the reader that has not been answered for longest."""
+BARRIERS_PER_S_MAX: Final = 3_000
+"""Maximum rate of answers to readers. Further requests wait in the order of their arrival, so that
+catch-up and the stream get their turns. READERS_MAX requests are answered within their deadline."""
+BACKLOG: Final = 128
+"""The listen backlog. It must be worked off, at the limited rate of handshakes, well before a node
+gives up connecting. Otherwise a crowd fills it with connections that are all abandoned when their
+turn comes, and nobody gets in."""
 CURSORS_MAX: Final = 16
 """Maximum number of connections that keep their journal cursor; the others must seek again."""
 STRANGER_S: Final = 10.0
@@ -49,7 +63,6 @@ WRITE_S: Final = 30.0
 """Seconds within which a follower must read an answer."""
 CLOSE_S: Final = 1.0
 """Seconds that connections get to finish when the archive stops."""
-"""The roles that may use catch-up."""
 
 
 class ArchiveServer:
@@ -68,6 +81,10 @@ class ArchiveServer:
         self._cluster_id = cluster_id
         self._open: dict[CatchupPeer, None] = {}
         """Sessions that count against CONNECTIONS_MAX, oldest first."""
+        self._readers: dict[CatchupPeer, None] = {}
+        """Sessions that count against READERS_MAX, the one with the oldest answer first."""
+        self._readers_max = min(READERS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
+        self._barriers = TokenBucket(BARRIERS_PER_S_MAX, CONNECTIONS_MAX)
         self._cursors: dict[CatchupPeer, Cursor] = {}
         """Cursors of the connections with the most recent requests."""
         self._resting: dict[CatchupPeer, float] = {}
@@ -89,6 +106,7 @@ class ArchiveServer:
         killed voter may still bind it before it exits. Raises :class:`StartError` if it stays in
         use."""
         sock = await port_in_time(host, port, "archive_port")
+        sock.listen(BACKLOG)
         self._acceptor = accept_tls(
             "tcp", sock, self._credentials.server, self._protocol, self.count
         )
@@ -154,14 +172,18 @@ class ArchiveServer:
             await self._send(session.writer, AskOther(0, why))
             return False
         self._sessions.add(session)
+        if grant.role != "voter":
+            self._paces[session] = Pace(self._bandwidth)
+        return await self._place(session)
+
+    async def _place(self, session: CatchupPeer) -> bool:
+        """Count a session against CONNECTIONS_MAX, or send it a refusal."""
         if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):
             self.count("too_many")
             why = "too many followers use this archive"
             await self._send(session.writer, AskOther(0, why, self.relay.relays()))
             return False
         self._open[session] = None
-        if grant.role != "voter":
-            self._paces[session] = Pace(self._bandwidth)
         return True
 
     def request_timeout_s(self, session: CatchupPeer) -> float:
@@ -172,6 +194,13 @@ class ArchiveServer:
         """Answer a request, or serve a follower until it leaves."""
         writer, pace = session.writer, self._paces.get(session)
         self._resting.pop(session, None)
+        if isinstance(request, AcceptedRequest):
+            await self._answer_reader(session, request)
+            return True
+        if session in self._readers:
+            del self._readers[session]
+            if not await self._place(session):
+                return False
         if isinstance(request, Follow) and (
             session.holder.grant.role == "voter" or not request.own
         ):
@@ -191,10 +220,28 @@ class ArchiveServer:
         self._resting[session] = asyncio.get_running_loop().time()
         return True
 
+    async def _answer_reader(self, session: CatchupPeer, request: AcceptedRequest) -> None:
+        """Answer a read barrier, and count the session as a reader. A first request does not wait:
+        it has waited for its handshake, and still holds a place of catch-up."""
+        self._barriers.refill(asyncio.get_running_loop().time())
+        self._barriers.spend(1)
+        if session in self._readers and (wait_s := self._barriers.debt_s):
+            await self._pause(session.writer, wait_s)
+        answer, _ = await self.archive.answer(request, None)
+        await self._send(session.writer, answer)
+        self._open.pop(session, None)
+        self._readers.pop(session, None)
+        self._readers[session] = None
+        if len(self._readers) > self._readers_max:
+            oldest = next(iter(self._readers))
+            del self._readers[oldest]
+            self.count("too_many_readers")
+            oldest.writer.transport.abort()
+
     def release(self, session: CatchupPeer) -> None:
         """Forget a session that has ended."""
         self._sessions.discard(session)
-        for table in (self._open, self._cursors, self._resting, self._paces):
+        for table in (self._open, self._readers, self._cursors, self._resting, self._paces):
             table.pop(session, None)
 
     def io_failed(self, error: OSError) -> None:
@@ -235,12 +282,16 @@ class ArchiveServer:
     ) -> None:
         data = frame(self.archive.identity, Channel.CATCHUP, encode_body(answer))
         if pace and (wait_s := pace.wait_s(answer, len(data), asyncio.get_running_loop().time())):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._closing.wait()
-            if writer.is_closing():
-                raise ConnectionResetError
+            await self._pause(writer, wait_s)
         writer.write(data)
         del data
         async with asyncio.timeout(WRITE_S):
             await writer.drain()
+
+    async def _pause(self, writer: asyncio.StreamWriter, wait_s: float) -> None:
+        """Delay an answer. Raises ``ConnectionResetError`` if the connection ends meanwhile."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._closing.wait()
+        if writer.is_closing():
+            raise ConnectionResetError
