@@ -95,6 +95,7 @@ from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.detours import Detours
 from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
+from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import command_id
@@ -304,6 +305,7 @@ class ListenerReplica:
         self.asks_voters: Final = isinstance(network, Asked)
         """Whether :attr:`barrier` can be used."""
         self.source: Final = network.stream(self.counters)
+        self._upstream = self.source.upstream if isinstance(self.source, Source) else lambda: 0
         self._archives = network.archives(self.counters, self.revoked)
         self._detours = Detours(self._archives, lambda: self._voters)
         self._slots = SlotWaiters()
@@ -427,6 +429,8 @@ class ListenerReplica:
         self.source.done(self._learned.slot)
         enough = self._learned.slot + TURN_SLOTS_MAX
         arrived, source = self._arrived, self.source
+        if (upstream := self._upstream()) != self._learner.upstream:
+            self._learner = msgspec.structs.replace(self._learner, upstream=upstream)
         try:
             while arrived and self._learned.slot < enough:
                 event = arrived.popleft()

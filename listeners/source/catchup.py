@@ -318,7 +318,14 @@ class CatchupClient(CatchupConnection):
 
     async def _entries(self, helper: int, request: CatchupRequest) -> CatchupAnswer:
         first = request.first
-        answer = await self.ask(helper, request)
+        is_reused = self._link is not None and self._helper == helper
+        try:
+            answer = await self.ask(helper, request)
+        except CatchupError as error:
+            # Servers close idle connections. In a crowd, a failure would cost a turn.
+            if not (is_reused and isinstance(error.__cause__, ConnectionError)):
+                raise
+            answer = await self.ask(helper, request)
         tip = 0
         match answer:
             case CatchupEntries():

@@ -76,7 +76,7 @@ from trex_paxos.listeners.source.unicast import UnicastSubscriber
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import Fanout
+from trex_paxos.runtime.net.fanout import NAMED_MAX, Fanout
 
 TURN_DATAGRAMS_MAX: Final = 128
 """Maximum datagrams read from one socket per turn of the loop, so that other tasks get to run."""
@@ -85,8 +85,6 @@ INBOX_DATAGRAMS_MAX: Final = 512
 CARRIED_MAX: Final = 4 * INBOX_DATAGRAMS_MAX
 """The same limit while datagrams come by unicast or are forwarded to followers. Further ones are
 still forwarded, but dropped here and fetched by catch-up."""
-OTHERS_MAX: Final = 4
-"""Maximum number of other relays suggested to a refused follower."""
 LED_MS: Final = 1_000
 """A voter that has heard from its leader within this many milliseconds still has a leader."""
 REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
@@ -332,6 +330,7 @@ class Source:
             except OSError as error:  # the listener works without a relay
                 fields = {"trex_fields": {"why": error.strerror or str(error)}}
                 LOG.warning("listener.relay.unavailable", extra=fields)
+        self._following.helps = self.helps
         self._group.resume()
 
     @property
@@ -343,6 +342,17 @@ class Source:
     def way(self) -> str:
         """How the stream reaches this listener now, and why, as text for users."""
         return self._following.way
+
+    def upstream(self) -> int:
+        """The voter or listener that this listener follows by unicast; 0: none. A listener can
+        then be asked for catch-up."""
+        feed, place = self._following.feed, self._following.place
+        if feed is None or place.voter:
+            return 0 if feed is None else place.voter
+        if not feed.path or feed.path[0] <= VOTER_ID_MAX:
+            return 0  # a listener must not pass for a voter
+        self._keep_address(feed.path[0], (place.host, place.port))
+        return feed.path[0]
 
     # -- receiving --
 
@@ -569,9 +579,12 @@ class Source:
         self.addresses.pop(report.instance, None)
         address = helper_address(report.helps)
         if address is not None and not report.leaving:
-            self.addresses[report.instance] = address
-            if len(self.addresses) > ADDRESSES_MAX:
-                del self.addresses[next(iter(self.addresses))]
+            self._keep_address(report.instance, address)
+
+    def _keep_address(self, instance: int, address: tuple[str, int]) -> None:
+        self.addresses[instance] = address
+        if len(self.addresses) > ADDRESSES_MAX:
+            del self.addresses[next(iter(self.addresses))]
 
     def _is_new_heartbeat(self, sender: int, message: StreamTip, body: bytes, origin: int) -> bool:
         """Whether a heartbeat is new; it may arrive by both multicast and unicast. Also records
@@ -582,6 +595,8 @@ class Source:
         twice = again and self._following.feed is not None
         if not twice:
             self._verify_heartbeat(sender, message, body)
+        if message.leading and not twice:
+            self._following.crowd = digest.listeners.known
         if origin == STREAM:
             led = 0 <= digest.quorum_age_ms < LED_MS
             self._following.heard(leader=message.leading or not led)
@@ -646,8 +661,7 @@ class Source:
 
     # -- helping others --
 
-    def _other_relays(self) -> tuple[str, ...]:
+    def _other_relays(self) -> list[str]:
         """Addresses of some listeners that may accept a follower."""
         known = list(self.addresses.values())
-        drawn = random.sample(known, min(OTHERS_MAX, len(known)))
-        return tuple(with_port(*place) for place in drawn)
+        return [with_port(*place) for place in random.sample(known, min(NAMED_MAX, len(known)))]

@@ -177,7 +177,8 @@ class Relay:
             self._served.add(session)
             if len(self._served) > CONNECTIONS_MAX:
                 self.count("too_many")
-                await self._send(session.writer, AskOther(0, "this listener is busy: ask another"))
+                why = "this listener is busy: ask another"
+                await self._send(session.writer, AskOther(0, why, self._fanout.relays()))
                 return False
         return True
 

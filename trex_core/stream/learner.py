@@ -12,6 +12,9 @@ voter reports that it left a missing slot out of the stream, the learner catches
 tries one voter after the other for as long as it takes. Once all have failed, it also asks
 listeners in between, for one answer each. A listener cannot lie, because voters sign the data, but
 only a voter is trusted to be fast.
+
+In a crowd (``turns``), a learner that has been up to date asks a voter only when its turn has come.
+Until then it goes on requesting repairs, and asks the listener that it follows by unicast.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
+from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     AskOther,
@@ -35,9 +39,16 @@ from trex_paxos.core.wire.messages import (
 
 REPAIR_ROUNDS_MAX: Final = 2
 """Rounds of multicast repair for one gap before TCP; a suppressed round counts."""
+CROWD_ROUNDS_MAX: Final = 8
+"""Rounds of repair for one gap in a crowd. They go on during the catch-up."""
 REPAIR_SLOTS_MAX: Final = 256
 """Maximum number of slots in one repair request."""
 CATCHUP_BACKOFF_DOUBLINGS_MAX: Final = 5
+OVERRUN_MS: Final = 1_000
+"""A catch-up request that fails after this many milliseconds suggests that the archive is overrun.
+Listeners that start together do not know their number yet, and have only this sign."""
+OVERRUN_WAIT_MS_MAX: Final = 24_000
+"""The longest random wait of a starting listener after such failures."""
 HELPERS_MAX: Final = 8
 """Maximum number of listeners remembered as helpers; the most recently reported are kept."""
 HELPER_MS: Final = 10_000
@@ -51,7 +62,7 @@ class LearnerConfig(msgspec.Struct, frozen=True):
     ``backoff_ms_max`` is T and ``group_size`` the assumed group size of RFC 5401 (too large is
     safe, too small is not). ``repair_wait_ms`` is the wait for a repair, ``silence_ms`` the silence
     after which TCP replaces the stream, and ``retry_ms`` the first pause after a failed catch-up
-    (it doubles)."""
+    (it doubles). ``upstream`` is the voter or listener that it follows by unicast, or 0."""
 
     name: str
     voters: tuple[int, ...]
@@ -64,6 +75,7 @@ class LearnerConfig(msgspec.Struct, frozen=True):
     buffer_slots_max: int = 8192
     buffer_bytes_max: int = 8 << 20
     far_behind_slots: int = 2000
+    upstream: int = 0
 
 
 class EarlyRun(msgspec.Struct, frozen=True, gc=False):
@@ -81,20 +93,22 @@ class EarlyRun(msgspec.Struct, frozen=True, gc=False):
 
 class Gap(msgspec.Struct, frozen=True, gc=False):
     """A gap: slots up to ``last`` are missing. The next step is due at ``due_ms``. ``rounds``
-    counts the repair requests sent or suppressed so far."""
+    counts the repair requests sent or suppressed so far; the latest round began at ``round_ms``."""
 
     last: int
     due_ms: int
     rounds: int
+    round_ms: int = 0
 
 
 class CatchingUp(msgspec.Struct, frozen=True, gc=False):
-    """A catch-up in progress. ``helper`` is the node that was asked, or 0 if the next one is to be
-    asked at ``due_ms``."""
+    """A catch-up in progress. ``helper`` is the node that was asked at ``due_ms``, or 0 if the next
+    one is to be asked then. No voter is asked before ``turn_ms``."""
 
     helper: int
     due_ms: int
     attempt: int
+    turn_ms: int = 0
 
 
 class Heard(msgspec.Struct, frozen=True, gc=False):
@@ -136,6 +150,10 @@ class LearnerState(msgspec.Struct, frozen=True):
     longer than the time between two datagrams."""
     left_out: int = 0
     """The highest slot that a voter has left out of the stream."""
+    crowd: int = 0
+    """The number of listeners that the leader knows."""
+    settled: bool = False
+    """Whether it has been up to date since it started."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -302,6 +320,8 @@ class _LearnerTurn:
                 self.counters.append("earlier_boot")  # a replay must not hide a silence
                 return
             leading, boot = message.leading, message.digest.boot
+            if leading and message.digest.listeners.known != self.state.crowd:
+                self.set(crowd=message.digest.listeners.known)
             if self.state.left_out < message.digest.left_out <= message.tip_slot:
                 self.set(left_out=message.digest.left_out)
         elif message.repair:  # a repair does not show which voter leads
@@ -395,16 +415,15 @@ class _LearnerTurn:
         gap = self.state.gap
         if gap is None or request.listener == self.config.name:
             return
-        if gap.rounds >= REPAIR_ROUNDS_MAX:
+        if gap.rounds >= self.rounds_max():
             return  # TCP is next: repeated requests of others must not postpone it for ever
+        if gap.rounds and self.now - gap.round_ms < self.config.repair_wait_ms // 2:
+            return  # several listeners have asked in the same round
         if (
             request.first <= self.state.slot + 1
             and min(gap.last, self.asked_last()) <= request.last
         ):
-            self.count_round(gap)
-            self.counters.append("repair_suppressed")
-            due = self.now + self.config.repair_wait_ms
-            self.set(gap=_replace(gap, due_ms=due, rounds=gap.rounds + 1))
+            self.begin_round(gap, "repair_suppressed")
 
     def on_helper_heard(self, instance: int, able: bool) -> None:
         others = tuple(h for h in self.state.helpers if h.instance != instance)
@@ -435,15 +454,37 @@ class _LearnerTurn:
 
     def voters_turn(self) -> None:
         """Go back to a voter after one answer from a listener, which may be slow on purpose."""
-        attempt = self.state.catching.attempt if self.state.catching else 0
-        self.set(catching=CatchingUp(0, self.now, attempt + 1))
+        catching = self.state.catching
+        assert catching is not None, "a listener was asked"
+        self.set(catching=CatchingUp(0, self.now, catching.attempt + 1, catching.turn_ms))
 
     def on_catchup_failed(self, helper: int) -> None:
         catching = self.state.catching
         if catching is None or catching.helper != helper:
             return
         wait = self.config.retry_ms << min(catching.attempt, CATCHUP_BACKOFF_DOUBLINGS_MAX)
-        self.set(catching=CatchingUp(0, self.now + wait, catching.attempt + 1))
+        turn_ms = catching.turn_ms
+        if helper <= VOTER_ID_MAX:
+            turn_ms = self.turn_ms(max(self.turns_ms(), self.overrun_ms(catching)))
+        self.set(catching=CatchingUp(0, self.now + wait, catching.attempt + 1, turn_ms))
+
+    def overrun_ms(self, failed: CatchingUp) -> int:
+        """The time over which starting listeners spread their next requests. One slow failure is
+        no sign of a crowd: that voter may be down."""
+        if self.state.settled or not failed.attempt or self.now - failed.due_ms < OVERRUN_MS:
+            return 0
+        return min(OVERRUN_WAIT_MS_MAX, OVERRUN_WAIT_MS_MAX * failed.attempt // 3)
+
+    def turns_ms(self) -> int:
+        """The time over which the crowd spreads its turns. An archive's own followers are few, and
+        need not wait."""
+        if 0 < self.config.upstream <= VOTER_ID_MAX:
+            return 0
+        return turns_ms(self.state.crowd, len(self.config.voters))
+
+    def turn_ms(self, within_ms: int) -> int:
+        """A random time within the next ``within_ms``."""
+        return self.now + _hash(self.config, "turn", self.now) % (within_ms + 1)
 
     def on_installed(self, slot: int, chain: bytes) -> None:
         self.source = "catchup"
@@ -473,18 +514,51 @@ class _LearnerTurn:
                     self.counters.append("gap_opened")
                 self.counters.append(f"gap_closed_by_{self.source}")
             self.set(gap=None)
+        if not state.settled and state.slot >= state.tip > 0:
+            self.set(settled=True)
         catching = self.state.catching
-        if catching is not None:
-            if self.state.slot >= self.state.tip and self.silent_for() < self.config.silence_ms:
-                if catching.helper == 0:
-                    self.set(catching=None)
-            elif catching.helper == 0 and self.now >= catching.due_ms:
-                self.ask(self.next_helper(catching.attempt), catching.attempt)
+        if catching is None:
+            if (
+                self.silent_for() >= self.config.silence_ms
+                or self.far_behind()
+                or self.repair_failed()
+            ):
+                turn_ms = self.turn_ms(self.turns_ms() if state.settled else 0)
+                self.tend_catchup(CatchingUp(0, self.now, 0, turn_ms))
+        elif catching.helper == 0:
+            if state.slot >= state.tip and self.silent_for() < self.config.silence_ms:
+                self.set(catching=None)
+            else:
+                self.tend_catchup(catching)
+        if self.repairs():
+            self.tend_gap()
+
+    def tend_catchup(self, waiting: CatchingUp) -> None:
+        self.set(catching=waiting)
+        if self.now < waiting.due_ms:
             return
-        if self.silent_for() >= self.config.silence_ms or self.far_behind():
-            self.ask(self.next_helper(0), 0)
-            return
-        self.tend_gap()
+        if self.now >= waiting.turn_ms:
+            self.ask(self.next_helper(waiting.attempt), waiting.attempt)
+        elif self.config.upstream > VOTER_ID_MAX and self.silent_for() < self.config.silence_ms:
+            self.ask(self.config.upstream, waiting.attempt, waiting.turn_ms)
+
+    def repair_failed(self) -> bool:
+        """Whether the rounds of repair that come before a catch-up are over."""
+        gap = self.state.gap
+        return gap is not None and gap.rounds >= REPAIR_ROUNDS_MAX and self.now >= gap.due_ms
+
+    def rounds_max(self) -> int:
+        crowded = self.state.catching is not None and self.turns_ms()
+        return CROWD_ROUNDS_MAX if crowded else REPAIR_ROUNDS_MAX
+
+    def repairs(self) -> bool:
+        """Whether to request repairs. A crowd does so during a catch-up too, because one repair
+        serves all of it."""
+        if self.state.catching is None:
+            return True
+        gap = self.state.gap
+        has_rounds = gap is None or gap.rounds < CROWD_ROUNDS_MAX
+        return has_rounds and self.turns_ms() > 0 and not self.far_behind()
 
     def silent_for(self) -> int:
         return self.now - self.state.heard_ms
@@ -506,23 +580,22 @@ class _LearnerTurn:
             return
         if self.now < gap.due_ms:
             return
-        if gap.rounds >= REPAIR_ROUNDS_MAX:
-            self.ask(self.next_helper(0), 0)
-            return
         self.requests.append(
             RepairRequest(
                 config.name, self.responder(gap.rounds), state.slot + 1, self.asked_last()
             )
         )
-        self.count_round(gap)
-        self.counters.append("repair_requested")
-        wait = config.repair_wait_ms + repair_backoff_ms(config, state.slot, gap.rounds + 1)
-        self.set(gap=_replace(gap, due_ms=self.now + wait, rounds=gap.rounds + 1))
+        self.begin_round(gap, "repair_requested")
 
-    def count_round(self, gap: Gap) -> None:
-        """Count a gap as opened at its first round, whether the request is sent or suppressed."""
+    def begin_round(self, gap: Gap, counter: str) -> None:
+        """Wait for the repair, and then for a new back-off. That holds for a suppressed request
+        too: else all who heard it would send the next one at the same moment."""
         if not gap.rounds:
             self.counters.append("gap_opened")
+        self.counters.append(counter)
+        backoff_ms = repair_backoff_ms(self.config, self.state.slot, gap.rounds + 1)
+        due_ms = self.now + self.config.repair_wait_ms + backoff_ms
+        self.set(gap=Gap(gap.last, due_ms, gap.rounds + 1, self.now))
 
     def asked_last(self) -> int:
         """The last slot to request: the end of the gap, within the limit of one request."""
@@ -564,18 +637,20 @@ class _LearnerTurn:
             attempt = len(voters) + more // 2  # else every other one of an even number is left out
         return voters[(_hash(self.config, "catchup") + attempt) % len(voters)]
 
-    def ask(self, helper: int, attempt: int) -> None:
-        self.set(catching=CatchingUp(helper, 0, attempt))
+    def ask(self, helper: int, attempt: int, turn_ms: int = 0) -> None:
+        self.set(catching=CatchingUp(helper, self.now, attempt, turn_ms))
         self.catchup.append(CatchupFrom(helper, self.state.slot + 1))
 
     def wake_ms(self) -> int:
         """The next wake-up: the earliest deadline of the gap, the catch-up and the silence."""
         state = self.state
-        if state.catching is not None:
-            if state.catching.helper == 0:
-                return max(self.now + 1, state.catching.due_ms)
-            return self.now + self.config.silence_ms
-        wake = state.heard_ms + self.config.silence_ms
-        if state.gap is not None:
+        catching = state.catching
+        if catching is None:
+            wake = state.heard_ms + self.config.silence_ms
+        elif catching.helper:
+            wake = self.now + self.config.silence_ms
+        else:
+            wake = catching.due_ms if self.now < catching.due_ms else catching.turn_ms
+        if state.gap is not None and self.repairs():
             wake = min(wake, state.gap.due_ms)
         return max(self.now + 1, wake)

@@ -27,7 +27,7 @@ REPORT_MS_MIN: Final = 2_000
 REPORTS_PER_S_MAX: Final = 50
 """Reports per second of all listeners together. The mean is about 0.8 of it. A single second may
 have 1.5 times as many, or twice as many when thousands start at once."""
-LISTENERS_MAX: Final = 4096
+LISTENERS_MAX: Final = 16_384
 """Maximum number of listeners in the roster. A further one replaces the one with the oldest report
 if that one is silent, and is ignored otherwise. So a flood of names cannot evict known
 listeners."""
@@ -56,6 +56,8 @@ _NEW_COUNTS: Final = 5
 """A new listener counts as this many in :meth:`Roster.expected`."""
 _SURVEY_MS: Final = 1_000
 """Minimum milliseconds between two scans of the whole roster."""
+_FEW: Final = 256
+"""A roster of up to this many listeners may be scanned for each request."""
 _NUMBER_MAX: Final = (1 << 63) - 1
 _ROW_BYTES: Final = 10
 """An upper bound on the size of an encoded ListenerSeen without its report."""
@@ -216,6 +218,8 @@ class Roster:
         """The order in which entries appear in digests; some may be gone."""
         self._surveyed_ms: int | None = None
         self._counts = ListenerDigest()
+        self._relays: tuple[str, ...] | None = None
+        """The result of :meth:`relays`, until the next survey."""
 
     def heard(self, report: ListenerReport, now_ms: int) -> bool:
         """Record a :func:`sane` report. Returns False if it was ignored because the roster is
@@ -279,6 +283,19 @@ class Roster:
         self._survey(now_ms)
         return tuple(entry.seen(now_ms) for entry in self._entries.values())
 
+    def relays(self, now_ms: int) -> tuple[str, ...]:
+        """The addresses of the listeners that serve others, are up to date and not silent. Of many
+        listeners, the result may be a second old."""
+        age_ms_max = self.heard_all_ms(now_ms)
+        if self._relays is None or len(self._entries) <= _FEW:
+            self._relays = tuple(
+                report.helps
+                for entry in self._entries.values()
+                if (report := entry.report).helps and report.ready and not report.behind_ms
+                if now_ms - entry.heard_ms <= age_ms_max
+            )
+        return self._relays
+
     def applied(self) -> dict[str, int]:
         """The applied slot in each listener's latest report, by name. If two share a name, the
         later report wins."""
@@ -311,6 +328,7 @@ class Roster:
         if self._surveyed_ms is not None and now_ms - self._surveyed_ms < _SURVEY_MS:
             return
         self._surveyed_ms = now_ms
+        self._relays = None
         behind = silent = lag_max = 0
         forgotten = []
         mean_ms = self._mean_ms(now_ms)

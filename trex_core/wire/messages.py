@@ -62,7 +62,7 @@ SESSION_RESULTS_MAX: Final = 1024
 RENEW_LEASES_MAX: Final = 1024
 """Maximum number of leases in one :class:`Renew`. The client splits larger sets."""
 APPLIED_NAMES_MAX: Final = 4096
-"""Maximum number of names in one :class:`AppliedWait`: as many listeners as a voter tracks."""
+"""Maximum number of names in one :class:`AppliedWait`."""
 TCP_BODY_BYTES_MAX: Final = 8 << 20
 """Largest frame body accepted over TCP, in bytes."""
 
@@ -788,11 +788,13 @@ class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
     """A subscription to the stream by unicast, valid for as long as it is renewed. The reply is
     FollowAccepted and then a series of Carried, or AskOther. ``follower`` names the subscriber, for
     logs. ``instance`` is the one in its reports, or a voter's id. Between archives, ``own`` asks
-    only for the datagrams of the receiver's own voter."""
+    only for the datagrams of the receiver's own voter. ``helps`` is the ``address:port`` at which
+    the subscriber relays the stream, or ""."""
 
     follower: str
     instance: Number
     own: bool = False
+    helps: str = ""
 
 
 class FollowAccepted(msgspec.Struct, frozen=True, array_like=True, tag=67):

@@ -28,15 +28,13 @@ from trex_paxos.core.wire.frames import FrameError, Identity, decode_stream
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.fanout import Fanout, FollowerFeed, open_feed
+from trex_paxos.runtime.net.fanout import NAMED_MAX, Fanout, FollowerFeed, open_feed
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, waiting
 
 FOLLOWERS_MAX: Final = 64
 """Maximum number of followers, not counting other archives. Each costs about 20 µs of CPU time per
 datagram. Relaying listeners serve the rest."""
-NAMED_MAX: Final = 4
-"""Maximum number of relaying listeners suggested to a refused follower."""
 UP_PER_S_MAX: Final = 200
 """Maximum datagrams per second from all followers to the voter; each one wakes its loop."""
 BURST_MAX: Final = 256
@@ -73,7 +71,7 @@ class StreamRelay:
             followers_max=FOLLOWERS_MAX,
             path=lambda: (voter,) if self._pair is not None else None,
             up=self._take_up,
-            others=self.relays,
+            others=self._reported_relays,
             changed=self._changed,
         )
         self._renewal: asyncio.TimerHandle | None = None
@@ -241,11 +239,8 @@ class StreamRelay:
 
     def relays(self) -> tuple[str, ...]:
         """Addresses of some listeners that can relay the stream."""
-        age_ms_max = self._roster.heard_all_ms(self._now_ms)
-        able = [
-            each.report.helps
-            for each in self._roster.entries(self._now_ms)
-            if each.age_ms <= age_ms_max and each.report.ready and not each.report.behind_ms
-        ]
-        able = [address for address in able if address]
-        return tuple(random.sample(able, min(NAMED_MAX, len(able))))
+        return self.fanout.relays()
+
+    def _reported_relays(self) -> list[str]:
+        able = self._roster.relays(self._now_ms)
+        return random.sample(able, min(NAMED_MAX, len(able)))

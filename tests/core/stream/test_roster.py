@@ -195,7 +195,7 @@ def test_who_is_fewer_than_before_is_not_called_silent_for_its_long_interval():
         roster.heard(report(str(index), leaving=True), 1_000)
     assert roster.size(3_000) == 1
     assert roster.digest(mean_interval_ms(1000), 1000).silent == 0, "it reports each 20 s or so"
-    assert roster.digest(SILENT_INTERVALS * mean_interval_ms(5000), 1000).silent == 1
+    assert roster.digest(SILENT_INTERVALS * mean_interval_ms(5000) + 1, 1000).silent == 1
 
 
 def test_behind_and_lag_are_of_those_that_are_heard():

@@ -15,8 +15,8 @@ from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.core.wire.messages import StreamRun, StreamTip
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
-from trex_paxos.listeners.source import unicast
 from trex_paxos.listeners.source.receiver import Source, drop_share
+from trex_paxos.listeners.source.upstream import Upstream, UpstreamChoice
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.driver import Driver
@@ -101,8 +101,7 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
                         await comes_by_stream(driver, source)
                         assert source.way.startswith(f"unicast through {way}")
                         tasks.cancel_scope.cancel()
-                places = [unicast._Upstream(0, *relay)]
-                monkeypatch.setattr(unicast.UnicastSubscriber, "_archives", lambda _, p=places: p)
+                monkeypatch.setattr(UpstreamChoice, "take", lambda _: Upstream(0, *relay))
 
 
 @pytest.mark.parametrize("older_voters", [(), (1,), (1, 2, 3)], ids=("none", "one", "all"))

@@ -12,6 +12,7 @@ import trex_paxos.core.stream.roster
 import trex_paxos.listeners.source.mode
 import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.unicast
+import trex_paxos.listeners.source.upstream
 from tests.listeners import test_listener as told
 from tests.listeners.carrier import Carrier, source_of
 from tests.listeners.test_listener import following, take_until
@@ -124,7 +125,7 @@ async def test_a_voter_that_does_not_answer_is_not_waited_for(backbone, monkeypa
 @pytest.mark.slow
 async def test_who_brings_nothing_that_voters_say_is_left_for_another(backbone, monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.unicast, "UNFED_S", 0.3)
-    monkeypatch.setattr(trex_paxos.listeners.source.unicast, "PAUSE_S", 0.05)
+    monkeypatch.setattr(trex_paxos.listeners.source.upstream, "PAUSE_S", 0.05)
     async with following(backbone):
         await until(backbone, lambda: backbone.followers == 1)
         (first,) = [each for each in backbone.fanouts.values() if each.followers]
@@ -208,7 +209,7 @@ class Tree:
 @pytest.fixture
 async def tree(monkeypatch):
     monkeypatch.setattr(trex_paxos.listeners.source.receiver, "FOLLOWERS_MAX", 2)
-    monkeypatch.setattr(trex_paxos.listeners.source.unicast, "PAUSE_S", 0.1)
+    monkeypatch.setattr(trex_paxos.listeners.source.upstream, "PAUSE_S", 0.1)
     monkeypatch.setattr(trex_paxos.core.stream.roster, "REPORT_MS_MIN", 50)
     async with carrying(followers_max=1) as backbone, AsyncExitStack() as stack:
         made = Tree(backbone, stack)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +22,7 @@ from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.stream.roster import helper_address
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import (
     Channel,
@@ -61,11 +63,14 @@ FLOOD_PAUSE_S: Final = 1.0
 its own end."""
 ARCHIVES_MAX: Final = 2 * VOTERS_MAX
 """Maximum number of archives that follow one archive. They do not count as followers."""
+NAMED_MAX: Final = 4
+"""Maximum number of relaying listeners suggested to a refused follower."""
 CONNECT_S: Final = 3.0
 """Timeout in seconds for connecting a feed, and again for its first answer."""
 _BODY_BYTES_MAX: Final = 1 << 16
 """Maximum body size of a message on a feed."""
 _READ_BYTES: Final = 1 << 16
+_random = random.SystemRandom()
 
 assert CARRIED_MAX * (DATAGRAM_BYTES_MAX + 16) < _BODY_BYTES_MAX, "a Carried fits"
 assert SILENCE_S + FOLLOW_RENEW_S < FOLLOW_LEASE_S, "whoever still receives renews in time"
@@ -87,6 +92,18 @@ def _carried(identity: Identity, datagrams: Sequence[bytes]) -> Iterator[bytes]:
         yield frame(identity, Channel.CATCHUP, encode_body(some))
 
 
+def referral(
+    followers: Sequence[str], others: Callable[[], Sequence[str]], chance: random.Random
+) -> tuple[str, ...]:
+    """The relays to suggest to a refused follower. A node's own ``followers`` come first: they are
+    alive, and nearest to the voters. ``others`` are known from reports, which may be minutes old.
+    Followers of older versions are known only so."""
+    named = chance.sample(followers, min(NAMED_MAX, len(followers)))
+    if len(named) < NAMED_MAX:
+        named += others()
+    return tuple(dict.fromkeys(named))[:NAMED_MAX]
+
+
 # --- the server side ------------------------------------------------------------------------
 
 
@@ -95,6 +112,7 @@ class _Follower:
 
     def __init__(self, transport: asyncio.WriteTransport, follow: Follow, now_s: float) -> None:
         self.follow = follow
+        self.helps = follow.helps if helper_address(follow.helps) else ""
         self._transport = transport
         self._stuck_s: float | None = None
         """Since when its buffer has been full."""
@@ -125,7 +143,7 @@ class Fanout:
 
     ``path()`` returns the route by which this node gets the stream; while that is None, followers
     are refused. ``up`` receives the followers' datagrams for voters, and whether the sender is an
-    archive. ``others()`` returns listeners to suggest to a refused follower. ``changed`` is called
+    archive. ``others()`` returns listeners that relay, for :func:`referral`. ``changed`` is called
     when a follower has joined or left.
     """
 
@@ -137,7 +155,7 @@ class Fanout:
         followers_max: int,
         path: Callable[[], tuple[int, ...] | None],
         up: Callable[[Sequence[bytes], bool], None],
-        others: Callable[[], tuple[str, ...]] = tuple,
+        others: Callable[[], Sequence[str]] = tuple,
         changed: Callable[[], None] | None = None,
     ) -> None:
         self._identity = identity
@@ -159,6 +177,11 @@ class Fanout:
     def archives(self) -> int:
         """The number of archives that follow this node."""
         return self._count_of(own=True)
+
+    def relays(self) -> tuple[str, ...]:
+        """Addresses of listeners to suggest to a refused follower."""
+        followers = [each.helps for each in self._followers if each.helps]
+        return referral(followers, self._others, _random)
 
     def _count_of(self, *, own: bool) -> int:
         return sum(each.follow.own == own for each in self._followers)
@@ -188,7 +211,7 @@ class Fanout:
         path = self._path()
         if why := self._why_not(follow, path):
             self._count("follower.refused")
-            writer.write(self._framed(AskOther(0, why, self._others())))
+            writer.write(self._framed(AskOther(0, why, self.relays())))
             async with asyncio.timeout(CONNECT_S):
                 await writer.drain()
             return

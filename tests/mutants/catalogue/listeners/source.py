@@ -9,6 +9,7 @@ RECEIVER = "listeners/source/receiver.py"
 RELAY = "listeners/source/relay.py"
 TRUST = "listeners/source/trust.py"
 UNICAST = "listeners/source/unicast.py"
+UPSTREAM = "listeners/source/upstream.py"
 VOTER_SET = "listeners/source/voter_set.py"
 
 MUTANTS = (
@@ -241,8 +242,8 @@ MUTANTS = (
     one(
         "follows-itself",
         "nobody is followed who gets the stream through this listener",
-        UNICAST,
-        "        return self._follow.instance in feed.path or len",
+        UPSTREAM,
+        "        return self._instance in path or len",
         "        return len",
         "listeners/source/test_unicast.py::test_who_gets_the_stream_through_this_listener_is_left_for_another",
         dies_of="TimeoutError",

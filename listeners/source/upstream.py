@@ -1,0 +1,124 @@
+"""Choosing the node that a listener follows in unicast mode: whom to ask next, and when.
+
+A listener asks the voters' archives. A full node names some of its followers, which name theirs if
+they are full too. So a search walks down the tree of relays, and needs one answer of an archive.
+
+In a crowd (``core.stream.turns``), a listener that has lost a relay starts again at the relays that
+an archive named last time. It asks archives only when its turn has come.
+
+Pure: the caller connects, reports the answers, and passes the time and the random numbers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from trex_paxos.core.addresses import with_port
+from trex_paxos.core.stream.roster import helper_address
+from trex_paxos.runtime.net.fanout import NAMED_MAX
+
+ASKED_MAX: Final = 16
+"""Maximum number of listeners tried before a pause."""
+PATH_MAX: Final = 8
+"""Maximum number of voters and listeners on the stream's path to a listener."""
+PAUSE_S: Final = 0.5
+"""Seconds of the first pause after no upstream node was found; it doubles up to PAUSE_S_MAX. Each
+pause is multiplied by a random factor from 0.5 to 1.5."""
+PAUSE_S_MAX: Final = 30.0
+
+
+class Upstream(NamedTuple):
+    """A node to follow: the archive of ``voter``, or a listener if ``voter`` is 0."""
+
+    voter: int
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return (
+            f"voter {self.voter}"
+            if self.voter
+            else f"listener at {with_port(self.host, self.port)}"
+        )
+
+
+class UpstreamChoice:
+    """The searches of the listener ``instance``. ``draw`` returns a random number from 0 to 1."""
+
+    def __init__(self, instance: int, draw: Callable[[], float]) -> None:
+        self.place = Upstream(0, "", 0)
+        """The current or latest upstream node."""
+        self._instance = instance
+        self._draw = draw
+        self._pause_s = PAUSE_S
+        self._turn_s: float | None = None
+        """When archives may be asked; None if no turn is drawn."""
+        self._named: list[Upstream] = []
+        """The relays that an archive named last."""
+        self._places: deque[Upstream] = deque()
+        self._known: set[Upstream] = set()
+        self._left = 0
+        """How many more listeners this search may try."""
+
+    def begin(self, archives: Sequence[Upstream], now_s: float, turns_s: float) -> None:
+        """Begin a search. ``turns_s`` is the time over which a crowd spreads its turns, or 0."""
+        if self._turn_s is None:  # an archive's own followers are few, and need not wait
+            self._turn_s = now_s + (0 if self.place.voter else self._draw() * turns_s)
+        places = list(self._named) if turns_s and not self.place.voter else []
+        if now_s >= self._turn_s:
+            self._turn_s = None
+            voters = sorted({each.voter for each in archives})
+            first = voters[self._instance % len(voters)] if voters else 0
+            places += sorted(archives, key=lambda each: (each.voter < first, each.voter))
+        places.sort(key=lambda each: each == self.place)  # it has just failed
+        self._places, self._known, self._left = deque(places), set(places), ASKED_MAX
+
+    @property
+    def has_next(self) -> bool:
+        """Whether this search has a node left to ask."""
+        return bool(self._places)
+
+    def take(self) -> Upstream:
+        """The next node to ask. There must be one."""
+        place = self._places.popleft()
+        self._left -= not place.voter
+        self._limit()
+        return place
+
+    def refused(self, place: Upstream, addresses: Iterable[str]) -> None:
+        """Record that ``place`` has refused or failed, and named ``addresses`` instead."""
+        named = [Upstream(0, *each) for each in map(helper_address, addresses) if each is not None]
+        if place.voter and named:
+            self._named = named[:NAMED_MAX]
+        new = [each for each in dict.fromkeys(named) if each not in self._known]
+        self._known.update(new)
+        if len(named) >= NAMED_MAX:
+            self._places.extendleft(reversed(new))
+        else:  # relays are few, so other archives probably have room
+            self._places.extend(new)
+        self._limit()
+
+    def _limit(self) -> None:
+        """However many listeners are named, each archive is still asked."""
+        if self._left <= 0:
+            self._places = deque(each for each in self._places if each.voter)
+
+    def found(self, place: Upstream) -> None:
+        """Record that ``place`` has accepted this listener."""
+        self.place = place
+
+    def is_bad(self, path: Sequence[int]) -> bool:
+        """Whether the listener must leave a node that gets the stream by ``path``."""
+        return self._instance in path or len(path) > PATH_MAX
+
+    def rest(self) -> None:
+        """Record that the stream has arrived: the next search is a first one."""
+        self._pause_s, self._turn_s = PAUSE_S, None
+
+    def again_s(self, now_s: float) -> float:
+        """When to search again, after a search that brought no stream."""
+        again_s = now_s + self._pause_s * (0.5 + self._draw())
+        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        return again_s if self._turn_s is None else min(again_s, self._turn_s)

@@ -1,0 +1,20 @@
+"""Taking turns at the voters' archives, when listeners are too many to connect at once.
+
+What makes one listener connect often makes all of them connect: a lost datagram, a switch that
+fails, a relay that dies. So each listener of a *crowd* first waits for a random *turn*. The
+leader's heartbeats say how many listeners there are.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+TURNS_PER_S: Final = 100
+"""Listeners that get their turn at one archive in a second: half of the handshakes that it starts.
+Up to this many listeners for each voter are no crowd, and do not wait."""
+
+
+def turns_ms(listeners: int, voters: int) -> int:
+    """The milliseconds over which the turns of ``listeners`` are spread; 0 if they are no crowd."""
+    per_s = TURNS_PER_S * max(1, voters)
+    return listeners * 1000 // per_s if listeners > per_s else 0
