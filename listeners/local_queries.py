@@ -12,6 +12,8 @@ from collections.abc import Callable
 from types import MethodType
 from typing import Any, Final, NoReturn, TypeAlias
 
+from trex_paxos.core.metadata.calls import BUCKETS
+from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.definition import Service
 from trex_paxos.service.methods import Method
 
@@ -76,6 +78,23 @@ def answering(query: Method, instance: object) -> Target:
             ) from error
 
     return copied
+
+
+def routing(query: Method, instance_of: Callable[[int], object]) -> Target:
+    """A target that runs ``query`` on the instance of its key's bucket. Without a key, it gives a
+    list with the answer of each bucket."""
+    key = query.key
+    if key is None:
+        return lambda *args, **kwargs: [
+            answering(query, instance_of(bucket))(*args, **kwargs) for bucket in range(BUCKETS)
+        ]
+    at = list(query.parameters).index(key)
+
+    def routed(*args: Any, **kwargs: Any) -> object:  # noqa: ANN401
+        bucket = bucket_of(kwargs[key] if key in kwargs else args[at])
+        return answering(query, instance_of(bucket))(*args, **kwargs)
+
+    return routed
 
 
 def refusing(error: Callable[[], Exception]) -> Target:

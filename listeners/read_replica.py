@@ -11,20 +11,26 @@ from numbers import Real
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
+from trex_paxos.core.metadata.calls import Moved
 from trex_paxos.core.replica import LevelNotReached
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NotReadyError, replica_for
-from trex_paxos.listeners.local_queries import LocalQueries, Target, answering, refusing
+from trex_paxos.listeners.local_queries import LocalQueries, Target, answering, refusing, routing
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.methods import Method
+from trex_paxos.service.sharded import ShardedMachine
 
 DEADLINE_S: Final = 5.0
 """The default deadline of a read replica's waits, in seconds."""
 
 T = TypeVar("T")
+
+
+class BucketNotServedError(RuntimeError):
+    """The group that a read replica follows does not serve the bucket of a query now."""
 
 
 class ReadReplica(Listener, Generic[T]):
@@ -43,7 +49,9 @@ class ReadReplica(Listener, Generic[T]):
 
         Besides its own exceptions, a query raises :class:`NotReadyError` until the replica has
         caught up, :class:`ListenerStoppedError` once it is closed or has failed, and
-        ``LevelNotReached`` if the service has not been raised to the query's level."""
+        ``LevelNotReached`` if the service has not been raised to the query's level. With a
+        sharded class it raises :class:`BucketNotServedError` for a bucket that the group does not
+        serve; a query without a key needs all 256."""
         self._aimed: tuple[object, ...] = ()
         self._waiting.on_change = self._aim
         self._aim()
@@ -69,7 +77,19 @@ class ReadReplica(Listener, Generic[T]):
             return refusing(self._not_ready)
         if why := self._machine.why_not_reached(query.name, query.level):
             return refusing(partial(LevelNotReached, why))
+        if isinstance(self._machine, ShardedMachine):
+            return routing(query, partial(self._served, self._machine))
         return answering(query, instance)
+
+    def _served(self, machine: ShardedMachine, bucket: int) -> object:
+        if not isinstance(found := machine.instance_of(bucket), Moved):
+            return found
+        why = {"frozen": "is moving to", "dropped": "has moved to"}.get(found.place.status)
+        raise BucketNotServedError(
+            f"the group of read replica {self.name} does not serve bucket {bucket}"
+            + (f": it {why} the group with the cluster id {found.place.to}" if why else "")
+            + ". Ask a replica of the group that does, or call through connect_service"
+        )
 
     def _stopped(self) -> ListenerStoppedError:
         failure = self._waiting.window.failure

@@ -1,8 +1,9 @@
 """Tools for the tests of programs that use TRex. docs/testing.md describes them.
 
 :func:`open_cluster` and :func:`open_cluster_blocking` run a cluster in the process of a test.
-``plugin`` offers it to pytest as a fixture. :func:`set_current` is for unit tests of a service,
-and :func:`check_deterministic` checks that its replicas stay equal.
+``plugin`` offers it to pytest as a fixture. :func:`open_shards` runs the groups of a sharded
+service. :func:`set_current` is for unit tests of a service, and
+:func:`check_deterministic` checks that its replicas stay equal.
 """
 
 from typing import TYPE_CHECKING
@@ -10,8 +11,12 @@ from typing import TYPE_CHECKING
 from trex_paxos.lazy import lazily
 
 if TYPE_CHECKING:
-    from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
-    from trex_paxos.testing.cluster import InProcessCluster, open_cluster
+    from trex_paxos.testing.blocking import (
+        BlockingCluster,
+        open_cluster_blocking,
+        open_shards_blocking,
+    )
+    from trex_paxos.testing.cluster import InProcessCluster, open_cluster, open_shards
     from trex_paxos.testing.determinism import NotDeterministic, check_deterministic
     from trex_paxos.testing.moment import set_current
 
@@ -22,6 +27,8 @@ __all__ = [
     "check_deterministic",
     "open_cluster",
     "open_cluster_blocking",
+    "open_shards",
+    "open_shards_blocking",
     "set_current",
 ]
 

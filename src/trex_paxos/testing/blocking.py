@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self
 
@@ -19,8 +19,10 @@ from trex_paxos.testing.cluster import (
     InProcessCluster,
     Options,
     T,
+    check_shards,
     lease_id,
     open_cluster,
+    share_buckets,
 )
 from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
@@ -141,6 +143,7 @@ def open_cluster_blocking(
     level: int | None = None,
     machine: Callable[[], Machine] | None = None,
     deadline_s: float = DEADLINE_S,
+    buckets: bool = True,
 ) -> BlockingCluster:
     """As :func:`open_cluster`, with the voters in a thread of their own. Use it in a ``with``
     statement, or call ``close()``."""
@@ -148,4 +151,26 @@ def open_cluster_blocking(
     opener = functools.partial(
         open_cluster, voters, service=service, level=level, machine=machine, deadline_s=deadline_s
     )
-    return BlockingCluster(LoopThread("cluster", opener))
+    return BlockingCluster(LoopThread("cluster", functools.partial(opener, buckets=buckets)))
+
+
+@contextmanager
+def open_shards_blocking(
+    service: type,
+    groups: int = 2,
+    voters: int = 1,
+    *,
+    level: int | None = None,
+    deadline_s: float = DEADLINE_S,
+) -> Iterator[list[BlockingCluster]]:
+    """As :func:`open_shards`, with each group in a thread of its own."""
+    check_shards(service, groups)
+    options: Options = {"service": service, "level": level, "deadline_s": deadline_s}
+    with ExitStack() as stack:
+        opened = [
+            stack.enter_context(open_cluster_blocking(voters, buckets=False, **options))
+            for _ in range(groups)
+        ]
+        threads = [each._thread for each in opened]  # noqa: SLF001
+        threads[0].run(lambda: share_buckets([each.value for each in threads]))
+        yield opened

@@ -10,7 +10,7 @@ import asyncio
 import functools
 import itertools
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -27,7 +27,7 @@ import anyio
 import trex_paxos
 from trex_paxos.core.access import voter_name
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.core.machine import Machine
+from trex_paxos.core.machine import SERVICE_PREFIX, Machine
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
@@ -50,6 +50,8 @@ from trex_paxos.voters.driver.errors import NoQuorum, Rejected
 from trex_paxos.voters.server.startup import open_voter
 from trex_paxos.voters.server.status import wall_ms
 from trex_paxos.voters.server.voter import Voter
+from trex_paxos.voters.shards.groups import find_groups, open_groups
+from trex_paxos.voters.shards.mover import Mover
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener
@@ -366,6 +368,7 @@ async def open_cluster(
     level: int | None = None,
     machine: Callable[[], Machine] | None = None,
     deadline_s: float = DEADLINE_S,
+    buckets: bool = True,
 ) -> AsyncIterator[InProcessCluster]:
     """Run a new, empty cluster of ``voters`` voters in this event loop while the block lasts.
 
@@ -373,6 +376,8 @@ async def open_cluster(
     highest of the class); or a machine of your own that ``machine()`` makes for each start of a
     voter. On entry it has a leader. ``deadline_s`` limits each wait of its methods. If a voter has
     stopped itself, the end of the block raises ``VoterFailedError``.
+
+    With a sharded class it serves all buckets; with ``buckets=False`` it is a new, empty group.
     """
     if type(voters) is not int or voters not in VOTER_COUNTS:
         raise ValueError(f"voters must be 1, 3, 5 or 7, not {voters!r}")
@@ -402,4 +407,44 @@ async def open_cluster(
         async with cluster._running():  # noqa: SLF001
             if service is not None:
                 await cluster.raise_service_level(level)
+                if buckets and service_of(service).keys:
+                    await share_buckets([cluster])
             yield cluster
+
+
+async def share_buckets(clusters: Sequence[InProcessCluster]) -> None:
+    """Do what `trex shards init` does."""
+    deadline_s = clusters[0].deadline_s
+    files = find_groups([c.config_path for c in clusters], [c.credentials() for c in clusters])
+    async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
+        await Mover(groups, deadline_s).init()
+
+
+@in_own_task
+async def open_shards(
+    service: type,
+    groups: int = 2,
+    voters: int = 1,
+    *,
+    level: int | None = None,
+    deadline_s: float = DEADLINE_S,
+) -> AsyncIterator[list[InProcessCluster]]:
+    """Run ``groups`` clusters that share the buckets of the sharded class ``service``. The other
+    arguments are those of :func:`open_cluster`. Give each one's ``config_path`` to
+    ``connect_service``."""
+    check_shards(service, groups)
+    opener = functools.partial(open_cluster, service=service, level=level, deadline_s=deadline_s)
+    async with AsyncExitStack() as stack:
+        opened = [
+            await stack.enter_async_context(opener(voters, buckets=False)) for _ in range(groups)
+        ]
+        await share_buckets(opened)
+        yield opened
+
+
+def check_shards(service: type, groups: int) -> None:
+    """Raise ``ValueError`` unless ``service`` can run on this many groups."""
+    if type(groups) is not int or groups < 1:
+        raise ValueError(f"groups must be a number from 1, not {groups!r}")
+    if not service_of(service).keys:
+        raise ValueError(f"{service.__name__} has no keys, so it is not sharded. Use open_cluster")

@@ -40,7 +40,7 @@ def check_deterministic(service: type, calls: CallList, *, deadline_s: float = 6
     seeds. One keeps its instance, and the other is restored from a snapshot after every call.
 
     ``calls`` is a list such as ``[("deposit", "ann", 5), ("balance", {"name": "ann"})]``, or a
-    function that makes the calls on its argument.
+    function that makes the calls on its argument. A sharded class gets an instance for each bucket.
 
     Raises :class:`NotDeterministic` for the first call after which results or states differ, a
     query has changed the state, or the state does not survive a snapshot. Raises ``ServiceError``

@@ -19,8 +19,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marker."""
     config.addinivalue_line(
         "markers",
-        "trex(voters=1, service=None, level=None, machine=None, deadline_s=30): the arguments of "
-        "the fixture trex_cluster",
+        "trex(voters=1, service=None, level=None, machine=None, deadline_s=30, buckets=True): the "
+        "arguments of the fixture trex_cluster",
     )
 
 

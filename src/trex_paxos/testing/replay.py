@@ -14,13 +14,23 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from trex_paxos.core.machine import StateUnwritable
-from trex_paxos.core.metadata.calls import Raised, Returned, decode_call_result
+from trex_paxos.core.metadata.calls import (
+    Raised,
+    Returned,
+    ServiceCall,
+    decode_call_result,
+    decode_request,
+    encode_request,
+)
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.codec import decode_untyped
@@ -92,6 +102,10 @@ class _Replayer:
             self._machine = self._new_machine()
         self._machine.apply(1, self._machine.service_level_command(self._service.level_known))
         return self._step("", used, is_command=True)
+
+    def skip_to(self, calls: int) -> None:
+        """Move the slot and the time on to where they are after this many calls."""
+        self._slot, self._time_ms = calls + 1, self._time_ms + 1001 * (calls + 1 - self._slot)
 
     def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
         """Run one call."""
@@ -198,6 +212,40 @@ class _Replayer:
         return f"{self._service.cls.__name__}.{path}"
 
 
+class _BucketsReplayer:
+    """As :class:`_Replayer` for a sharded class, with one of those for each bucket that a call has
+    named. One more stands for all other buckets."""
+
+    def __init__(self, new: Callable[[], _Replayer]) -> None:
+        self._new = new
+        self._buckets: dict[int | None, _Replayer] = {None: new()}
+        self._calls = 0
+
+    def start(self) -> ReplayStep:
+        """As :meth:`_Replayer.start`."""
+        return self._buckets[None].start()
+
+    def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
+        """Run one call in its bucket, or a query without a key in each."""
+        call, steps = decode_request(request), []
+        assert isinstance(call, ServiceCall)
+        if call.bucket not in self._buckets:
+            self._buckets[call.bucket] = self._new()
+            steps.append(self._buckets[call.bucket].start())
+        for bucket in self._buckets if call.bucket is None else [call.bucket]:
+            replayer = self._buckets[bucket]
+            replayer.skip_to(self._calls)
+            named = msgspec.structs.replace(call, bucket=bucket)
+            steps.append(replayer.call(encode_request(named), is_command=is_command))
+        self._calls += 1
+        return ReplayStep(
+            ", ".join(step.result for step in steps if step.result),
+            "".join(step.snapshot for step in steps),
+            {path: text for step in steps for path, text in step.changes.items()},
+            {cause: place for step in steps for cause, place in step.used.items()},
+        )
+
+
 def _equal(one: object, other: object) -> bool:
     with suppress(Exception):  # such as arrays, which compare by element
         return bool(one == other)
@@ -219,7 +267,8 @@ def _steps(job: ReplayJob, variant: int) -> Iterator[ReplayStep]:
     try:
         cls = load_class(job.source)
         surroundings.enclose(cls)
-        replayer = _Replayer(cls, surroundings, job.time_ms, restores=bool(variant))
+        new = partial(_Replayer, cls, surroundings, job.time_ms, restores=bool(variant))
+        replayer = _BucketsReplayer(new) if service_of(cls).keys else new()
         yield replayer.start()
         for request, is_command in job.calls:
             yield replayer.call(bytes.fromhex(request), is_command=is_command)
