@@ -10,7 +10,7 @@ import functools
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
 
@@ -19,6 +19,7 @@ import typer
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.voters.client import Client
+    from trex_paxos.voters.shards.groups import GroupFile
 
 REFUSED: Final = 1
 USAGE: Final = 2
@@ -48,6 +49,26 @@ Credentials = Annotated[
         envvar="TREX_CREDENTIALS",
         help="Folder of your certificate and keys (default: credentials/admin beside the cluster "
         "file).",
+    ),
+]
+GroupFiles = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--group",
+        envvar="TREX_GROUP",
+        metavar="FILE",
+        help="The cluster file of a group of a sharded service. Give it once for each group. In "
+        "the variable, put `:` between the files.",
+    ),
+]
+GroupFolders = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--credentials",
+        envvar="TREX_GROUP_CREDENTIALS",
+        metavar="FOLDER",
+        help="Folder of your certificate and keys: one for each --group, in the same order "
+        "(default: credentials/admin beside each cluster file; for one cluster, TREX_CREDENTIALS).",
     ),
 ]
 Json = Annotated[
@@ -203,6 +224,20 @@ class Call(NamedTuple):
     """Environment variables that pass these options on to a program that the command starts."""
     has_deadline: bool = False
     """Whether the user has given ``deadline_s``."""
+    groups: tuple[Path, ...] = ()
+    folders: tuple[Path, ...] = ()
+    """The credentials of ``groups``, if the user has given them."""
+
+    def read_groups(self) -> list[GroupFile]:
+        """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
+        from trex_paxos.core.credentials import FOLDER
+        from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
+        from trex_paxos.voters.shards.groups import find_groups
+
+        if len(self.groups) < 2:
+            return find_groups(self.groups or [self.config or "cluster.toml"], self.credentials)
+        beside = [read_cluster(file)[1] / FOLDER / ADMIN for file in self.groups]
+        return find_groups(self.groups, self.folders or beside)
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """The cluster file and its folder. Raises :class:`ConfigError`."""
@@ -224,13 +259,11 @@ class Call(NamedTuple):
         self,
         work: Callable[[Client], Awaitable[Rows | None]],
         interrupted: Callable[[bool], str] | None = None,
-        opener: Callable[..., AbstractAsyncContextManager[Client]] | None = None,
     ) -> None:
         """Run ``work`` with a client of the cluster, and print the rows that it returns.
 
         After Ctrl-C, exit with a message on the outcome. ``interrupted`` replaces the usual
-        message; its argument is whether a command that was sent may still be applied. ``opener``
-        replaces ``connect``.
+        message; its argument is whether a command that was sent may still be applied.
         """
         import anyio
 
@@ -238,12 +271,12 @@ class Call(NamedTuple):
 
         cluster, base = self.read_cluster()
         credentials = self.credentials_folder(base)
-        describe, opened = interrupted or _outcome, opener or connect
+        describe = interrupted or outcome_text
         outcome = describe(False)
 
         async def run() -> None:
             nonlocal outcome
-            async with opened(cluster, credentials, deadline_s=self.deadline_s) as client:
+            async with connect(cluster, credentials, deadline_s=self.deadline_s) as client:
                 try:
                     if (rows := await work(client)) is not None:
                         self.show(rows)
@@ -258,18 +291,24 @@ class Call(NamedTuple):
             end(INTERRUPTED, f"interrupted. {outcome}" if outcome else "interrupted")
 
 
-def _outcome(uncertain: bool) -> str:
+def outcome_text(uncertain: bool) -> str:
+    """What to say after Ctrl-C. ``uncertain``: a command that was sent may still be applied."""
     if uncertain:
         return "The command may be applied, now or later. Check the state before you repeat it"
     return "Nothing was written"
 
 
 def on_cluster(
-    *, deadline: float | None = DEADLINE, json: bool = True, config_first: bool = False
+    *,
+    deadline: float | None = DEADLINE,
+    json: bool = True,
+    config_first: bool = False,
+    groups: bool = False,
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
     """Decorate a command that uses a cluster. It gets ``--config``, ``--deadline`` with this
     default (None: no such option), ``--json`` and ``--credentials``, and :func:`reports_errors`.
     The help lists them after the command's own options, except ``--config`` if ``config_first``.
+    With ``groups`` it gets ``--group`` too, and these options may also precede its subcommand.
 
     An ``async def`` takes a connected ``client`` first, and may return rows to print. A plain
     ``def`` is for a command that must check or read something before it connects, or needs no
@@ -280,7 +319,10 @@ def on_cluster(
         _option("context", typer.Context, None),
         *([] if deadline is None else [_option("deadline_s", Deadline, deadline)]),
         *([_option("as_json", Json, False)] if json else []),
-        _option("credentials", Credentials, None),
+        *([_option("groups", GroupFiles, None)] if groups else []),
+        _option("folders", GroupFolders, None)
+        if groups
+        else _option("credentials", Credentials, None),
     ]
 
     def decorate(function: Callable[..., Any]) -> Callable[..., None]:
@@ -290,9 +332,10 @@ def on_cluster(
         @functools.wraps(function)
         def run(context: typer.Context, **arguments: Any) -> None:  # noqa: ANN401
             if context.invoked_subcommand is not None:
-                _refuse_options_before_subcommand(context)
+                if not groups:
+                    _refuse_options_before_subcommand(context)
                 return
-            call = _take_call(context, arguments)
+            call = (_take_groups if groups else _take_call)(context, arguments)
             if "call" in own:
                 arguments["call"] = call
             if inspect.iscoroutinefunction(function):
@@ -337,6 +380,44 @@ def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
     source = context.get_parameter_source("deadline_s")
     has_deadline = source is not None and source.name != "DEFAULT"
     return Call(config, credentials, deadline_s, as_json, exported, has_deadline)
+
+
+def _take_groups(context: typer.Context, arguments: dict[str, Any]) -> Call:
+    """As :func:`_take_call`, for a command that takes several groups. Those before and after the
+    subcommand add up."""
+    levels = [context]
+    while levels[0].parent is not None:
+        levels.insert(0, levels[0].parent)  # type: ignore[arg-type]
+
+    def typed(name: str) -> list[Any]:
+        return [each.params[name] for each in levels if _is_on_command_line(each, name)]
+
+    files, folders = (
+        tuple(Path(each) for given in typed(name) for each in given)
+        for name in ("groups", "folders")
+    )
+    if files and typed("config"):
+        end(USAGE, "Give --config for one cluster or --group for each group, not both")
+    folders = (*map(Path, typed("credentials")), *folders)
+    from_variables = arguments.pop("groups"), arguments.pop("folders")
+    if not typed("config"):
+        files = files or tuple(from_variables[0] or ())
+    if files:
+        folders = folders or tuple(from_variables[1] or ())
+    if len(files) == 1 and len(folders) > 1:
+        end(USAGE, "There are more credentials than groups. Give one folder for each --group")
+    call = _take_call(context, arguments | {"credentials": None})
+    for name in ("config", "deadline_s", "as_json"):
+        del arguments[name]
+        if given := typed(name):
+            value: Any = Path(given[-1]) if name == "config" else given[-1]
+            call = call._replace(**{name: value})
+    return call._replace(
+        credentials=folders[-1] if folders else call.credentials,
+        has_deadline=call.has_deadline or bool(typed("deadline_s")),
+        groups=files,
+        folders=folders,
+    )
 
 
 def _is_on_command_line(context: typer.Context, name: str) -> bool:

@@ -45,6 +45,8 @@ MEANT: Final = {
     "backup": ("snapshot save",),
     "restore": ("init --seed",),
     "rotate": ("keys rotate",),
+    "shard": ("shards",),
+    "rebalance": ("shards balance",),
     "query": ("sql",),
     "select": ("sql",),
 }

@@ -6,6 +6,7 @@ listener answers. So a script only has to wait for that file.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import shlex
@@ -110,7 +111,7 @@ class DevCluster(LocalCluster):
             self.etcd = f"127.0.0.1:{port}"
             yield
 
-    def bring_up(self, service: str | None) -> None:
+    def bring_up(self, service: str | None, *, is_sharded: bool = False) -> None:
         """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
         options = ("--service", service) if service else ()
         for voter in self.voter_ids:
@@ -119,6 +120,8 @@ class DevCluster(LocalCluster):
         served = ("--http-write", "--etcd", self.etcd)
         self.start(LISTENER, "trex_paxos.listeners", "run", *place, *served)
         self._raise_levels()
+        if is_sharded:
+            asyncio.run(self._take_buckets())
         self._wait_for(self.children[LISTENER], "listener.started")
         self.config_path = publish(self.config_path)
         self._wait_for(self.children[LISTENER], "listener.etcd.ready")
@@ -142,6 +145,21 @@ class DevCluster(LocalCluster):
                     if time.monotonic() >= until_s:
                         raise DevFailedError(f"the voters did not get ready: {error}") from error
                     time.sleep(AGAIN_S)
+
+    async def _take_buckets(self) -> None:
+        """Serve all buckets, unless this cluster is in a set of groups already."""
+        from trex_paxos.core.machine import SERVICE_PREFIX
+        from trex_paxos.voters.driver.errors import TrexError
+        from trex_paxos.voters.shards.groups import find_groups, open_groups
+        from trex_paxos.voters.shards.mover import Mover
+
+        files = find_groups(self.config_path, self.credentials())
+        async with open_groups(files, SERVICE_PREFIX, START_S) as groups:
+            try:
+                if not (await groups[0].ask()).table.founders:
+                    await Mover(groups, START_S).init()
+            except TrexError as error:
+                raise DevFailedError(f"the voters did not get their buckets: {error}") from error
 
     def _wait_for(self, child: Child, event: str) -> None:
         try:
@@ -191,7 +209,7 @@ def run_dev(
         stack.enter_context(cluster.serving_etcd(etcd_port))
         stack.callback(cluster.stop)
         stack.enter_context(_showing_warnings())
-        cluster.bring_up(service)
+        cluster.bring_up(service, is_sharded=bool(definition and definition.keys))
         print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
         cluster.watch(until=lambda: bool(signals))
 

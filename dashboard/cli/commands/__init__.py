@@ -40,9 +40,10 @@ GROUPS: Final = {
     "config": "config",
     "members": "members",
     "ring": "ring",
-    "lease": "leases",
+    "lease": "locks",
     "leader": "cluster",
     "voters": "voters",
+    "shards": "shards",
     "upgrade": "upgrade",
     "snapshot": "snapshots",
     "cert": "certs",
@@ -87,7 +88,8 @@ class Subcommand(TyperCommand):
         """Parse the words after the command's name."""
         convert_without_pydantic(self.get_params(ctx))
         rest = super().parse_args(ctx, args)
-        if any(str(ctx.params.get(name)) == "-" for name in FOLDERS):
+        named = [ctx.params.get(name) for name in FOLDERS] + list(ctx.params.get("folders") or ())
+        if "-" in map(str, named):
             ctx.fail("`-` is standard input or output, and a folder is needed here. Name a folder")
         return rest
 

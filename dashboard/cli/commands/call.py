@@ -5,17 +5,28 @@ The cluster knows the signatures, and turns the words of the command line into a
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
 import typer
 
 from trex_paxos.dashboard.cli.commands import Subcommand
-from trex_paxos.dashboard.cli.common import REFUSED, USAGE, Call, end, on_cluster, output
+from trex_paxos.dashboard.cli.common import (
+    INTERRUPTED,
+    REFUSED,
+    USAGE,
+    Call,
+    end,
+    on_cluster,
+    outcome_text,
+    output,
+)
 
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.calls import MethodSummary
-    from trex_paxos.voters.client import Client
+    from trex_paxos.core.wire.messages import Answer, Outcome
+    from trex_paxos.voters.shards.groups import ShardGroup
 
 app = typer.Typer()
 
@@ -32,6 +43,9 @@ class _CallCommand(Subcommand):
             flag, equals, value = word.partition("=")
             if word == "--":
                 values += words
+            elif flag == "--group" and (file := value if equals else next(words, None)) is not None:
+                is_file = file.endswith(".toml") or (not values and os.path.exists(file))  # noqa: PTH110 - never raises
+                options.append(f"--group={file}" if is_file else f"--arg=group={file}")
             elif flag in own and (equals or getattr(own[flag], "is_flag", False)):
                 options.append(word)
             elif not word.startswith("--"):
@@ -51,7 +65,7 @@ class _CallCommand(Subcommand):
 
 
 @app.command("call", cls=_CallCommand)
-@on_cluster()
+@on_cluster(groups=True)
 def call_(
     call: Call,
     method: Annotated[str | None, typer.Argument(metavar="[METHOD]")] = None,
@@ -71,21 +85,36 @@ def call_(
     Each argument is read by its annotation: text, dates and enums as they are, anything else as
     JSON. For example: trex call deposit ann --amount 5
 
+    For a sharded service, name each group with --group. After METHOD, a value of --group that does
+    not end in .toml is the method's argument. A query without a key prints a list of 256 answers.
+
     Exit code 1: the call was refused, or the method raised an exception.
     """
-    from functools import partial
+    import anyio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
-    from trex_paxos.voters.client.proxies import client_for
+    from trex_paxos.voters.shards.groups import open_groups
 
     by_name = _by_name(named or [])
     if method is None and by_name:
         end(USAGE, f"--{next(iter(by_name))} is no option. For an argument, name a method first")
 
-    async def work(client: Client) -> None:
-        await _call(client, call, method, tuple(arguments or ()), by_name)
+    files, outcome = call.read_groups(), outcome_text(False)
 
-    call.run(work, opener=partial(client_for, SERVICE_PREFIX))
+    async def run() -> None:
+        nonlocal outcome
+        async with open_groups(files, SERVICE_PREFIX, call.deadline_s) as groups:
+            try:
+                await _call(groups, call, method, tuple(arguments or ()), by_name)
+            except anyio.get_cancelled_exc_class():
+                outcome = outcome_text(any(group.driver.uncertain for group in groups))
+                raise
+            outcome = ""
+
+    try:
+        anyio.run(run)
+    except KeyboardInterrupt:
+        end(INTERRUPTED, f"interrupted. {outcome}" if outcome else "interrupted")
 
 
 def _by_name(named: list[str]) -> dict[str, str]:
@@ -101,7 +130,11 @@ def _by_name(named: list[str]) -> dict[str, str]:
 
 
 async def _call(
-    client: Client, call: Call, name: str | None, texts: tuple[str, ...], named: dict[str, str]
+    groups: list[ShardGroup],
+    call: Call,
+    name: str | None,
+    texts: tuple[str, ...],
+    named: dict[str, str],
 ) -> None:
     import anyio
     import msgspec
@@ -110,8 +143,10 @@ async def _call(
     from trex_paxos.voters.client import Failed, Rejected
     from trex_paxos.voters.client.proxies import returned
 
-    driver, ends = client.driver, anyio.current_time() + call.deadline_s
-    described = await driver.query(calls.encode_request(calls.ServiceDescribe()))
+    ends = anyio.current_time() + call.deadline_s
+    driver = (await _first_to_answer(groups)).driver
+    describe = calls.encode_request(calls.ServiceDescribe())
+    described = await driver.query(describe, deadline_s=ends - anyio.current_time())
     methods = msgspec.msgpack.decode(
         returned(described, "describe"), type=list[calls.MethodSummary]
     )
@@ -127,12 +162,57 @@ async def _call(
         request = returned(parsed, name)
     except Rejected as error:
         end(USAGE, f"{error.detail}. Nothing was called")
-    send = driver.submit if method.is_command else driver.query
+    reply = await _send(groups, request, ends, is_command=method.is_command)
     try:
-        result = returned(await send(request, deadline_s=ends - anyio.current_time()), name)
+        if isinstance(reply, list):
+            result = msgspec.msgpack.encode([msgspec.Raw(returned(each, name)) for each in reply])
+        else:
+            result = returned(reply, name)
     except Failed as error:
         end(REFUSED, f"{name} raised {error.detail}{': ' if error.message else ''}{error.message}")
     _print(result, as_json=call.as_json)
+
+
+async def _first_to_answer(groups: list[ShardGroup]) -> ShardGroup:
+    """A group that can describe the service. Raises the first group's error if none can."""
+    import asyncio
+
+    if len(groups) == 1:
+        return groups[0]
+    asking = {asyncio.create_task(group.ask()): group for group in groups}
+    for task in asking:
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    left = set(asking)
+    while left:  # the other questions end with their drivers
+        done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
+        if answered := [task for task in done if task.exception() is None]:
+            return asking[answered[0]]
+    raise next(iter(asking)).exception() or AssertionError
+
+
+async def _send(
+    groups: list[ShardGroup], request: bytes, ends: float, *, is_command: bool
+) -> Outcome | Answer | list[Answer]:
+    """Send a call to the one cluster, or to the groups of its buckets if the class is sharded."""
+    import anyio
+
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.core.metadata.calls import Declined, decode_call_result, decode_request
+    from trex_paxos.voters.shards.router import Router
+
+    if len(groups) == 1 and getattr(decode_request(request), "bucket", None) is None:
+        send = groups[0].driver.submit if is_command else groups[0].driver.query
+        reply = await send(request, deadline_s=ends - anyio.current_time())
+        if is_command or not isinstance(decode_call_result(reply.body), Declined):
+            return reply
+        try:  # a sharded class declines a query without a bucket
+            await groups[0].ask(ends - anyio.current_time())
+        except ConfigError:
+            return reply
+    router = Router(groups)
+    return await (router.submit if is_command else router.query)(
+        request, ends - anyio.current_time()
+    )
 
 
 def _row(method: MethodSummary, *, as_json: bool) -> dict[str, object]:

@@ -80,6 +80,12 @@ voters
 voters add X
 voters remove 9
 voters replace 9
+shards --group X.json
+shards init
+shards balance
+shards drain X.json
+shards cancel
+shards repair
 upgrade
 upgrade status
 upgrade raise

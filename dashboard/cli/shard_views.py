@@ -1,0 +1,213 @@
+"""What ``trex shards`` shows: the groups and their buckets, a repair's plan, and progress."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final, Self
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.machine import SERVICE_PREFIX
+from trex_paxos.dashboard.cli.common import Rows, say
+from trex_paxos.dashboard.fmt import plural, size, visible
+from trex_paxos.voters.driver.errors import TrexError
+from trex_paxos.voters.shards.groups import (
+    GroupFile,
+    ShardGroup,
+    newest,
+    open_groups,
+    why_unserved,
+)
+from trex_paxos.voters.shards.mover import BucketProgress, Mover
+
+SILENCE_S: Final = 10.0
+"""A mover that has taken no step for this many seconds says so."""
+
+
+def ranges_of(buckets: Iterable[int]) -> list[list[int]]:
+    """The first and the last of each run of consecutive buckets."""
+    runs: list[list[int]] = []
+    for bucket in sorted(buckets):
+        if runs and runs[-1][1] == bucket - 1:
+            runs[-1][1] = bucket
+        else:
+            runs.append([bucket, bucket])
+    return runs
+
+
+def _text(buckets: Iterable[int]) -> str:
+    return " ".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges_of(buckets))
+
+
+def _having(group: ShardGroup, *statuses: str) -> list[int]:
+    return [at for at, place in enumerate(group.table.places) if place.status in statuses]
+
+
+class ShardSurvey:
+    """The tables of ``groups``, with the size or the error of each, and the faults by bucket."""
+
+    def __init__(self, groups: Sequence[ShardGroup]) -> None:
+        self.groups = groups
+        self.sizes: dict[ShardGroup, int] = {}
+        self.errors: dict[ShardGroup, Exception] = {}
+        self.faults: dict[int, str] = {}
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether a group has failed for another reason than being down."""
+        return any(not getattr(error, "retry_safe", False) for error in self.errors.values())
+
+    def rows(self, *, as_json: bool, sizes: bool = True) -> Rows:
+        """A row for each group. In JSON, one more without a group for each kind of fault."""
+        rows = [self._row(group, as_json=as_json) for group in self.groups]
+        for buckets, why in self._kinds_of_faults() if as_json else ():
+            fault = {"buckets": len(buckets), "ranges": ranges_of(buckets), "problem": why}
+            rows.append(dict.fromkeys(rows[0]) | fault)
+        spared = set() if sizes else {"bytes", "size", "problem"}
+        if not as_json and not any(row["moving"] for row in rows):
+            spared.add("moving")
+        return [{key: row[key] for key in row if key not in spared} for row in rows]
+
+    def problems(self) -> list[str]:
+        """A message for each group that has not answered, and for each kind of fault."""
+        return [*map(str, self.errors.values())] + [
+            why
+            if len(buckets) == 1
+            else f"{why}. This holds for {len(buckets)} buckets: {_text(buckets)}"
+            for buckets, why in self._kinds_of_faults()
+        ]
+
+    def _row(self, group: ShardGroup, *, as_json: bool) -> dict[str, object]:
+        names = {each.id: each.name for each in self.groups}
+        served, error, bytes_ = (
+            _having(group, "serving"),
+            self.errors.get(group),
+            self.sizes.get(group),
+        )
+        goals = {at: group.table.places[at].to for at in _having(group, "frozen")}
+        moves = {at: names.get(to, f"cluster {to}") for at, to in goals.items()}
+        row: dict[str, object] = {"group": group.name, "buckets": None if error else len(served)}
+        if as_json:
+            return row | {
+                "ranges": None if error else ranges_of(served),
+                "bytes": bytes_,
+                "moving": [{"bucket": at, "to": to} for at, to in moves.items()],
+                "problem": error and str(error),
+            }
+        return row | {
+            "size": None if bytes_ is None else f"~{size(bytes_)}",
+            "moving": [f"{at} to {to}" for at, to in moves.items()],
+            "ranges": "(no answer)" if error else _text(served) or None,
+        }
+
+    def _kinds_of_faults(self) -> list[tuple[list[int], str]]:
+        """The faulty buckets whose places are alike in all groups, with the first one's fault."""
+        alike = defaultdict(list)
+        for bucket in sorted(self.faults):
+            places = (group.table.places[bucket] for group in self.groups)
+            alike[tuple((place.status, place.to) for place in places)].append(bucket)
+        return [(buckets, self.faults[buckets[0]]) for buckets in alike.values()]
+
+
+async def survey(files: Sequence[GroupFile], deadline_s: float) -> ShardSurvey:
+    """Ask all groups, and go on without those that do not answer. Raises ConfigError."""
+    async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
+        found, mover = ShardSurvey(groups), Mover(groups, deadline_s)
+
+        async def ask(group: ShardGroup) -> None:
+            try:
+                await group.ask()
+            except (TrexError, ConfigError) as error:
+                found.errors[group] = error
+                return
+            with suppress(TrexError):  # then the size is unknown
+                held = _having(group, "serving", "frozen")
+                found.sizes[group] = sum([await mover.size_of(group, at) for at in held])
+
+        await asyncio.gather(*map(ask, groups))
+        if up := [group for group in groups if group not in found.errors]:
+            found.faults = await Mover(up, deadline_s).faults()
+        if found.errors:  # a silent group may hold what the others lack
+            held = {at for group in up for at in _having(group, "serving", "frozen")}
+            found.faults = {at: why for at, why in found.faults.items() if at in held}
+        return found
+
+
+async def repair_plan(mover: Mover) -> list[str]:
+    """What ``mover.repair`` would do, and what is lost by it. Raises ConfigError."""
+    plan, names = defaultdict(list), {group.id: group.name for group in mover.groups}
+    for bucket in await mover.faults():
+        holder, place = newest(mover.groups, bucket)
+        copies = [group for group in mover.groups if bucket in _having(group, "serving", "frozen")]
+        copies.sort(key=lambda group: (group is holder, group.table.places[bucket].epoch))
+        if not place.epoch or (place.status == "dropped" and place.to not in names):
+            raise ConfigError(why_unserved(mover.groups, bucket))
+        if not copies:
+            what = f"start empty in {names[place.to]}, because no copy is left"
+        elif (kept := copies.pop()) is holder:
+            what = f"keep the copy in {kept.name}"
+        else:
+            what = f"keep the old copy in {kept.name}, because the newest is lost"
+        if copies:
+            others = " and ".join(group.name for group in copies)
+            what += f", and delete the one in {others} with all that was written to it"
+        plan[what].append(bucket)
+    return [f"{plural(len(each), 'bucket')} ({_text(each)}): {what}" for what, each in plan.items()]
+
+
+class ProgressLine:
+    """A mover's progress on stderr: one line that changes on a terminal, and else a line for each
+    bucket. ``total`` is the number of buckets that will move, if it is known."""
+
+    def __init__(self) -> None:
+        self.total = 0
+        self._moved = 0
+        self._is_drawn = False
+        self._is_terminal = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
+        self._shown_s = time.monotonic()
+
+    def __enter__(self) -> Self:
+        self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._waiting)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._timer.cancel()
+        self._replace("")
+
+    def note(self, progress: BucketProgress) -> None:
+        """Show a step."""
+        self._timer.cancel()
+        self.__enter__()
+        step, bucket, name = progress.step, progress.bucket, progress.group.name
+        if step == "install" and progress.done == progress.size:
+            self._moved += 1
+            count = f"{self._moved}/{max(self.total, self._moved)}: " if self.total else ""
+            self._show(f"{count}bucket {bucket} ({size(progress.size)}) is now in {name}")
+        elif step == "install" and time.monotonic() - self._shown_s >= 1:
+            self._show(f"bucket {bucket}: {size(progress.done)} of {size(progress.size)} sent")
+        elif step == "thaw":
+            self._show(f"bucket {bucket} stays in {name}")
+        elif step == "drop" and not self.total:
+            self._show(f"bucket {bucket} has left {name}")
+
+    def _waiting(self) -> None:
+        self._show("Waiting for a group. `trex shards` shows which one does not answer")
+
+    def _show(self, text: str) -> None:
+        self._shown_s = time.monotonic()
+        (self._replace if self._is_terminal else say)(text)
+
+    def _replace(self, text: str) -> None:
+        if self._is_terminal and (text or self._is_drawn):
+            self._is_drawn = bool(text)
+            with suppress(OSError):
+                sys.stderr.write(
+                    f"\r{visible(text)[: shutil.get_terminal_size().columns - 1]}\x1b[K"
+                )
+                sys.stderr.flush()
