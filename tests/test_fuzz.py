@@ -78,6 +78,8 @@ KNOWN = {
     "src/trex_paxos/service/codec.py": "service.",
     "src/trex_paxos/service/methods.py": "service.",
     "src/trex_paxos/service/state.py": "service.",
+    "src/trex_paxos/service/sharded.py": "shards.",
+    "voters/shards/groups.py": None,  # the result of a request, from a voter by TLS
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",
     "trex_core/metadata/ring.py": None,  # words of a digest of its own

@@ -1,13 +1,13 @@
 """A service's machine, called directly as a voter and a proxy would call it."""
 
 from trex_paxos.core.metadata.calls import Raised, Returned, decode_call_result
-from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.outcomes import error_of
+from trex_paxos.service.sharded import machine_for
 
 
 class Local:
     def __init__(self, cls):
-        self.machine = ServiceMachine(cls)
+        self.machine = machine_for(cls)
         self.slot = self.time_ms = 0
         self.machine.slot_time_ms = lambda: self.time_ms
 
@@ -33,7 +33,7 @@ class Local:
 
     def restored(self, cls=None):
         """Another replica that starts from a snapshot of this one."""
-        other = Local(cls or self.machine.service.cls)
+        other = type(self)(cls or self.machine.service.cls)
         other.machine.restore(self.snapshot())
         other.slot, other.time_ms = self.slot, self.time_ms
         return other

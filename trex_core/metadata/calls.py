@@ -25,10 +25,14 @@ BUCKETS: Final = 256
 """The number of instances of a sharded class."""
 
 Bucket: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=BUCKETS)]
+Epoch: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
+"""The epoch that a request names. A step adds at most 2, and that still fits a ``Number``."""
+Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
+GroupId: TypeAlias = Annotated[str, msgspec.Meta(max_length=100)]
 _T = TypeVar("_T")
 
 
-class ServiceCall(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag=1):
+class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A call of a command or a query that needs the service level ``level``. ``arguments`` are
     those that the caller gave, by name, each encoded by its annotation. Only a call of a sharded
     class has a ``bucket``."""
@@ -66,16 +70,17 @@ class ShardsInit(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """The command that makes a group a member of a set, under the id ``group``. The ``founders``
     of the set share the buckets at first."""
 
-    group: str
-    founders: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BUCKETS)]
+    group: GroupId
+    founders: Annotated[tuple[GroupId, ...], msgspec.Meta(min_length=1, max_length=BUCKETS)]
 
 
 class BucketPart(msgspec.Struct, frozen=True, array_like=True):
     """The bytes from ``offset`` of a bucket's data, which has ``size`` bytes and ``digest``.
-    ``source`` describes the service that wrote them. ``shape`` is that of the receiving class."""
+    ``source`` describes the service that wrote them. ``shape`` is that of the receiving class.
+    Data of several parts ends with an empty part."""
 
-    offset: Number
-    size: Number
+    offset: Offset
+    size: Offset
     digest: bytes
     data: bytes
     source: ServiceHead
@@ -88,8 +93,8 @@ class BucketStep(msgspec.Struct, frozen=True, array_like=True, tag=7):
     step: Literal["freeze", "install", "drop", "refuse", "thaw"]
     set_id: str
     bucket: Bucket
-    epoch: Number
-    to: str = ""
+    epoch: Epoch
+    to: GroupId = ""
     part: BucketPart | None = None
 
 
@@ -98,8 +103,8 @@ class BucketRead(msgspec.Struct, frozen=True, array_like=True, tag=8):
     while the voter is encoding the bucket, and the result is :class:`Moved` if it is not frozen."""
 
     bucket: Bucket
-    epoch: Number
-    offset: Number
+    epoch: Epoch
+    offset: Offset
 
 
 class BucketSize(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -161,7 +166,7 @@ class Moved(msgspec.Struct, frozen=True, array_like=True, tag=74):
     place: BucketPlace
 
 
-class ServiceHead(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
     """What a snapshot says about its service: its name and level, the highest level of the class
     that wrote it, and the time of its newest command in milliseconds since 1970."""
 
@@ -201,12 +206,14 @@ def is_for_admins(data: bytes) -> bool:
         return False
     try:
         return isinstance(decode_request(data), ShardsInit | BucketStep | BucketRead)
-    except CommandError:
-        return False  # no voter takes it
+    except CommandError as error:  # with more room on its stack, a voter might yet decode it
+        return isinstance(error.__cause__, RecursionError)
 
 
 def encode_request(request: ServiceRequest) -> bytes:
     """Encode a command or query of a service."""
+    if type(request) is ServiceCall and request.bucket is None:  # it has no such field then
+        return _MARK + _encoder.encode((1, request.method, request.level, request.arguments))
     return _MARK + _encoder.encode(request)
 
 
@@ -263,7 +270,8 @@ def joined_state(
     head: ServiceHead, metadata: Iterable[bytes], service: Iterable[bytes]
 ) -> Iterator[bytes]:
     """The chunks of a snapshot, from the chunks of its two parts."""
-    yield _STATE_MARK + piece_of(_encoder.encode(head))
+    fields = msgspec.structs.astuple(head)
+    yield _STATE_MARK + piece_of(_encoder.encode(fields if head.is_sharded else fields[:4]))
     yield from metadata
     yield piece_of()
     yield from service

@@ -27,10 +27,10 @@ def machine_named(service: str | None, machine: str | None = None) -> Machine | 
 def _service(path: str) -> Machine:
     from trex_paxos.service import ServiceError
     from trex_paxos.service.definition import load_service
-    from trex_paxos.service.machine import ServiceMachine
+    from trex_paxos.service.sharded import machine_for
 
     try:
-        return ServiceMachine(load_service(path))
+        return machine_for(load_service(path))
     except ServiceError as error:
         raise ConfigError(str(error)) from error
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import hashlib
 from decimal import Decimal
-from typing import Final, Literal
+from typing import Annotated, Final, Literal, TypeAlias
 from uuid import UUID
 
 import msgspec
@@ -30,16 +30,27 @@ from trex_paxos.core.metadata.calls import BUCKETS, BucketPlace, BucketStep
 
 PART_BYTES: Final = 512 << 10
 """A bucket's data moves in parts of this size."""
+KEY_BITS_MAX: Final = 1 << 16
+"""Longest int that is a key. The time to find its digits grows with the square of its length."""
+
+_Places: TypeAlias = Annotated[
+    tuple[BucketPlace, ...], msgspec.Meta(min_length=BUCKETS, max_length=BUCKETS)
+]
 
 
 def bucket_of(key: str | bytes | int | UUID) -> int:
     """The bucket of a key, 0 to 255: the first byte of its BLAKE2b-512 digest. Text is hashed as
-    UTF-8, an int as its decimal digits, and a UUID as its text with hyphens. This never changes."""
-    if not isinstance(key, str | bytes | int | UUID):
+    UTF-8, an int as its decimal digits, and a UUID as its text with hyphens. This never changes.
+    Raises ``ValueError`` for an int of more than 65,536 bits."""
+    if isinstance(key, int):
+        if key.bit_length() > KEY_BITS_MAX:
+            raise ValueError(f"a key has at most {KEY_BITS_MAX:,} bits. Use bytes for a longer one")
+        key = str(Decimal(key))  # str() alone refuses an int of more than 4,300 digits
+    elif isinstance(key, UUID):
+        key = str(key)
+    elif not isinstance(key, str | bytes):
         raise TypeError(f"a key is a str, bytes, int or UUID, not {type(key).__name__}")
-    if not isinstance(key, bytes):  # str() refuses an int of more than 4,300 digits
-        key = str(Decimal(key) if isinstance(key, int) else key).encode()
-    return hashlib.blake2b(key).digest()[0]
+    return hashlib.blake2b(key.encode() if isinstance(key, str) else key).digest()[0]
 
 
 def data_hash() -> hashlib.blake2b:
@@ -53,7 +64,7 @@ class GroupTable(msgspec.Struct, frozen=True, array_like=True):
 
     group: str = ""
     founders: tuple[str, ...] = ()
-    places: tuple[BucketPlace, ...] = (BucketPlace(),) * BUCKETS
+    places: _Places = (BucketPlace(),) * BUCKETS
 
     @property
     def set_id(self) -> str:

@@ -43,7 +43,8 @@ class Current:
 
     @property
     def slot(self) -> int:
-        """The slot of this command. Slots ascend, so it serves as a unique id."""
+        """The slot of this command. Slots ascend, so it serves as a unique id. In a sharded
+        class it does not: each group counts its own slots, and a bucket may move to another."""
         return _moment("slot").slot
 
     @property

@@ -43,6 +43,9 @@ from trex_paxos.service.outcomes import raised_of
 VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
 """Largest encoded result of a method, in bytes."""
 
+SHARDS: Final = "any keys"
+"""In the ``interface`` of a sharded class. No other class can apply the steps of a move."""
+
 _NONE: Final = encode_call_result(Returned(encode_unsorted(None)))
 
 
@@ -70,9 +73,9 @@ class ServiceMachine(MetadataMachine):
         self.name = service_machine(self.service.name)
         self.shape: Final = self.service.shape
         commands = (each for each in self.service.methods.values() if each.is_command)
-        self.interface: Final = frozenset(
-            crc32(name.encode()) for each in commands for name in each.names_in()
-        )
+        names = [name for each in commands for name in each.names_in()]
+        names += [SHARDS] if self.service.keys else []
+        self.interface: Final = frozenset(crc32(name.encode()) for name in names)
         """Hashes of the commands, arguments and fields that the class knows, for other voters."""
         self.instance: Any = state.new_instance(self.service)
         """The user's object. A restore replaces it."""
@@ -90,6 +93,8 @@ class ServiceMachine(MetadataMachine):
         replica with the same class can then run it."""
         try:
             call = decode_request(command)
+            if encode_request(call) != command:  # a surplus field may nest too deep for a replica
+                return "the request has fields or an encoding that this voter does not know"
             if not isinstance(call, ServiceCall):
                 return self._why_not_proposed(call)
             self._method(call, is_command=True).decode_call(call)
@@ -103,8 +108,8 @@ class ServiceMachine(MetadataMachine):
         call = decode_request(command)
         if isinstance(call, ServiceCall):
             names = self.service.methods[call.method].names_in(call)
-        else:  # a step of the shards needs a sharded class
-            names = [f"{method}(key={key})" for method, key in self.service.keys.items()][:1]
+        else:
+            names = [SHARDS]
         for name in names:
             for voter, hashes in lacking.items():
                 if crc32(name.encode()) in hashes:

@@ -64,6 +64,8 @@ class Marker:
             mark = mark._replace(key=key)
         if method is None:
             return Marker(mark)
+        if isinstance(method, str):
+            raise ServiceError(f"give a key by name, as in @command(key={method!r})")
         if not isinstance(method, FunctionType):
             raise ServiceError(
                 f"@command and @query mark plain methods, and {method!r} is not one. Write a "

@@ -166,9 +166,20 @@ class Method:
                 raise self._bad(name, error) from error
         if len(values) < len(self.parameters) and not self._required <= values.keys():
             raise TypeError(f"{self.title} needs the argument {min(self._required - {*values})!r}")
-        if self.key and call.bucket != bucket_of(values[self.key]):
-            raise TypeError(f"{self.title} has the key {self.key!r} here, but not at its caller")
+        if self.key:
+            self._check_bucket(call, self.key, values[self.key])
         return self._split(values) if self._unnamed else ([], values)
+
+    def _check_bucket(self, call: ServiceCall, key: str, value: Any) -> None:  # noqa: ANN401
+        try:
+            bucket = bucket_of(value)
+        except ValueError as error:
+            raise self._bad(key, error) from error
+        if call.bucket != bucket:
+            raise TypeError(
+                f"{self.title} has the key {key!r} here, but not at its caller. Run the same class "
+                "everywhere"
+            )
 
     def _split(self, values: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Take out of ``values`` those that cannot be passed by name."""

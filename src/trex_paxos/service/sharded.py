@@ -3,6 +3,11 @@
 The service's part of a snapshot is a series of pieces. The first holds the table and what is known
 of the buckets that are arriving. Each other one begins with a kind (0: state, 1: an arriving part)
 and a bucket, in one byte each.
+
+Whether a class can load a bucket must not decide a move: a later version that replays the log might
+decide otherwise, and serve a bucket whose move was cancelled. So the step that installs a bucket is
+sent only after a trial. A leader tries a bucket of one part before it proposes it. For a longer
+one, the part that completes it only reports the trial, and an empty part after it installs.
 """
 
 from __future__ import annotations
@@ -17,6 +22,7 @@ import msgspec
 
 from trex_paxos.core.machine import StateUnwritable, message_of
 from trex_paxos.core.metadata.calls import (
+    Bucket,
     BucketPart,
     BucketPlace,
     BucketRead,
@@ -48,23 +54,29 @@ from trex_paxos.service.buckets import (
     place_after,
 )
 from trex_paxos.service.codec import encode_unsorted
+from trex_paxos.service.context import with_room
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.machine import ClassTooOld, ServiceMachine
 
 SLICE_S: Final = 0.01
 """The time for which one query encodes a frozen bucket, in seconds."""
-EXPORTS_MAX: Final = 4
-"""Maximum number of frozen buckets whose encoded data a voter keeps."""
+EXPORT_KEPT_S: Final = 60.0
+"""How long a voter keeps the encoded data of a frozen bucket that nobody reads, in seconds."""
+PARTS_KEPT_MS: Final = 3_600_000
+"""How long a group keeps the parts of a bucket after the newest one, by the time in its log."""
 
 _STATE, _PART = 0, 1
-_head: Final = msgspec.msgpack.Decoder(tuple[GroupTable, dict[int, tuple[int, bytes]]])
+_WRONG_DIGEST: Final = Declined("the bucket's data does not match its digest")
+_head: Final = msgspec.msgpack.Decoder(tuple[GroupTable, dict[Bucket, tuple[int, bytes, int]]])
 
 
 class Arriving(NamedTuple):
-    """The parts of a bucket that a group has received, from a move that began at ``epoch``."""
+    """The parts of a bucket that a group has received, from a move that began at ``epoch``. The
+    newest came at ``time_ms``."""
 
     epoch: int
     digest: bytes
+    time_ms: int = 0
     parts: tuple[bytes, ...] = ()
 
     @property
@@ -86,21 +98,29 @@ class Holdings:
         """A cache, which is not replicated."""
 
 
+class _Trial(NamedTuple):
+    """What came of loading ``data``: the parts, their digest, and the source's highest level."""
+
+    data: tuple[tuple[bytes, ...], bytes, int]
+    result: state.Loaded | Declined
+
+
 class _Export:
     """The data of a frozen bucket. It is encoded in slices, so that the voter's loop goes on."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.data = bytearray()
         self.hash = data_hash()
+        self.used_s = 0.0
         self._chunks = chunks
 
     def advance(self) -> bool:
         """Encode some more. Returns whether the data is complete."""
-        until_s = time.monotonic() + SLICE_S
+        self.used_s = time.monotonic()
         for chunk in self._chunks:
             self.data += chunk
             self.hash.update(chunk)
-            if time.monotonic() >= until_s:
+            if time.monotonic() >= self.used_s + SLICE_S:
                 return False
         return True
 
@@ -116,9 +136,10 @@ class ShardedMachine(ServiceMachine):
 
     def __init__(self, cls: type) -> None:
         super().__init__(cls)
+        state.check_separate(self.service, self.instance, state.new_instance(self.service))
         self.instance: Holdings = Holdings(GroupTable(), {}, {})
-        self._unpacked: tuple[int, state.Loaded | None] | None = None
-        """A slot, and the bucket that a thread has decoded for it."""
+        self._trial: _Trial | None = None
+        """A cache of the newest trial, which a thread may fill."""
 
     def instance_of(self, bucket: int) -> object:
         """The instance of ``bucket``, or :class:`Moved` if this group does not serve it."""
@@ -133,11 +154,19 @@ class ShardedMachine(ServiceMachine):
     # --- commands ---------------------------------------------------------------------------
 
     def _why_not_proposed(self, request: ServiceRequest) -> str:
-        is_command = isinstance(request, ShardsInit | BucketStep)
-        return "" if is_command else super()._why_not_proposed(request)
+        if not isinstance(request, ShardsInit | BucketStep):
+            return super()._why_not_proposed(request)
+        if isinstance(request, ShardsInit) or (part := request.part) is None:
+            return ""
+        if part.shape != self.shape:  # a replica with another shape may stop at this part
+            return "this group's class has changed meanwhile. Repeat the command"
+        if len(part.data) >= part.size and not self._why_unfit(part):
+            result = self._tried((part.data,), part)
+            return result.why if isinstance(result, Declined) else ""
+        return ""
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """The last part of a bucket is checked and decoded in a thread."""
+        """A bucket that has all its parts is checked and decoded in a thread."""
         if not (is_service(command) and is_for_admins(command)):
             return super().preparation(slot, command)
         step = decode_request(command)
@@ -148,9 +177,23 @@ class ShardedMachine(ServiceMachine):
             return None
 
         def prepare() -> None:
-            self._unpacked = slot, self._unpack(arriving, part)
+            self._loaded_from(arriving.parts, part)
 
         return prepare
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        """Apply a command, and forget what abandoned moves have left."""
+        result, held = super().apply(slot, command), self.instance
+        if held.arriving or held.exports or self._trial:
+            since_ms = self.slot_time_ms() - PARTS_KEPT_MS
+            since_s = time.monotonic() - EXPORT_KEPT_S
+            held.arriving = {at: it for at, it in held.arriving.items() if it.time_ms > since_ms}
+            held.exports = {at: it for at, it in held.exports.items() if it.used_s > since_s}
+            if self._trial and all(
+                it.parts != self._trial.data[0] for it in held.arriving.values()
+            ):
+                self._trial = None
+        return result
 
     def _apply_to_shards(self, slot: int, request: ShardRequest) -> CallResult:
         held = self.instance
@@ -162,13 +205,17 @@ class ShardedMachine(ServiceMachine):
             return Declined("this group belongs to another set of groups, or to none")
         bucket, before = request.bucket, held.table.places[request.bucket]
         after = place_after(before, request)
-        if after is not before:
-            if request.step != "install":
-                self._put(bucket, after)
-            elif why := self._install(slot, request, after):
-                return Declined(why)
-        received = held.arriving[bucket].size if bucket in held.arriving else 0
-        return Returned(encode_unsorted(StepResult(held.table.places[bucket], received)))
+        if after is before:
+            return self._result(bucket)
+        if request.step == "install":
+            return self._install(slot, request, after)
+        if request.step == "refuse" and before.epoch == request.epoch and bucket in held.instances:
+            return Declined(f"this group holds bucket {bucket} itself, and would lose it")
+        self._put(bucket, after)
+        return self._result(bucket)
+
+    def _result(self, bucket: int, received: int = 0) -> CallResult:
+        return Returned(encode_unsorted(StepResult(self.instance.table.places[bucket], received)))
 
     def _init(self, request: ShardsInit) -> CallResult:
         held = self.instance
@@ -190,59 +237,80 @@ class ShardedMachine(ServiceMachine):
             del held.arriving[bucket]
 
     def _with_part(self, step: BucketStep, part: BucketPart) -> Arriving | None:
-        """What has arrived of a bucket with this part; None if it is not the next part."""
-        arriving = self.instance.arriving.get(step.bucket)
+        """What has arrived of the data that ``part`` belongs to, with it if it is the next one.
+        None if it is too late, or begins in the middle."""
+        held = self.instance
+        place, arriving = held.table.places[step.bucket], held.arriving.get(step.bucket)
+        if place_after(place, step) is place or (arriving and arriving.epoch > step.epoch):
+            return None
         if arriving is None or (arriving.epoch, arriving.digest) != (step.epoch, part.digest):
-            if arriving is not None and arriving.epoch > step.epoch:
+            if part.offset:
                 return None
             arriving = Arriving(step.epoch, part.digest)
-        if part.offset != arriving.size:
-            return None
-        return arriving._replace(parts=(*arriving.parts, part.data))
+        if part.data and part.offset == arriving.size:
+            return arriving._replace(parts=(*arriving.parts, part.data))
+        return arriving
 
-    def _install(self, slot: int, step: BucketStep, place: BucketPlace) -> str:
-        """Take a part. The last one installs the bucket, and a step without a part installs an
-        empty one. Returns why the bucket is refused, if it is."""
-        held, part = self.instance, step.part
-        unpacked, self._unpacked = self._unpacked, None
-        if part is None:
-            instance = self.service.cls()
-        else:
-            if part.source.name != self.service.name or part.source.level > self.service_level:
-                return "the bucket is of another service, or of a higher level than this group"
-            if (arriving := self._with_part(step, part)) is None:
-                return ""
-            if arriving.size < part.size:
-                held.arriving[step.bucket] = arriving
-                return ""
-            held.arriving.pop(step.bucket, None)
-            try:
-                is_ready = unpacked is not None and unpacked[0] == slot
-                loaded = unpacked[1] if unpacked and is_ready else self._unpack(arriving, part)
-                if loaded is None:
-                    return "the bucket's data does not match its digest"
-                instance = state.restored(self.service, loaded)
-            except MemoryError:
-                raise
-            except Exception as error:
-                why = f"this class cannot load bucket {step.bucket}: {message_of(error)}"
-                if part.shape != self.shape:  # then the other replicas may have loaded it
-                    raise ClassTooOld(f"in slot {slot}, {why}") from error
-                return why
-            self._time_ms = max(self._time_ms, part.source.time_ms)
-        self._put(step.bucket, place)
-        held.instances[step.bucket] = instance
+    def _why_unfit(self, part: BucketPart) -> str:
+        if part.source.name != self.service.name or part.source.level > self.service_level:
+            return "the bucket is of another service, or of a higher level than this group"
         return ""
 
-    def _unpack(self, arriving: Arriving, part: BucketPart) -> state.Loaded | None:
-        """Decode a whole bucket, in any thread; None if the digest is wrong."""
-        hashed = data_hash()
-        for data in arriving.parts:
+    def _install(self, slot: int, step: BucketStep, place: BucketPlace) -> CallResult:
+        """Take a part. The last one installs the bucket, and a step without a part installs an
+        empty one."""
+        held, bucket, part = self.instance, step.bucket, step.part
+        if part is None:
+            return self._serve(bucket, place, self.service.cls())
+        if why := self._why_unfit(part):
+            return Declined(why)
+        if (arriving := self._with_part(step, part)) is None:
+            return self._result(bucket)
+        held.arriving[bucket] = arriving._replace(time_ms=self.slot_time_ms())
+        if arriving.size < part.size:
+            return self._result(bucket, arriving.size)
+        loaded = self._loaded_from(arriving.parts, part)
+        is_last = part.size in (part.offset, len(part.data))
+        if isinstance(loaded, Declined):
+            if loaded is _WRONG_DIGEST:
+                del held.arriving[bucket]
+            elif is_last and part.shape != self.shape:  # the leader's class has loaded it
+                raise ClassTooOld(f"in slot {slot}, {loaded.why}")
+            return loaded
+        if not is_last:
+            return self._result(bucket, arriving.size)
+        self._trial = None  # its objects now belong to an instance
+        self._time_ms = max(self._time_ms, part.source.time_ms)
+        return self._serve(bucket, place, with_room(state.restored, self.service, loaded))
+
+    def _serve(self, bucket: int, place: BucketPlace, instance: object) -> CallResult:
+        self._put(bucket, place)
+        self.instance.instances[bucket] = instance
+        return self._result(bucket)
+
+    def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> state.Loaded | Declined:
+        """As :meth:`_tried`, from the cache if it is there."""
+        trial, data = self._trial, (parts, part.digest, part.source.level_known)
+        if trial is None or trial.data != data:
+            trial = self._trial = _Trial(data, self._tried(parts, part))
+        return trial.result
+
+    def _tried(self, parts: tuple[bytes, ...], part: BucketPart) -> state.Loaded | Declined:
+        """Check and decode a whole bucket, and try it on a spare instance, in any thread."""
+        hashed, service = data_hash(), self.service
+        for data in parts:
             hashed.update(data)
         if hashed.digest() != part.digest:
-            return None
-        is_newer = part.source.level_known > self.service.level_known
-        return state.decoded(self.service, b"".join(arriving.parts), is_newer=is_newer)
+            return _WRONG_DIGEST
+        spare, is_newer = service.cls(), part.source.level_known > service.level_known
+        try:
+            loaded = state.decoded(service, b"".join(parts), is_newer=is_newer)
+            with_room(state.filled, service, spare, loaded)
+        except MemoryError:
+            raise
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the user's code raises
+            return Declined(f"this class cannot load the bucket: {message_of(error)}")
+        return loaded
 
     # --- queries ----------------------------------------------------------------------------
 
@@ -277,8 +345,6 @@ class ShardedMachine(ServiceMachine):
         if (place.status, place.epoch) != ("frozen", request.epoch):
             return Moved(place)
         if (export := held.exports.get(bucket)) is None:
-            if len(held.exports) >= EXPORTS_MAX:
-                del held.exports[next(iter(held.exports))]
             chunks = state.captured(self.service, held.instances[bucket], is_frozen=True)
             export = held.exports[bucket] = _Export(chunks)
         try:
@@ -296,7 +362,7 @@ class ShardedMachine(ServiceMachine):
     def _captured(self) -> Iterator[bytes]:
         held, capture = self.instance, partial(state.captured, self.service)
         arriving = sorted(held.arriving.items())
-        head = encode_unsorted((held.table, {at: each[:2] for at, each in arriving}))
+        head = encode_unsorted((held.table, {at: each[:3] for at, each in arriving}))
         sources = [(_STATE, at, capture(held.instances[at])) for at in sorted(held.instances)]
         sources += [(_PART, at, iter(each.parts)) for at, each in arriving]
 

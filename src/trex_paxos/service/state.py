@@ -64,6 +64,17 @@ def new_instance(service: Service) -> Any:  # noqa: ANN401 - of the user's class
     return instance
 
 
+def check_separate(service: Service, one: object, other: object) -> None:
+    """Raise :class:`ServiceError` if two new instances share an attribute that can change."""
+    for name, codec in service.attributes.items():
+        value = getattr(one, name)
+        if value is getattr(other, name) and (codec is None or not value.__hash__):
+            raise ServiceError(
+                f"all instances share {service.cls.__name__}.{name}, but each bucket needs its "
+                "own. Make a new one in __init__"
+            )
+
+
 def captured(service: Service, instance: Any, *, is_frozen: bool = False) -> Iterator[bytes]:  # noqa: ANN401
     """Encode the state now. The chunks may be read later, in any thread. Reading them also decodes
     them, and raises ``StateUnwritable`` if they could not be made or could not be loaded. A state
@@ -115,7 +126,11 @@ def decoded(service: Service, data: bytes, *, is_newer: bool) -> Loaded:
 
 def restored(service: Service, loaded: Loaded) -> Any:  # noqa: ANN401 - of the user's class
     """A new instance with a decoded state. What that lacks stays as ``__init__`` made it."""
-    instance = service.cls()
+    return filled(service, service.cls(), loaded)
+
+
+def filled(service: Service, instance: Any, loaded: Loaded) -> Any:  # noqa: ANN401
+    """As :func:`restored`, for an ``instance`` that has just been made."""
     if isinstance(loaded, bytes):
         instance.restore(loaded)
         return instance

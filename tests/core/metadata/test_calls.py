@@ -18,12 +18,48 @@ def test_the_bytes_of_a_call_never_change():
     assert calls.encode_request(CALL) == b"\xc1\xff\x94\x01\xa4push\x02\x81\xa4item\xc4\x01\x01"
 
 
+def test_the_head_of_a_snapshot_says_only_of_a_sharded_class_whether_it_is():
+    assert next(calls.joined_state(HEAD, [], [])).endswith(b"\0\x0a\x94\xa5Stack\x01\x02\x03")
+    sharded = calls.ServiceHead("Stack", 1, 2, 3, is_sharded=True)
+    assert calls.split_state(b"".join(calls.joined_state(sharded, [], [])))[0] == sharded
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        calls.ServiceCall("push", 1, {}, 256),
+        calls.ServiceCall("push", 1, {}, -1),
+        calls.ShardsInit("a", ()),
+        calls.ShardsInit("a", ("a",) * 257),
+        calls.ShardsInit("a" * 101, ("a",)),
+        calls.BucketStep("refuse", "set", 0, -1),
+        calls.BucketStep("refuse", "set", 0, (1 << 63) - 1),
+        calls.BucketStep("freeze", "set", 0, 1, "b" * 101),
+        calls.BucketRead(0, 1, -1),
+    ],
+)
+def test_a_request_beyond_the_bounds_of_the_shards_is_not_decoded(asked):
+    with pytest.raises(CommandError):
+        calls.decode_request(calls.encode_request(asked))
+
+
+def test_only_the_result_moved_has_a_place():
+    place = calls.BucketPlace("frozen", 3, "b")
+    moved = calls.encode_call_result(calls.Moved(place))
+    assert calls.moved_to(moved) == place and calls.without_texts(moved) == moved
+    for other in (Returned(moved), Raised("Moved"), Lost(), Declined()):
+        assert calls.moved_to(calls.encode_call_result(other)) is None
+
+
 @pytest.mark.parametrize(
     ("asked", "described"),
     [
         (CALL, ("call", "push")),
         (calls.ServiceRaise(2), ("service_level_raise", "2")),
         (calls.ServiceDescribe(), ("malformed", None)),
+        (calls.ServiceCall("push", 2, {}, 0), ("call", "push")),
+        (calls.ShardsInit("a", ("a", "b")), ("shards_init", None)),
+        (calls.BucketStep("freeze", "set", 255, 1, "b"), ("bucket_freeze", "255")),
     ],
 )
 def test_a_request_is_told_from_the_metadata_and_stops_a_machine_without_a_service(
