@@ -144,6 +144,23 @@ def credentials_of(driver: Driver) -> Path:
     return driver._identity.folder  # noqa: SLF001 - as above
 
 
+def contact_of(driver: Driver) -> Contact:
+    """What ``driver`` has last seen of its cluster."""
+    return driver._contact  # noqa: SLF001 - as above
+
+
+def check_usable(driver: Driver) -> None:
+    """Raise Unavailable unless ``driver`` is open in this process and this event loop."""
+    contact_of(driver).check_process()
+    driver._own_loop()  # noqa: SLF001 - as above
+
+
+def reaches_no_voter(driver: Driver) -> bool:
+    """Whether ``driver`` has just tried each voter, and failed."""
+    topology, now = driver._topology, loop_time()  # noqa: SLF001 - as above
+    return not any(topology.usable_place(place.id, now) for place in topology.places)
+
+
 async def until_closed(driver: Driver) -> None:
     """Wait until ``driver`` is closed. It sends nothing for this."""
     record = driver._contact.states  # noqa: SLF001 - as above

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack
+import asyncio
+import os
+from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+import anyio
 import msgspec
+from anyio.abc import TaskStatus
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.metadata.calls import (
@@ -18,12 +21,13 @@ from trex_paxos.core.metadata.calls import (
     decode_call_result,
     encode_request,
 )
+from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.service.buckets import GroupReport, GroupTable
 from trex_paxos.voters.driver.driver import IN_FLIGHT_MAX, Driver
-from trex_paxos.voters.driver.errors import Rejected, TrexError
+from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected, TrexError
 
 Folders: TypeAlias = Path | str | Sequence[Path | str | None] | None
 """The credentials for one cluster, or a list of them for several."""
@@ -49,6 +53,8 @@ class ShardGroup:
         """Its newest answer."""
         self.table = GroupTable()
         """The table of that answer, with what the group has said about single buckets since."""
+        self.asking: asyncio.Task[None] | None = None
+        """A router's newest question for the table. It ends with the driver."""
 
     @property
     def id(self) -> str:
@@ -74,14 +80,20 @@ class ShardGroup:
 
     def value_in(self, reply: Outcome | Answer, kind: type[_T]) -> _T:
         """The value that a request about shards has returned. Raises Rejected."""
-        result = decode_call_result(reply.body)
-        if not isinstance(result, Returned):
-            raise Rejected("refused", result.why if isinstance(result, Declined) else str(result))
-        return msgspec.msgpack.decode(result.value, type=kind)
+        try:
+            result = decode_call_result(reply.body)
+            if isinstance(result, Returned):
+                return msgspec.msgpack.decode(result.value, type=kind)
+        except (CommandError, msgspec.DecodeError) as error:
+            why = "this version of TRex cannot read its answer. Upgrade this program"
+            raise Rejected("refused", why) from error
+        raise Rejected("refused", result.why if isinstance(result, Declined) else str(result))
 
     def named(self, error: TrexError) -> TrexError:
         """``error``, with this group's name in its message."""
         error.args = (f"{self.name}: {error}",)
+        if isinstance(error, OutcomeUnknown):
+            error.summary = f"{self.name}: {error.summary}"
         return error
 
 
@@ -96,19 +108,10 @@ def find_groups(
         sources: list[ClusterSource] = list(clusters)
     else:
         sources = [clusters]  # type: ignore[list-item]
-    if credentials is None or isinstance(credentials, Path | str):
-        folders = [credentials] * (len(sources) if credentials is None else 1)
-    else:
-        folders = list(credentials)
     if not sources:
         raise ConfigError("the list of groups is empty. Name the cluster file of each group")
-    if len(folders) != len(sources):
-        raise ConfigError(
-            f"there are {len(sources)} groups, and credentials for {len(folders)}. Each group has "
-            "its own authority: give one folder for each group, in the same order"
-        )
     found: dict[bytes, GroupFile] = {}
-    for source, given in zip(sources, folders, strict=True):
+    for source, given in zip(sources, _folders(credentials, len(sources)), strict=True):
         cluster, folder = find_cluster(source, given, ADMIN)
         id_ = cluster.cluster_id_bytes
         name = str(source) if isinstance(source, Path | str) else f"cluster {id_.hex()}"
@@ -116,6 +119,23 @@ def find_groups(
             raise _twice(found[id_].name, name)
         found[id_] = GroupFile(name, cluster, folder.absolute())
     return list(found.values())
+
+
+def _folders(given: Folders, groups: int) -> Sequence[Path | str | None]:
+    """The folder of credentials of each group; None for its default."""
+    how = "give one folder for each group, in the same order"
+    if given is None and groups > 1 and (variable := os.environ.get("TREX_CREDENTIALS")):
+        given = [each for each in variable.split(os.pathsep) if each]
+        how = f"unset TREX_CREDENTIALS, or {how}, with {os.pathsep!r} between them"
+    if given is None:
+        return [None] * groups
+    folders = [given] if isinstance(given, str | os.PathLike) else given
+    if len(folders) != groups:
+        raise ConfigError(
+            f"there are {groups} groups, and credentials for {len(folders)}. Each group has its "
+            f"own authority: {how}"
+        )
+    return folders
 
 
 @in_own_task
@@ -127,10 +147,38 @@ async def open_groups(
         ShardGroup(name, Driver(cluster, folder, deadline_s, in_flight_max, machine=machine))
         for name, cluster, folder in found
     ]
-    async with AsyncExitStack() as stack:
-        for group in groups:
-            await stack.enter_async_context(group.driver.opened())
-        yield groups
+    closing = anyio.Event()
+
+    async def keep_open(group: ShardGroup, task_status: TaskStatus[None]) -> None:
+        async with group.driver.opened():
+            task_status.started()
+            await closing.wait()
+
+    try:
+        async with anyio.create_task_group() as tasks:  # so that they all close at the same time
+            for group in groups:
+                await tasks.start(keep_open, group)
+            yield groups
+            closing.set()
+    finally:
+        await end_tasks([group.asking for group in groups if group.asking])
+
+
+async def all_of(work: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
+    """Run all of ``work`` at once, and return the results. The first error ends the rest."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        await end_tasks(tasks)
+
+
+async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
+    """Cancel ``tasks``, wait for their end, and drop their errors."""
+    for task in tasks:
+        task.cancel()
+    with anyio.CancelScope(shield=True):
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def check_together(groups: Sequence[ShardGroup], keys: Mapping[str, str] | None = None) -> None:
@@ -163,13 +211,20 @@ def check_together(groups: Sequence[ShardGroup], keys: Mapping[str, str] | None 
 
 
 def newest(groups: Sequence[ShardGroup], bucket: int) -> tuple[ShardGroup, BucketPlace]:
-    """The group that has held ``bucket`` at the highest epoch, and its place there."""
+    """The group that has held ``bucket`` at the highest epoch, and its place there. Only a
+    restore makes two epochs equal, and then the order of ``groups`` does not decide."""
     found = groups[0], BucketPlace()
     for group in groups:
         place = group.table.places[bucket]
-        if place.epoch > found[1].epoch and place.status != "refused":
+        if place.status in ("none", "refused") or place.epoch < found[1].epoch:
+            continue
+        if place.epoch > found[1].epoch or _rank(group, place) > _rank(*found):
             found = group, place
     return found
+
+
+def _rank(group: ShardGroup, place: BucketPlace) -> tuple[bool, str]:
+    return place.status == "dropped", group.id  # a dropped bucket has reached the next epoch
 
 
 def why_unserved(groups: Sequence[ShardGroup], bucket: int) -> str:

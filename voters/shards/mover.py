@@ -7,8 +7,9 @@ and started again, and several may run at once.
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -26,8 +27,19 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.service.buckets import StepResult, founded, last_step
-from trex_paxos.voters.driver.errors import Rejected, TrexError
-from trex_paxos.voters.shards.groups import ShardGroup, check_together, newest, why_unserved
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
+from trex_paxos.voters.shards.groups import (
+    ShardGroup,
+    all_of,
+    check_together,
+    end_tasks,
+    newest,
+    why_unserved,
+)
+
+_HELD: Final = ("serving", "frozen")
+"""The statuses in which a group has a bucket's data."""
+_T = TypeVar("_T")
 
 
 class BucketProgress(NamedTuple):
@@ -57,17 +69,22 @@ class Mover:
 
     @property
     def _left_s(self) -> float:
-        return self._ends - asyncio.get_running_loop().time()
+        """The deadline of the next request. So each loop ends by the mover's."""
+        left_s = self._ends - asyncio.get_running_loop().time()
+        if left_s <= 0:
+            raise Unavailable("the deadline was over before the work was done")
+        return left_s
 
     # --- looking ----------------------------------------------------------------------------
 
     async def look(self) -> None:
         """Renew the table of each group."""
-        asked = (group.ask(self._left_s) for group in self.groups)
-        for result in await asyncio.gather(*asked, return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
+        await all_of(map(self._ask, self.groups))
         check_together(self.groups)
+
+    async def _ask(self, group: ShardGroup) -> ShardGroup:
+        await group.ask(self._left_s)
+        return group
 
     async def faults(self) -> dict[int, str]:
         """What is wrong with each bucket that two groups claim, or that none holds. The groups
@@ -105,7 +122,23 @@ class Mover:
                 f"{place.epoch}. That follows a restore from an older backup. See "
                 "`trex shards repair`"
             )
-        return "" if place.status in ("serving", "frozen") else why_unserved(self.groups, bucket)
+        if place.status not in _HELD:
+            return why_unserved(self.groups, bucket)
+        if self._is_behind(holder, bucket):
+            return (
+                f"{holder.name} has bucket {bucket} at epoch {place.epoch}, but it has been at a "
+                "later one. That follows a restore from an older backup. See `trex shards repair`"
+            )
+        return ""
+
+    def _is_behind(self, holder: ShardGroup, bucket: int) -> bool:
+        """Whether the epoch of ``holder`` must be raised. Otherwise its next move could look as if
+        it had arrived, and the only copy would be dropped."""
+        place = holder.table.places[bucket]
+        others = (group.table.places[bucket] for group in self.groups if group is not holder)
+        return place.to == holder.id or any(  # the first: a repair was interrupted
+            other.epoch - (2 if other.status == "refused" else 0) >= place.epoch for other in others
+        )
 
     def _stale(self, bucket: int) -> list[ShardGroup]:
         """The groups that would serve or pass on ``bucket``, although another has had it since."""
@@ -131,7 +164,8 @@ class Mover:
                     f"{group.name} was given its buckets with other groups than these. To add a "
                     "group, run `trex shards balance`"
                 )
-            self._check_class(self.groups[0], group)
+        for one, other in itertools.permutations(self.groups, 2):
+            self._check_class(one, other)
         for group in sorted(self.groups, key=lambda each: each.id):  # so that rivals meet early
             await self._join(group, founders)
         await self.look()
@@ -148,48 +182,94 @@ class Mover:
 
     async def cancel(self) -> int:
         """End the moves under way: undo each, unless its bucket has arrived already. Returns how
-        many were undone."""
-        await self.look()
+        many were undone. A move is ended as soon as its two groups have answered. The error of
+        another group or move is raised afterwards."""
+        asking = [asyncio.create_task(self._ask(group)) for group in self.groups]
+        answered: dict[str, ShardGroup] = {}
+        errors: list[Exception] = []
         undone = 0
+        try:
+            for asked in asyncio.as_completed(asking):
+                try:
+                    group = await asked
+                except TrexError as error:
+                    errors.append(error)
+                    continue
+                check_together([*answered.values(), group])
+                answered[group.id] = group
+                for source, bucket in self.moves():
+                    ends = {source.id, source.table.places[bucket].to}
+                    if group.id in ends and ends <= answered.keys():
+                        try:
+                            undone += await self._undo(source, bucket)
+                        except ConfigError as error:
+                            errors.append(error)
+        finally:
+            await end_tasks(asking)
+        if errors:
+            raise errors[0]
         for source, bucket in self.moves():
-            epoch = source.table.places[bucket].epoch
-            target = self._target(source, bucket)
-            await self._join(target, source.table.founders)
-            seen = await self._step(target, BucketStep("refuse", "", bucket, epoch))
-            undone += await self._end(source, bucket, epoch, seen.place) == "thaw"
+            self._target(source, bucket)  # raises for a group that was not named
         return undone
+
+    async def _undo(self, source: ShardGroup, bucket: int) -> bool:
+        """End the move of a frozen bucket without moving data. Returns whether it was undone."""
+        place = source.table.places[bucket]
+        if place.status != "frozen":
+            return False
+        seen = await self._refuse(source, bucket)
+        return await self._end(source, bucket, place.epoch, seen) == "thaw"
+
+    async def _refuse(self, source: ShardGroup, bucket: int) -> BucketPlace:
+        target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
+        await self._join(target, source.table.founders)
+        return (await self._step(target, BucketStep("refuse", "", bucket, epoch))).place
 
     async def repair(self) -> list[int]:
         """After a restore: keep only the newest copy of each bucket, and make an empty one where
         none is left. What was written to another copy is lost. Returns the buckets."""
-        faulty = sorted(await self.faults())
-        for bucket in faulty:  # first see that all can be repaired
-            holder, place = newest(self.groups, bucket)
-            if not place.epoch:
-                raise ConfigError(why_unserved(self.groups, bucket))
-            if place.status == "dropped":
-                self._target(holder, bucket)
-        for bucket in faulty:
-            await self._repair(bucket)
-        return faulty
+        repaired: set[int] = set()
+        while faulty := await self.faults():
+            for bucket in faulty:  # first see that no newer copy can be in another group
+                holder, place = newest(self.groups, bucket)
+                if not place.epoch:
+                    raise ConfigError(faulty[bucket])
+                if place.to not in ("", holder.id):
+                    self._target(holder, bucket)
+            for bucket in faulty:
+                await self._repair(bucket)
+            repaired |= faulty.keys()
+        for source, bucket in self.moves():  # what an interrupted repair has left
+            holder, _ = newest(self.groups, bucket)
+            if holder is not source and source.table.places[bucket].to == holder.id:
+                await self._finish(source, bucket)
+        return sorted(repaired)
 
     async def _repair(self, bucket: int) -> None:
-        holder, newest_place = newest(self.groups, bucket)
-        copies = sorted(self._stale(bucket), key=lambda group: group.table.places[bucket].epoch)
-        if newest_place.status == "dropped" and not copies:
-            target = self._target(holder, bucket)
-            await self._join(target, holder.table.founders)
+        copies = [group for group in self.groups if group.table.places[bucket].status in _HELD]
+        if not copies:
+            last, _ = newest(self.groups, bucket)
+            target = self._target(last, bucket)
+            await self._join(target, last.table.founders)
             epoch = max(group.table.places[bucket].epoch for group in self.groups)
             await self._step(target, BucketStep("install", "", bucket, epoch))
-        elif newest_place.status == "dropped":
-            holder = copies.pop()  # each thaw raises its epoch
-            while (epoch := holder.table.places[bucket].epoch) <= newest_place.epoch:
-                await self._step(holder, BucketStep("freeze", "", bucket, epoch, holder.id))
-                await self._step(holder, BucketStep("thaw", "", bucket, epoch))
+            return
+        holder, _ = newest(copies, bucket)
+        while self._is_behind(holder, bucket):  # each thaw raises its epoch
+            place = holder.table.places[bucket]
+            if place.status == "serving":
+                await self._step(holder, BucketStep("freeze", "", bucket, place.epoch, holder.id))
+            elif place.status != "frozen" or (
+                place.to != holder.id and (await self._refuse(holder, bucket)).status in _HELD
+            ):
+                return  # another mover has moved it meanwhile
+            else:
+                await self._step(holder, BucketStep("thaw", "", bucket, place.epoch))
         for group in copies:
-            epoch = group.table.places[bucket].epoch
-            await self._step(group, BucketStep("freeze", "", bucket, epoch, holder.id))
-            await self._step(group, BucketStep("drop", "", bucket, epoch))
+            if group is not holder:
+                epoch = group.table.places[bucket].epoch
+                await self._step(group, BucketStep("freeze", "", bucket, epoch, holder.id))
+                await self._step(group, BucketStep("drop", "", bucket, epoch))
 
     async def _spread(self, drained: ShardGroup | None) -> int:
         if faults := await self.faults():
@@ -202,7 +282,8 @@ class Mover:
             source = drained or max(takers, key=lambda group: len(served[group]))
             target = min(takers, key=lambda group: len(served[group]))
             if len(served[source]) > (0 if drained else len(served[target]) + 1):
-                await self.freeze(source, served[source][-1], target)
+                await self.freeze(source, bucket := served[source][-1], target)
+                moved += await self._finish(source, bucket)  # no look: a third group may be down
             elif sum(map(len, served.values())) == BUCKETS and not self.moves():
                 return moved
             elif faults := await self.faults():
@@ -220,6 +301,8 @@ class Mover:
 
     async def _finish(self, source: ShardGroup, bucket: int) -> bool:
         """Take the remaining steps of a frozen bucket. Returns whether it has moved."""
+        if source.table.places[bucket].status != "frozen":  # another mover has ended it
+            return False
         target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
         await self._join(target, source.table.founders)
         result = StepResult(target.table.places[bucket])
@@ -229,7 +312,7 @@ class Mover:
             if (place := moved_to(reply.body)) is not None:  # another mover has ended it
                 source.note(bucket, place)
                 return False
-            part: BucketPart | None = source.value_in(reply, BucketPart | None)  # type: ignore[arg-type]
+            part: BucketPart | None = _value_of_move(source, reply, BucketPart | None)  # type: ignore[arg-type]
             if part is not None:
                 assert target.report is not None
                 part = msgspec.structs.replace(part, shape=target.report.shape)
@@ -242,11 +325,17 @@ class Mover:
     async def _end(self, source: ShardGroup, bucket: int, epoch: int, seen: BucketPlace) -> str:
         step = last_step(epoch, seen)
         assert step is not None, "the receiving group has decided"
+        if self._fault(bucket) and (why := (await self.faults()).get(bucket)):
+            raise ConfigError(why)  # after a restore, this may be the last copy, or an old one
         await self._step(source, BucketStep(step, "", bucket, epoch))
         return step
 
     def _target(self, source: ShardGroup, bucket: int) -> ShardGroup:
         to = source.table.places[bucket].to
+        if to == source.id:
+            raise ConfigError(
+                f"the repair of bucket {bucket} was interrupted. Repeat `trex shards repair`"
+            )
         for group in self.groups:
             if group.id == to:
                 return group
@@ -279,16 +368,15 @@ class Mover:
                     f"{group.name} has lost its state: it would serve bucket {bucket} anew, which "
                     "has moved on. Restore it from a backup that was made after `trex shards init`"
                 )
-        group.value_in(await self._submit(group, ShardsInit(group.id, founders)), type(None))
-        await group.ask(self._left_s)
+        try:
+            group.value_in(await self._submit(group, ShardsInit(group.id, founders)), type(None))
+        except Rejected as error:
+            raise ConfigError(f"{group.name}: {error.detail}. See `trex shards`") from None
+        await self._ask(group)
 
     async def _step(self, group: ShardGroup, step: BucketStep) -> StepResult:
         reply = await self._submit(group, msgspec.structs.replace(step, set_id=group.table.set_id))
-        try:
-            result = group.value_in(reply, StepResult)
-        except Rejected as error:
-            advice = "`trex shards cancel` undoes the move"
-            raise Rejected(error.reason, f"{group.name}: {error.detail}. {advice}") from None
+        result = _value_of_move(group, reply, StepResult)
         group.note(step.bucket, result.place)
         size = step.part.size if step.part else 0
         done = size if result.place.epoch > step.epoch else result.received
@@ -306,3 +394,11 @@ class Mover:
             return await group.driver.query(encode_request(request), deadline_s=self._left_s)
         except TrexError as error:
             raise group.named(error) from None
+
+
+def _value_of_move(group: ShardGroup, reply: Outcome | Answer, kind: type[_T]) -> _T:
+    try:
+        return group.value_in(reply, kind)
+    except Rejected as error:
+        advice = "`trex shards cancel` undoes the move"
+        raise Rejected(error.reason, f"{group.name}: {error.detail}. {advice}") from None

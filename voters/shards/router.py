@@ -7,9 +7,12 @@ it is applied once, although sessions do not move with the data.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
+import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
@@ -21,21 +24,46 @@ from trex_paxos.core.metadata.calls import (
     moved_to,
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
+from trex_paxos.runtime.logs import command_id
+from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.driver import check_usable, contact_of, reaches_no_voter
 from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
-from trex_paxos.voters.shards.groups import ShardGroup, check_together, newest, why_unserved
+from trex_paxos.voters.driver.pipeline import Ticket
+from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
+from trex_paxos.voters.shards.groups import (
+    ShardGroup,
+    all_of,
+    check_together,
+    newest,
+    why_unserved,
+)
 
-ASK_EVERY_S: Final = 0.05
+ASK_EVERY_S: Final = 0.02
 """Minimum time between two questions for a group's table, in seconds."""
+PAUSE_S_MIN: Final = 0.005
+"""First pause of a call that waits for a group or a bucket. It grows up to PAUSE_S_MAX."""
+PAUSE_S_MAX: Final = 0.2
 GRACE_S: Final = 0.3
-"""How long a call waits for the tables of other groups, although it knows a group that serves its
-bucket: after the first answer, and when that group is silent. In seconds."""
+"""How much longer a new router waits for a silent group, once another has answered: the silent one
+may have a higher epoch. In seconds. It does not wait for a group that refuses connections."""
 TRY_S: Final = 1.0
-"""After this many seconds without a leader, a call checks whether its bucket has moved. Each
+"""After this many seconds without an answer, a query or an unsent command is routed again. Each
 further try takes twice as long."""
 
 
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()
+@dataclass(slots=True, eq=False)
+class _RoutedCommand:
+    """A command on its way. It has a ``ticket`` of ``group`` while that may apply it, or has."""
+
+    data: bytes
+    group: ShardGroup
+    ticket: Ticket | None = None
+    failure: TrexError | ConfigError | None = None
+    """The error with which a caller has learned that it was not applied. That must stay true."""
+    resolving: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(None), ()  # a pickled error cannot be resolved
 
 
 class Router:
@@ -47,148 +75,205 @@ class Router:
         self._groups = groups
         self._keys = keys
         self._deadline_s = groups[0].driver.deadline_s
-        self._asking: dict[ShardGroup, asyncio.Task[None]] = {}
-        self._asked_s: dict[ShardGroup, float] = {}
+        self._tracer = tracer_in_use()
+        self._asked_at: dict[ShardGroup, float] = {}
         """When the newest question that has ended was asked."""
-        self._errors: dict[ShardGroup, Exception] = {}
+        self._errors: dict[ShardGroup, TrexError | ConfigError] = {}
         """The errors that those questions ended with."""
-        self._fault: ConfigError | None = None
-        self._usable_s = float("inf")
+        self._fault = ""
+        """Why the groups cannot work together."""
+        self._starts_at = math.inf
         """From this time on, calls do not wait for the groups that have never answered."""
+
+    # --- commands ---------------------------------------------------------------------------
 
     async def submit(self, command: bytes, deadline_s: float | None = None) -> Outcome:
         """As ``Driver.submit``. The outcome is never *moved*."""
-        reply = await self._call(command, self._ends(deadline_s), is_command=True)
-        assert isinstance(reply, Outcome)
-        return reply
+        routed, ends = _RoutedCommand(command, self._groups[0]), self._ends(deadline_s)
+        if self._tracer is None:
+            return await self._deliver(routed, ends)
+        with self._tracer.start_as_current_span(WRITE) as span:
+            outcome = await self._deliver(routed, ends)
+            assert routed.ticket is not None
+            span.set_attribute("trex.command", command_id(*routed.ticket.call.place))
+            span.set_attribute("trex.slot", outcome.slot)
+            return outcome
+
+    async def resolve(self, error: OutcomeUnknown, deadline_s: float | None = None) -> Outcome:
+        """As ``Driver.resolve``. If the result is *moved*, the command follows its bucket, once,
+        however often this is called."""
+        routed: _RoutedCommand | None = vars(error).get("routed")
+        if routed is None or all(routed.group.driver is not each.driver for each in self._groups):
+            advice = "only the proxy and process that sent it can resolve it. Read the state"
+            raise OutcomeUnknown(error.summary, None, advice)
+        ends = self._ends(deadline_s)
+        with anyio.move_on_after(ends - loop_time() if routed.resolving.locked() else None) as wait:
+            await routed.resolving.acquire()
+        if wait.cancelled_caught:
+            raise error
+        try:
+            if routed.failure is not None:
+                raise routed.failure
+            return await self._deliver(routed, ends)
+        except (TrexError, ConfigError) as failure:
+            if routed.ticket is None:
+                routed.failure = failure
+            raise
+        finally:
+            routed.resolving.release()
+
+    async def _deliver(self, routed: _RoutedCommand, ends: float) -> Outcome:
+        bucket, try_s = _call_in(routed.data).bucket, TRY_S
+        assert bucket is not None, "each command has a key"
+        while True:
+            if routed.ticket is None:
+                routed.group = await self._server_of(bucket, ends)
+            try:
+                outcome = await self._outcome_at_group(routed, try_s, ends)
+            except OutcomeUnknown as error:
+                vars(error)["routed"] = routed
+                raise routed.group.named(error) from None
+            except (Unavailable, NoQuorum) as error:  # it surely was not proposed
+                routed.ticket, try_s = None, 2 * try_s
+                await self._before_retry(routed.group, error, ends)
+                continue
+            if (place := moved_to(outcome.body)) is None:
+                return outcome
+            routed.ticket = None
+            routed.group.note(bucket, place)
+
+    async def _outcome_at_group(self, routed: _RoutedCommand, try_s: float, ends: float) -> Outcome:
+        """Send the command, unless it has a ticket. Give it up after one try if it is unsent."""
+        driver = routed.group.driver
+        if routed.ticket is None:
+            routed.ticket = await driver.begin(routed.data, _time_for(try_s, ends))
+        try:
+            return await driver.finish(routed.ticket, _time_for(try_s, ends))
+        except OutcomeUnknown:
+            self._ask_all()  # the next call may have to go elsewhere
+        return await driver.finish(routed.ticket, ends - loop_time())
+
+    # --- queries ----------------------------------------------------------------------------
 
     async def query(self, query: bytes, deadline_s: float | None = None) -> Answer | list[Answer]:
         """As ``Driver.query``. A query without a key gives the answer of each bucket, in order."""
         call, ends = _call_in(query), self._ends(deadline_s)
         if call.bucket is not None:
-            return await self._answer(query, ends)
-        each = (encode_request(msgspec.structs.replace(call, bucket=at)) for at in range(BUCKETS))
-        tasks = [asyncio.ensure_future(self._answer(query, ends)) for query in each]
-        try:
-            return await asyncio.gather(*tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
+            return await self._answer(query, call.bucket, ends)
+        return await all_of(
+            self._answer(encode_request(msgspec.structs.replace(call, bucket=at)), at, ends)
+            for at in range(BUCKETS)
+        )
 
-    async def resolve(self, error: OutcomeUnknown, deadline_s: float | None = None) -> Outcome:
-        """As ``Driver.resolve``. If the result is *moved*, the command follows its bucket."""
-        ends, (at, command) = self._ends(deadline_s), vars(error)["route"]
-        group = self._groups[at]
-        reply = await self._resolved(group, command, error, ends)
-        if moved_to(reply.body) is None:
-            return reply
-        if "again" not in vars(error):  # a second resolve must not send it a second time
-            vars(error)["again"] = None
-            return await self._again(error, command, ends)
-        raise OutcomeUnknown(error.summary, None, "it was resolved before, and sent on then")
-
-    async def _again(self, error: OutcomeUnknown, command: bytes, ends: float) -> Outcome:
-        try:
-            return await self.submit(command, ends - _now_s())
-        except TrexError as failure:
-            if failure.retry_safe:
-                del vars(error)["again"]
-            raise
-
-    def _ends(self, deadline_s: float | None) -> float:
-        return _now_s() + (self._deadline_s if deadline_s is None else deadline_s)
-
-    async def _answer(self, query: bytes, ends: float) -> Answer:
-        reply = await self._call(query, ends, is_command=False)
-        assert isinstance(reply, Answer)
-        return reply
-
-    async def _call(self, request: bytes, ends: float, *, is_command: bool) -> Outcome | Answer:
-        bucket, try_s = _call_in(request).bucket, TRY_S
-        assert bucket is not None, "each command has a key"
+    async def _answer(self, query: bytes, bucket: int, ends: float) -> Answer:
+        try_s = TRY_S
         while True:
             group = await self._server_of(bucket, ends)
-            send = group.driver.submit if is_command else group.driver.query
-            began_s = _now_s()
-            given_s = try_s if ends - began_s > 2 * try_s else ends - began_s
             try:
-                reply: Outcome | Answer = await send(request, deadline_s=given_s)
-            except OutcomeUnknown as error:
-                reply = await self._resolved(group, request, error, ends)
-            except (Unavailable, NoQuorum) as error:  # it surely was not proposed
-                if _now_s() - began_s < given_s / 2 or ends - _now_s() <= GRACE_S:
-                    raise group.named(error) from None
-                await asyncio.wait(self._ask_all(), timeout=GRACE_S)
+                answer = await group.driver.query(query, deadline_s=_time_for(try_s, ends))
+            except (Unavailable, NoQuorum) as error:
                 try_s *= 2
+                await self._before_retry(group, error, ends)
                 continue
-            if (place := moved_to(reply.body)) is None:
-                return reply
+            if (place := moved_to(answer.body)) is None:
+                return answer
             group.note(bucket, place)
 
-    async def _resolved(
-        self, group: ShardGroup, command: bytes, error: OutcomeUnknown, ends: float
-    ) -> Outcome:
-        try:
-            return await group.driver.resolve(error, max(ends - _now_s(), 0.001))
-        except OutcomeUnknown as again:
-            vars(again)["route"] = self._groups.index(group), command
-            raise group.named(again) from None
+    # --- finding the group ------------------------------------------------------------------
+
+    def _ends(self, deadline_s: float | None) -> float:
+        return loop_time() + (self._deadline_s if deadline_s is None else deadline_s)
+
+    async def _before_retry(self, group: ShardGroup, error: TrexError, ends: float) -> None:
+        """Begin to check whether buckets have moved. Raises ``error`` if no time is left."""
+        check_usable(group.driver)
+        self._ask_all()
+        if ends - loop_time() <= PAUSE_S_MAX:
+            raise group.named(error) from None
+        await asyncio.sleep(ASK_EVERY_S)
 
     async def _server_of(self, bucket: int, ends: float) -> ShardGroup:
-        """The group that serves ``bucket`` at the highest epoch, as far as is known."""
-        seen, since_s = None, 0.0
+        """Wait until the group that serves ``bucket`` at the highest epoch is connected."""
+        seen, began = None, loop_time()
+        now = since = began
         while True:
             group, place = newest(self._groups, bucket)
-            now_s = _now_s()
-            if place.status == "serving" and self._fault is None and now_s >= self._usable_s:
+            is_ready = place.status == "serving" and contact_of(group.driver).has_leader
+            if is_ready and not self._fault and self._has_started(now) and now < ends:
                 return group
-            if place != seen:
-                seen, since_s = place, now_s
-            # An answer from before then may lack a bucket that has arrived since.
-            asked = [each for each in self._groups if self._asked_s.get(each, 0.0) > since_s]
-            if self._fault is not None and (asked or now_s >= ends):
-                raise ConfigError(str(self._fault))
-            is_lost = place.status not in ("serving", "frozen") and len(asked) == len(self._groups)
-            errors = self._errors.values()
-            if now_s >= ends or (is_lost and not any(getattr(e, "retry_safe", 0) for e in errors)):
-                raise self._unserved(bucket)
-            timeout_s = min(ends - now_s, GRACE_S)
-            await asyncio.wait(self._ask_all(), timeout=timeout_s, return_when="FIRST_COMPLETED")
+            check_usable(group.driver)
+            if place != seen:  # an older answer may lack a bucket that has arrived since
+                seen, since = place, now
+            asked = {each for each, at in self._asked_at.items() if at >= since}
+            if self._fault and (asked or now >= ends):
+                raise ConfigError(self._fault)
+            final = {each for each in asked if not _may_pass(self._errors.get(each))}
+            if place.status in ("serving", "frozen"):
+                is_hopeless = group in final and group in self._errors
+            else:
+                is_hopeless = len(final) == len(self._groups)
+            if is_hopeless or not now < ends:
+                raise self._why_not(bucket, began)
+            self._ask_all()
+            await asyncio.sleep(min(PAUSE_S_MIN + (now - began) / 8, PAUSE_S_MAX, ends - now))
+            now = loop_time()
 
-    def _unserved(self, bucket: int) -> Exception:
+    def _has_started(self, now: float) -> bool:
+        if now < self._starts_at and all(
+            each in self._asked_at or reaches_no_voter(each.driver) for each in self._groups
+        ):
+            self._starts_at = now
+        return now >= self._starts_at
+
+    def _why_not(self, bucket: int, began: float) -> TrexError:
+        """The error of a call that has waited for ``bucket`` from ``began``, and is unsent."""
+        holder, place = newest(self._groups, bucket)
+        if place.status == "serving":
+            return holder.named(contact_of(holder.driver).not_done(began))
         for group in self._groups:
-            if (error := self._errors.get(group)) is not None:
+            contact = contact_of(group.driver)
+            is_involved = place.status != "frozen" or group is holder or group.id == place.to
+            if is_involved and (group.report is None or not contact.has_leader):
+                error = self._errors.get(group)
+                if not isinstance(error, TrexError) or error.retry_safe:
+                    error = group.named(contact.not_done(began))
                 return type(error)(f"no group that answers serves bucket {bucket}. {error}")
-            if group not in self._asked_s:
-                return Unavailable(
-                    f"no group that answers serves bucket {bucket}, and {group.name} does not "
-                    "answer. Check it with `trex status`. Nothing was called"
-                )
         return Unavailable(f"{why_unserved(self._groups, bucket)}. Nothing was called")
 
-    def _ask_all(self) -> list[asyncio.Task[None]]:
-        """A running question to each group. It ends by its deadline, or with its driver."""
+    def _ask_all(self) -> None:
+        """Ask each group for its table in the background, unless that has just been done."""
         for group in self._groups:
-            if group not in self._asking or self._asking[group].done():
-                self._asking[group] = asyncio.create_task(self._ask(group))
-        return list(self._asking.values())
+            is_due = loop_time() >= self._asked_at.get(group, -math.inf) + ASK_EVERY_S
+            is_free = group.asking is None or group.asking.done()
+            if is_due and is_free and not contact_of(group.driver).closed:
+                group.asking = asyncio.create_task(self._ask(group))
 
     async def _ask(self, group: ShardGroup) -> None:
-        await asyncio.sleep(self._asked_s.get(group, 0.0) + ASK_EVERY_S - _now_s())
-        began_s = _now_s()
+        began = loop_time()
         try:
             await group.ask()
-            self._errors.pop(group, None)
         except (TrexError, ConfigError) as error:
-            self._errors[group] = error
-        self._asked_s[group] = began_s
-        is_all = len(self._asked_s) == len(self._groups)
-        self._usable_s = min(self._usable_s, _now_s() + (0.0 if is_all else GRACE_S))
-        self._fault = next((e for e in self._errors.values() if isinstance(e, ConfigError)), None)
+            self._errors[group], group.report = error, None
+        else:
+            self._errors.pop(group, None)
+            grace_s = min(GRACE_S + loop_time() - began, self._deadline_s / 4)
+            self._starts_at = min(self._starts_at, loop_time() + grace_s)
+        self._asked_at[group] = began
+        self._fault = next((str(e) for e in self._errors.values() if type(e) is ConfigError), "")
         try:
             check_together(self._groups, self._keys)
         except ConfigError as error:
-            self._fault = error
+            self._fault = str(error)
+
+
+def _time_for(try_s: float, ends: float) -> float:
+    """The seconds for one try. The last one gets all that is left."""
+    left_s = ends - loop_time()
+    return try_s if left_s > 2 * try_s else left_s
+
+
+def _may_pass(error: Exception | None) -> bool:
+    return isinstance(error, TrexError) and error.retry_safe
 
 
 def _call_in(request: bytes) -> ServiceCall:
