@@ -221,9 +221,12 @@ class Mover:
         return await self._end(source, bucket, place.epoch, seen) == "thaw"
 
     async def _refuse(self, source: ShardGroup, bucket: int) -> BucketPlace:
+        """See that a move is decided (S4). Returns the bucket's place at the receiving group."""
         target, epoch = self._target(source, bucket), source.table.places[bucket].epoch
         await self._join(target, source.table.founders)
-        return (await self._step(target, BucketStep("refuse", "", bucket, epoch))).place
+        if last_step(epoch, target.table.places[bucket]) is None:
+            await self._step(target, BucketStep("refuse", "", bucket, epoch))
+        return target.table.places[bucket]
 
     async def repair(self) -> list[int]:
         """After a restore: keep only the newest copy of each bucket, and make an empty one where
