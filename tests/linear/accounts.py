@@ -1,4 +1,4 @@
-"""The sharded service under trial. A deposit returns the balance, so a lost or doubled one shows."""
+"""The sharded service under trial. A deposit returns the balance, so a lost one shows."""
 
 import itertools
 from functools import cache

@@ -93,7 +93,8 @@ class GroupSet:
 
     async def counts(self) -> list[int]:
         """How many buckets each group serves. Nothing may be wrong or under way."""
-        assert await (mover := self.mover()).faults() == {}
+        mover = self.mover()
+        assert await mover.faults() == {}
         assert mover.moves() == []
         return [len(mover.served_by(group)) for group in mover.groups]
 
@@ -128,7 +129,8 @@ class GroupSet:
 async def group_set(*services: type, founders: int = 2) -> AsyncIterator[GroupSet]:
     """A group for each of ``services``. The first ``founders`` of them have the buckets."""
     async with AsyncExitStack() as stack:
-        clusters = [await stack.enter_async_context(open_cluster(service=s)) for s in services]
+        opened = (open_cluster(service=each, buckets=False) for each in services)
+        clusters = [await stack.enter_async_context(each) for each in opened]
         if len(set(services)) == 1:
             clusters.sort(key=lambda each: read_cluster(each.config_path)[0].cluster_id_bytes)
         found = find_groups([each.config_path for each in clusters], None)
