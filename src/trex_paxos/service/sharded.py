@@ -12,9 +12,11 @@ one, the part that completes it only reports the trial, and an empty part after 
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -112,7 +114,11 @@ class _Export:
         self.data = bytearray()
         self.hash = data_hash()
         self.used_s = 0.0
-        self._chunks = chunks
+        self._chunks = (
+            memoryview(chunk)[at : at + PART_BYTES]
+            for chunk in chunks
+            for at in range(0, len(chunk) or 1, PART_BYTES)
+        )
 
     def advance(self) -> bool:
         """Encode some more. Returns whether the data is complete."""
@@ -123,6 +129,18 @@ class _Export:
             if time.monotonic() >= self.used_s + SLICE_S:
                 return False
         return True
+
+
+def _free_later(items: list[object]) -> None:
+    """Empty ``items`` in a thread, in steps. A million objects would hold the loop for 0.1 s."""
+
+    def free() -> None:
+        while items:
+            del items[-state.PIECE_ITEMS :]
+
+    if items:
+        with suppress(RuntimeError):  # no thread can start: they are freed here
+            threading.Thread(target=free, name="trex-free", daemon=True).start()
 
 
 def machine_for(cls: type) -> ServiceMachine:
@@ -232,7 +250,7 @@ class ShardedMachine(ServiceMachine):
         held.table = held.table.with_place(bucket, place)
         held.exports.pop(bucket, None)
         if place.status in ("dropped", "refused"):
-            held.instances.pop(bucket, None)
+            _free_later(state.items_in(self.service, held.instances.pop(bucket, None)))
         if bucket in held.arriving and held.arriving[bucket].epoch < place.epoch:
             del held.arriving[bucket]
 

@@ -155,6 +155,18 @@ def estimated_bytes(service: Service, instance: Any) -> int:  # noqa: ANN401
     )
 
 
+def items_in(service: Service, instance: object) -> list[object]:
+    """The items of an instance's large collections. They outlast it in this list, so that it is
+    freed quickly."""
+    items: list[object] = []
+    for name in service.attributes:
+        value = getattr(instance, name, None)
+        if isinstance(value, dict | list | set | frozenset) and len(value) > PIECE_ITEMS:
+            items += value
+            items += value.values() if isinstance(value, dict) else ()
+    return items
+
+
 def _estimate(value: object) -> int:
     if not isinstance(value, dict | list | set | frozenset | tuple) or not value:
         return len(encode_unsorted(value))
@@ -212,10 +224,11 @@ def _checked(service: Service, parts: dict[str, Iterable[bytes]]) -> Iterator[by
         codec = service.attributes[name]
         try:
             for part in _sorted(codec, encoded) if codec else map(scrubbed, encoded):
-                if part is None:
+                yield b""  # a part may be large, so the reader can pause after each copy of it
+                if part is not None:
+                    body = encode_unsorted((name, part, codec.fields if codec else ()))
                     yield b""
-                else:
-                    yield piece_of(encode_unsorted((name, part, codec.fields if codec else ())))
+                    yield piece_of(body)
         except Exception as error:
             fault = f"is not of the type {codec.name}" if codec else "is damaged"
             raise _unwritable(service, name, fault, error) from error
@@ -226,10 +239,10 @@ def _sorted(codec: Codec, encoded: Iterable[bytes]) -> Iterator[bytes | None]:
     the reader to pause."""
     runs: list[Any] = []
     for part in encoded:
+        yield None
         value = codec.decode(part)
         if isinstance(value, set | frozenset) and (runs or len(value) == PIECE_ITEMS):
             runs.append(ranked(value))
-            yield None
         else:
             yield codec.encode(value) if codec.has_sets else part
     merged = heapq.merge(*runs, key=lambda each: each.rank)
