@@ -43,6 +43,7 @@ from trex_paxos.core.metadata.calls import (
     is_for_admins,
     is_service,
 )
+from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import state
@@ -187,7 +188,10 @@ class ShardedMachine(ServiceMachine):
         """A bucket that has all its parts is checked and decoded in a thread."""
         if not (is_service(command) and is_for_admins(command)):
             return super().preparation(slot, command)
-        step = decode_request(command)
+        try:
+            step = decode_request(command)
+        except CommandError:  # no leader has checked it, if its slot holds no command
+            return None
         if not isinstance(step, BucketStep) or (part := step.part) is None:
             return None
         arriving = self._with_part(step, part)
