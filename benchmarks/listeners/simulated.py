@@ -192,7 +192,7 @@ class Stage:
         """Write for ever, and note when each slot was acknowledged."""
         while True:
             due_s = anyio.current_time() + 1 / rate
-            slot = await client.put("key", VALUE)
+            slot = (await client.put("key", VALUE)).slot
             self._fixed_s[slot] = time.monotonic()
             await anyio.sleep_until(due_s)
 
@@ -275,7 +275,7 @@ async def compare(cluster: LocalCluster, options: Options) -> None:
             connect(cluster.config_path, deadline_s=START_S) as client,
             anyio.create_task_group() as group,
         ):
-            while await client.put("key", VALUE) < HISTORY:
+            while (await client.put("key", VALUE)).slot < HISTORY:
                 pass
             await stage.order()
             group.start_soon(stage.write, client, options.rate)
