@@ -9,7 +9,9 @@ bytes are what the archives write, and the stream as one listener receives it by
 - Relays die by SIGSTOP of a process that has a tenth of the listeners: nothing closes a connection.
 - A switch that fails is not made, because that needs a firewall.
 
-Hundreds of listeners share a core here, so trust the counts more than the times.
+Hundreds of listeners share a core here, so trust the counts more than the times. The listeners of a
+process open, verify and decode each datagram only once. The last column is the longest pause of
+their loops: a row with more than a second shows this machine's overload, and not the protocol.
 
     python -m benchmarks.listeners.simulated [--listeners 200 500] [--way multicast unicast]
 """
@@ -18,6 +20,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import logging
 import multiprocessing
 import os
@@ -28,11 +31,11 @@ import tempfile
 import time
 from collections import Counter
 from dataclasses import replace as changed
-from functools import partial
+from functools import lru_cache, partial
 from itertools import accumulate, product
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import anyio
@@ -45,11 +48,14 @@ from tests.listeners.carrier import source_of
 from tests.simulator.crowd.world import FAULT_MS, SCENARIOS, WAYS, Options, simulate
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.stream import roster
+from trex_paxos.core.wire import crypto
 from trex_paxos.core.wire.crypto import StreamOpener
 from trex_paxos.core.wire.frames import decode_stream
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, CatchupRequest, StreamRun
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import Listener, open_listener
+from trex_paxos.listeners.source import receiver
 from trex_paxos.listeners.source.catchup import CatchupConnection
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.runtime.aio.loop_thread import loop_options
@@ -73,11 +79,21 @@ HISTORY = 100
 VALUE = "x" * 150
 VALUE_BYTES = 200
 """About the size of a slot that holds VALUE."""
-SETTLE_S = 15.0
+SETTLE_S = 10.0
 """The time after the start in which the schedules of reports mix."""
 LOOK_S = 0.05
-Heard = tuple[Counter[str], int, dict[int, float]]
-"""A process's counts, its greatest depth, and when the last of its listeners had each slot."""
+
+
+class Told(NamedTuple):
+    """What has happened in a process of listeners since it was last asked."""
+
+    counts: Counter[str]
+    depth: int
+    had_s: dict[int, float]
+    """When the last of its listeners had each slot."""
+    applied: int
+    """The slot that all of them have."""
+    pause_s: float
 
 
 class Fleet:
@@ -92,7 +108,7 @@ class Fleet:
         self._listeners: list[Listener] = []
         self._counts: Counter[str] = Counter()
         self._had_s: dict[int, float] = {}
-        self._loss, self._lost_slot = 0.0, 0
+        self._loss, self._lost_slot, self._pause_s = 0.0, 0, 0.0
 
     def heard(self, *_: object) -> None:
         """Of no interest."""
@@ -120,17 +136,35 @@ class Fleet:
             self._listeners.append(listener)
             await anyio.sleep_forever()
 
-    def _tell(self) -> Heard:
-        """What has happened since the last call."""
-        counts, depth, had_s = self._counts, 0, self._had_s
-        self._counts, self._had_s = Counter(), {}
+    async def _time_pauses(self) -> None:
+        while True:
+            due_s = time.monotonic() + LOOK_S
+            await anyio.sleep(LOOK_S)
+            self._pause_s = max(self._pause_s, time.monotonic() - due_s)
+
+    def _share_work(self) -> None:
+        """Remember the results of pure functions that all listeners call with the same bytes."""
+        for module, name in (
+            (crypto, "crypto_sign_open"),
+            (receiver, "decode_stream"),
+            (receiver, "values_good"),
+            (roster, "is_address"),
+        ):
+            patch.object(module, name, lru_cache(4096)(getattr(module, name))).start()
+        opened = lru_cache(4096)(self._opener._open)  # noqa: SLF001 - all have the same key
+        patch.object(StreamOpener, "_open", staticmethod(opened)).start()
+
+    def _tell(self, count: int) -> Told:
+        counts, depth, had_s, pause_s = self._counts, 0, self._had_s, self._pause_s
+        self._counts, self._had_s, self._pause_s = Counter(), {}, 0.0
         for each in self._listeners:
             source = source_of(each)
             counts["requests"] += source.counters.pop("repairs_sent", 0)
             counts["reports"] += source.counters.pop("reports_sent", 0)
             if (feed := source._following.feed) is not None:  # noqa: SLF001 - not public
                 depth = max(depth, len(feed.path))
-        return counts, depth, had_s
+        applied = [each.applied for each in self._listeners]
+        return Told(counts, depth, had_s, min(applied) if len(applied) == count else 0, pause_s)
 
     async def obey(self, count: int, talk: Connection) -> None:
         """Carry out orders for ever, and answer each."""
@@ -150,7 +184,9 @@ class Fleet:
 
         patch.object(CatchupConnection, "hear", asking).start()
         patch.object(asyncio, "open_connection", connecting).start()
+        self._share_work()
         async with anyio.create_task_group() as group:
+            group.start_soon(self._time_pauses)
             while True:
                 await anyio.wait_readable(talk.fileno())
                 order = talk.recv()
@@ -158,12 +194,13 @@ class Fleet:
                 self._lost_slot = order.get("lost_slot", self._lost_slot)
                 for number in range(count if "start_s" in order else 0):
                     group.start_soon(self._listen, number, random.random() * order["start_s"])
-                talk.send(self._tell())
+                talk.send(self._tell(count))
 
 
 def follow(config: ClusterConfig, keys: Path, count: int, taps: bool, talk: Connection) -> None:
     """Run a process of listeners."""
     logging.disable()
+    gc.set_threshold(50_000)  # a full collection would stop all listeners at once
     anyio.run(Fleet(config, keys, taps=taps).obey, count, talk, backend_options=loop_options())
 
 
@@ -196,7 +233,7 @@ class Stage:
             self._fixed_s[slot] = time.monotonic()
             await anyio.sleep_until(due_s)
 
-    async def order(self, **order: float) -> list[Heard]:
+    async def order(self, **order: float) -> list[Told]:
         """Send an order to all processes, and return what they have to tell."""
         for talk in self._talks:
             talk.send(order)
@@ -206,7 +243,7 @@ class Stage:
         texts = (Path(f"/proc/{pid}/io").read_text() for pid in self._archives)
         return sum(int(text.partition("wchar:")[2].split()[0]) for text in texts)
 
-    async def _fail(self, options: Options) -> list[Heard]:
+    async def _fail(self, options: Options) -> list[Told]:
         match options.scenario:
             case "start":
                 self._fixed_s = {HISTORY: time.monotonic()}
@@ -231,15 +268,21 @@ class Stage:
         while anyio.current_time() < until_s:
             await anyio.sleep(min(1, until_s - anyio.current_time()))
             heard += await self.order()
-        counts = sum((each[0] for each in heard), Counter[str]())
+        counts = sum((each.counts for each in heard), Counter[str]())
+        counts["bytes_out"] += self._written() - written
         slots = sorted(self._fixed_s)
-        had_s = accumulate((max(each[2].get(slot, 0) for each in heard) for slot in slots), max)
+        with anyio.fail_after(START_S):  # no listener may starve
+            while min(each.applied for each in heard[-len(self._talks) :]) < slots[-1]:
+                await anyio.sleep(LOOK_S)
+                heard += await self.order()
+        had_s = accumulate((max(each.had_s.get(slot, 0) for each in heard) for slot in slots), max)
         waits_s = [at - self._fixed_s[slot] for slot, at in zip(slots, had_s, strict=True)]
         return {
             **{name: counts[name] for name in COLUMNS},
-            "kb_out": (counts["bytes_out"] + self._written() - written) / 1000,
-            "depth": max(each[1] for each in heard),
+            "kb_out": counts["bytes_out"] / 1000,
+            "depth": max(each.depth for each in heard),
             "last_ms": max(waits_s) * 1000,
+            "pause_ms": max(each.pause_s for each in heard) * 1000,
         }
 
 
@@ -283,7 +326,9 @@ async def compare(cluster: LocalCluster, options: Options) -> None:
                 real, simulated = await stage.play(case, row["simulated_s"]), figures(row)
                 cells = " | ".join(cell(real[name], simulated[name]) for name in COLUMNS)
                 name = f"{case.way}, {SCENARIOS[case.scenario]}"
-                print(f"| {name} | {case.listeners} | {cells} |", flush=True)
+                print(
+                    f"| {name} | {case.listeners} | {cells} | {real['pause_ms']:,.0f} |", flush=True
+                )
                 await anyio.sleep(SETTLE_S if case.scenario == "start" else 0)
             group.cancel_scope.cancel()
     finally:
@@ -296,8 +341,8 @@ async def main(asked: argparse.Namespace) -> None:
     """Compare, and print the table."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    print(f"| real / simulated | listeners | {' | '.join(COLUMNS.values())} |")
-    print("| --- " * (2 + len(COLUMNS)) + "|", flush=True)
+    print(f"| real / simulated | listeners | {' | '.join(COLUMNS.values())} | pause, ms |")
+    print("| --- " * (3 + len(COLUMNS)) + "|", flush=True)
     for way, listeners in product(asked.way, asked.listeners):
         options = Options(
             listeners,
@@ -323,6 +368,6 @@ if __name__ == "__main__":
     parser.add_argument("--way", nargs="+", choices=WAYS, default=WAYS)
     parser.add_argument("--voters", type=int, default=3, help="few, so that listeners must relay")
     parser.add_argument("--rate", type=float, default=5.0, help="commits a second")
-    parser.add_argument("--seconds", type=float, default=12.0, help="of each scenario, at least")
+    parser.add_argument("--seconds", type=float, default=10.0, help="of each scenario, at least")
     parser.add_argument("--start-s", type=float, default=3.0, help="over which listeners start")
     anyio.run(main, parser.parse_args(), backend_options=loop_options())
