@@ -22,6 +22,7 @@ import argparse
 import asyncio
 import gc
 import logging
+import math
 import multiprocessing
 import os
 import random
@@ -81,6 +82,8 @@ VALUE_BYTES = 200
 """About the size of a slot that holds VALUE."""
 SETTLE_S = 10.0
 """The time after the start in which the schedules of reports mix."""
+LATE_S = 20.0
+"""A listener that lacks a slot this long after a scenario makes its time infinite."""
 LOOK_S = 0.05
 
 
@@ -237,7 +240,8 @@ class Stage:
         """Send an order to all processes, and return what they have to tell."""
         for talk in self._talks:
             talk.send(order)
-        return [await anyio.to_thread.run_sync(told, talk) for talk in self._talks]
+        with anyio.CancelScope(shield=True):  # else the answers would go to the next order
+            return [await anyio.to_thread.run_sync(told, talk) for talk in self._talks]
 
     def _written(self) -> int:
         texts = (Path(f"/proc/{pid}/io").read_text() for pid in self._archives)
@@ -271,7 +275,7 @@ class Stage:
         counts = sum((each.counts for each in heard), Counter[str]())
         counts["bytes_out"] += self._written() - written
         slots = sorted(self._fixed_s)
-        with anyio.fail_after(START_S):  # no listener may starve
+        with anyio.move_on_after(LATE_S) as waiting:
             while min(each.applied for each in heard[-len(self._talks) :]) < slots[-1]:
                 await anyio.sleep(LOOK_S)
                 heard += await self.order()
@@ -281,7 +285,7 @@ class Stage:
             **{name: counts[name] for name in COLUMNS},
             "kb_out": counts["bytes_out"] / 1000,
             "depth": max(each.depth for each in heard),
-            "last_ms": max(waits_s) * 1000,
+            "last_ms": math.inf if waiting.cancelled_caught else max(waits_s) * 1000,
             "pause_ms": max(each.pause_s for each in heard) * 1000,
         }
 
@@ -369,5 +373,5 @@ if __name__ == "__main__":
     parser.add_argument("--voters", type=int, default=3, help="few, so that listeners must relay")
     parser.add_argument("--rate", type=float, default=5.0, help="commits a second")
     parser.add_argument("--seconds", type=float, default=10.0, help="of each scenario, at least")
-    parser.add_argument("--start-s", type=float, default=3.0, help="over which listeners start")
+    parser.add_argument("--start-s", type=float, default=5.0, help="over which listeners start")
     anyio.run(main, parser.parse_args(), backend_options=loop_options())
