@@ -76,7 +76,11 @@ COLUMNS = {
     "depth": "depth",
     "last_ms": "last listener, ms",
 }
-HISTORY = 100
+SNAPSHOT_SLOTS = 2048
+SNAPSHOT_BYTES = 500
+HISTORY = SNAPSHOT_SLOTS + 20
+"""So many slots that new listeners begin with a snapshot, which has one key."""
+WRITERS = 100
 VALUE = "x" * 150
 VALUE_BYTES = 200
 """About the size of a slot that holds VALUE."""
@@ -309,10 +313,17 @@ def cell(real: float, simulated: float) -> str:
     return f"{both} = {real / simulated:.2f}" if simulated else both
 
 
+async def fill(client: Client, slot: int) -> None:
+    """Write until the log reaches ``slot``."""
+    while (await client.put("key", VALUE)).slot < slot:
+        pass
+
+
 async def compare(cluster: LocalCluster, options: Options) -> None:
     """Print a row for each scenario."""
     cases = [changed(options, scenario=each) for each in ORDER[options.way]]
-    rows = [simulate(each) for each in cases]
+    with patch("tests.simulator.crowd.voters.SNAPSHOT_SLOTS", SNAPSHOT_SLOTS):
+        rows = [simulate(each) for each in cases]
     cluster.start_voters()
     for voter in cluster.voter_ids:
         cluster.voter(voter).wait_for_line("voter.archive.ready", START_S)
@@ -322,8 +333,10 @@ async def compare(cluster: LocalCluster, options: Options) -> None:
             connect(cluster.config_path, deadline_s=START_S) as client,
             anyio.create_task_group() as group,
         ):
-            while (await client.put("key", VALUE)).slot < HISTORY:
-                pass
+            async with anyio.create_task_group() as writers:
+                for _ in range(WRITERS):
+                    writers.start_soon(fill, client, HISTORY - WRITERS)
+            await fill(client, HISTORY)
             await stage.order()
             group.start_soon(stage.write, client, options.rate)
             for case, row in zip(cases, rows, strict=True):
@@ -357,11 +370,14 @@ async def main(asked: argparse.Namespace) -> None:
             value_bytes=VALUE_BYTES,
             seconds=asked.seconds,
             history=HISTORY,
+            snapshot_bytes=SNAPSHOT_BYTES,
             start_s=asked.start_s,
         )
         with (
             tempfile.TemporaryDirectory(prefix="trex-simulated-") as scratch,
-            LocalCluster(Path(scratch), asked.voters) as cluster,
+            LocalCluster(
+                Path(scratch), asked.voters, journal={"snapshot_slots": SNAPSHOT_SLOTS}
+            ) as cluster,
         ):
             await compare(cluster, options)
 
