@@ -65,10 +65,10 @@ GroupFolders = Annotated[
     list[Path] | None,
     typer.Option(
         "--credentials",
-        envvar="TREX_GROUP_CREDENTIALS",
+        envvar="TREX_CREDENTIALS",
         metavar="FOLDER",
         help="Folder of your certificate and keys: one for each --group, in the same order "
-        "(default: credentials/admin beside each cluster file; for one cluster, TREX_CREDENTIALS).",
+        "(default: credentials/admin beside each cluster file).",
     ),
 ]
 Json = Annotated[
@@ -230,14 +230,11 @@ class Call(NamedTuple):
 
     def read_groups(self) -> list[GroupFile]:
         """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
-        from trex_paxos.core.credentials import FOLDER
-        from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
         from trex_paxos.voters.shards.groups import find_groups
 
         if len(self.groups) < 2:
             return find_groups(self.groups or [self.config or "cluster.toml"], self.credentials)
-        beside = [read_cluster(file)[1] / FOLDER / ADMIN for file in self.groups]
-        return find_groups(self.groups, self.folders or beside)
+        return find_groups(self.groups, self.folders or None)
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """The cluster file and its folder. Raises :class:`ConfigError`."""
@@ -399,11 +396,9 @@ def _take_groups(context: typer.Context, arguments: dict[str, Any]) -> Call:
     if files and typed("config"):
         end(USAGE, "Give --config for one cluster or --group for each group, not both")
     folders = (*map(Path, typed("credentials")), *folders)
-    from_variables = arguments.pop("groups"), arguments.pop("folders")
+    in_variable, _ = arguments.pop("groups"), arguments.pop("folders")  # find_groups reads theirs
     if not typed("config"):
-        files = files or tuple(from_variables[0] or ())
-    if files:
-        folders = folders or tuple(from_variables[1] or ())
+        files = files or tuple(in_variable or ())
     if len(files) == 1 and len(folders) > 1:
         end(USAGE, "There are more credentials than groups. Give one folder for each --group")
     call = _take_call(context, arguments | {"credentials": None})

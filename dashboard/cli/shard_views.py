@@ -14,6 +14,7 @@ from typing import Final, Self
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import SERVICE_PREFIX
+from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.dashboard.cli.common import Rows, say
 from trex_paxos.dashboard.fmt import plural, size, visible
 from trex_paxos.voters.driver.errors import TrexError
@@ -26,6 +27,8 @@ from trex_paxos.voters.shards.groups import (
 )
 from trex_paxos.voters.shards.mover import BucketProgress, Mover
 
+RANGES_SHOWN: Final = 6
+"""A table shows this many ranges of a group. JSON has all."""
 SILENCE_S: Final = 10.0
 """A mover that has taken no step for this many seconds says so."""
 
@@ -41,8 +44,9 @@ def ranges_of(buckets: Iterable[int]) -> list[list[int]]:
     return runs
 
 
-def _text(buckets: Iterable[int]) -> str:
-    return " ".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges_of(buckets))
+def _text(buckets: Iterable[int], most: int = BUCKETS) -> str:
+    texts = [str(a) if a == b else f"{a}-{b}" for a, b in ranges_of(buckets)]
+    return " ".join(texts[:most]) + (f" and {len(texts) - most} more" if len(texts) > most else "")
 
 
 def _having(group: ShardGroup, *statuses: str) -> list[int]:
@@ -78,8 +82,8 @@ class ShardSurvey:
         """A message for each group that has not answered, and for each kind of fault."""
         return [*map(str, self.errors.values())] + [
             why
-            if len(buckets) == 1
-            else f"{why}. This holds for {len(buckets)} buckets: {_text(buckets)}"
+            if len(buckets) in (1, BUCKETS)
+            else f"{len(buckets)} buckets ({_text(buckets, RANGES_SHOWN)}), such as this one: {why}"
             for buckets, why in self._kinds_of_faults()
         ]
 
@@ -103,7 +107,7 @@ class ShardSurvey:
         return row | {
             "size": None if bytes_ is None else f"~{size(bytes_)}",
             "moving": [f"{at} to {to}" for at, to in moves.items()],
-            "ranges": "(no answer)" if error else _text(served) or None,
+            "ranges": "(no answer)" if error else _text(served, RANGES_SHOWN) or None,
         }
 
     def _kinds_of_faults(self) -> list[tuple[list[int], str]]:
@@ -167,6 +171,8 @@ class ProgressLine:
 
     def __init__(self) -> None:
         self.total = 0
+        self.step_s = -SILENCE_S
+        """When the newest step was taken, by ``time.monotonic``."""
         self._moved = 0
         self._is_drawn = False
         self._is_terminal = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
@@ -184,6 +190,7 @@ class ProgressLine:
         """Show a step."""
         self._timer.cancel()
         self.__enter__()
+        self.step_s = time.monotonic()
         step, bucket, name = progress.step, progress.bucket, progress.group.name
         if step == "install" and progress.done == progress.size:
             self._moved += 1

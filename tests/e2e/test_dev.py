@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -18,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import MARK, Child, marked_processes, wait_until_gone
-from tests.readme import run_block
+from tests.readme import README, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -189,6 +190,17 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
     without = dev("--dir", "kept")
     without.wait_for_line("--service", SOON_S)
     assert without.wait(SOON_S) == 1
+
+
+@pytest.mark.slow
+def test_a_sharded_service_gets_all_buckets(dev, place, monkeypatch):
+    monkeypatch.chdir(README.parent / "examples")
+    child = dev("--service", "sharded_accounts:Accounts")
+    export, call, *_ = ready(child)
+    typed = [export, "export TREX_DEADLINE=60", f"{TREX} call deposit ann 4711 >/dev/null", call]
+    totals = json.loads(run_block("\n".join(typed), place))
+    assert (len(totals), sum(totals)) == (256, 4711)
+    assert child.terminate(SOON_S) == 0
 
 
 def test_an_etcd_port_that_is_in_use_is_left_alone(place):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from trex_paxos.voters.shards.groups import GroupFile
     from trex_paxos.voters.shards.mover import Mover
 
-shards_app = typer.Typer(help="Show which group of a sharded service serves what, or move buckets.")
+shards_app = typer.Typer()
 
 MOVE_S: Final = 3600.0
 """Default deadline of the commands that change something, in seconds."""
@@ -38,7 +39,9 @@ AGAIN: Final = "Give the same command again to go on. Until then, calls for a mo
 @shards_app.callback(invoke_without_command=True)
 @on_cluster(groups=True)
 def shards(call: Call) -> None:
-    """Show which group serves which buckets, their estimated size, and the moves under way.
+    """Show which group of a sharded service serves which buckets, or move them.
+
+    It shows estimated sizes, and the moves under way. A reader's certificate is enough.
 
     Exit code 1: two groups claim a bucket, or none serves it. 4: a group does not answer.
     """
@@ -131,7 +134,9 @@ def cancel(call: Call) -> None:
 @on_cluster(deadline=MOVE_S, groups=True)
 def repair(
     call: Call,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", envvar="TREX_SHARDS_REPAIR_YES", help="Do not ask.")
+    ] = False,
 ) -> None:
     """After a group was restored from an old backup, give each bucket one owner again. This loses
     data, so it shows what it would do, and asks.
@@ -180,9 +185,11 @@ def _run(
     from trex_paxos.voters.shards.groups import open_groups
     from trex_paxos.voters.shards.mover import Mover
 
+    progress = ProgressLine()
+
     async def run() -> None:
         async with open_groups(found, SERVICE_PREFIX, call.deadline_s) as groups:
-            with ProgressLine() as progress:
+            with progress:
                 mover = Mover(groups, call.deadline_s, progress.note)
                 await (mover if call.has_deadline else Mover(groups, REACH_S)).look()
                 progress.total = to_move([len(mover.served_by(group)) for group in groups])
@@ -199,4 +206,7 @@ def _run(
     except KeyboardInterrupt:
         end(INTERRUPTED, f"interrupted. {AGAIN}")
     except (Unavailable, NoQuorum, OutcomeUnknown) as error:  # any step may be repeated
-        end(NO_QUORUM, f"not finished: {str(error).partition('; resolve()')[0]}. {AGAIN}")
+        why = str(error).partition("; resolve()")[0]
+        if time.monotonic() - progress.step_s < 1:  # no group is to blame
+            why = f"the deadline of {call.deadline_s:g} s has passed"
+        end(NO_QUORUM, f"not finished: {why}. {AGAIN}")

@@ -116,7 +116,9 @@ def test_a_set_is_made_grown_and_drained_also_across_ctrl_c(monkeypatch):
 
         with monkeypatch.context() as patch:
             patch.setattr(ProgressLine, "note", interrupt)
+            handler = signal.signal(signal.SIGINT, signal.default_int_handler)  # it may be ignored
             stopped = trex("shards", *named(a), "balance", *named(b))
+            signal.signal(signal.SIGINT, handler)
         assert stopped.code == 130 and "Give the same command again" in stopped.err
         assert stopped.err.startswith("1/128: bucket 255 (") and "\r" not in stopped.err
 
@@ -188,9 +190,10 @@ def test_calls_are_routed_and_bad_input_is_refused(pair, monkeypatch):
     elsewhere = trex("call", "add", "ann", 1, "--config", b.config_path)
     assert elsewhere.code == 4 and "did not name" in elsewhere.err
     monkeypatch.delenv("TREX_GROUP")
-    monkeypatch.setenv("TREX_CREDENTIALS", "those of another cluster")
-    assert trex("call", "add", "ann", 1, "--group", "staff", *named(b, a)).out == "7staff\n"
+    monkeypatch.setenv("TREX_CREDENTIALS", f"{a.credentials()}:{b.credentials()}")
+    assert trex("call", "add", "ann", 1, "--group", "staff", *named(a, b)).out == "7staff\n"
     assert trex("call", *named(a, b), "total").rows[ANN] == 7
+    monkeypatch.delenv("TREX_CREDENTIALS")
     for code, text, *words in (
         (1, "same group", *named(a, a)),
         (1, "credentials for 1", *named(a, b), "--credentials", a.credentials()),

@@ -19,7 +19,9 @@ from trex_paxos.dashboard.local import Child
 ROOT = README.parent
 COORDINATION, RING = (ROOT / "docs" / "guides" / f"{name}.md" for name in ("coordination", "ring"))
 SERVICE = RING.with_name("service.md")
+SHARDS = RING.with_name("shards.md")
 PROGRAMS = {
+    SHARDS: "examples/sharded_accounts.py",
     SERVICE: "examples/accounts.py",
     COORDINATION: "examples/coordination.py",
     RING: "examples/ring_store.py",
@@ -74,6 +76,25 @@ def test_a_service_is_called_read_saved_and_restored(tmp_path):
     kept = re.sub(r"^(trex call|python) .*", r"\g<0> >>said", typed, flags=re.MULTILINE)
     run_block(kept, tmp_path, PATH=PATH)
     assert (tmp_path / "said").read_text() == blocks("text", SERVICE)[0] + "\n15\n"
+
+
+@pytest.mark.slow
+def test_shards_are_made_grown_restored_and_repaired(tmp_path):
+    shutil.copy(ROOT / PROGRAMS[SHARDS], tmp_path)
+    typed = "\n".join(["trap 'kill $(jobs -p) 2>/dev/null || :' EXIT", *blocks("sh", SHARDS)])
+    kept = re.sub(r"^(trex call|python) .*", r"\g<0> >>said", typed, flags=re.MULTILINE)
+    bound = "trex call --config $group/cluster.toml\ndone"  # or the next group may take its ports
+    kept = kept.replace("done", bound)
+    output = run_block(kept, tmp_path, PATH=PATH, TREX_DEADLINE=str(SOON_S))
+    assert (tmp_path / "said").read_text() == "10\nbob has 7\nall have 17\n10\n"
+    table, claim = blocks("text", SHARDS)
+
+    def plain(text):
+        """Which group gets which buckets depends on their random ids."""
+        return re.sub(r"(?:\d+[- ]?)+|[─\s]+", "", text)
+
+    assert plain(table) in plain(output) and plain(claim) in plain(output), output
+    assert re.search(r"Repaired 4[23] buckets", output), output
 
 
 @pytest.mark.slow
