@@ -65,8 +65,8 @@ async def wait_applied(
         if len(wanted) > APPLIED_NAMES_MAX:
             raise Rejected(
                 "quota",
-                f"{len(wanted)} members match, and the voters remember {APPLIED_NAMES_MAX} "
-                "listeners at most. Wait for fewer at once",
+                f"{len(wanted)} members match, and one request names {APPLIED_NAMES_MAX} "
+                "at most. Wait for fewer at once",
             )
         since = anyio.current_time()
         wait_s = patience_s * _random.uniform(0.7, 1.0)
