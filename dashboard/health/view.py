@@ -16,6 +16,7 @@ from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.core.maps import Map
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
 from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS, mean_interval_ms
+from trex_paxos.core.stream.roster import LISTENERS_MAX as ROSTER_MAX
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
@@ -921,7 +922,8 @@ def _clock(view: View) -> View:
 def listener_silent_ms(view: View) -> int:
     """The time without a report after which a listener is silent. The more listeners there are, the
     less often each reports."""
-    return SILENT_INTERVALS * mean_interval_ms(len(view.listeners))
+    kept = len(view.listeners)  # a full view may lack any number that the voters know
+    return SILENT_INTERVALS * mean_interval_ms(kept if kept < LISTENERS_MAX else ROSTER_MAX)
 
 
 def listener_lags(view: View, report: ListenerReport) -> bool:
