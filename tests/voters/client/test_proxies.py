@@ -350,6 +350,7 @@ async def test_an_exception_of_a_machine_is_failed_also_in_a_query(tmp_path, lin
 
 
 PROGRAM = """
+from pathlib import Path
 from trex_paxos import connect_service, connect_service_blocking
 from trex_paxos import open_replica, open_replica_blocking
 from trex_paxos.service import command, query
@@ -375,6 +376,11 @@ async def main() -> None:
         blocking.deposit("ann", "5")  # arg-type
         blocking.balance()  # call-arg
         text = blocking.balance("ann")  # assignment
+    files, folders = ["a/cluster.toml", "b/cluster.toml"], ["a/app", "b/app"]
+    async with connect_service(Accounts, files, folders) as sharded:
+        total = await sharded.balance("ann")
+    connect_service_blocking(Accounts, [Path(file) for file in files])
+    connect_service_blocking(Accounts, [1, 2.0][0])  # arg-type
     async with open_replica(Accounts) as replica:
         total = replica.local.balance("ann")
         replica.local.balance(5)  # arg-type

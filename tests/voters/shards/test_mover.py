@@ -224,8 +224,9 @@ async def test_movers_that_work_against_each_other_end_by_their_deadlines(two):
 
 async def refuses_until_repaired(groups, fault: str) -> list[str]:
     """See that bucket 0 alone has ``fault``, and repair it step by step. Returns the steps."""
-    ((bucket, why),) = (await groups.mover().faults()).items()
-    assert bucket == 0 and fault in why and "`trex shards repair`" in why
+    faults = await groups.mover().faults()
+    assert list(faults) == [0]
+    assert fault in faults[0] and "`trex shards repair`" in faults[0]
     with pytest.raises(ConfigError, match=fault):
         await groups.mover(on_progress=stop_after(1)).balance()
     steps = await step_by_step(groups, Mover.repair)
