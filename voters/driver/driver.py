@@ -156,7 +156,9 @@ def check_usable(driver: Driver) -> None:
 
 
 def reaches_no_voter(driver: Driver) -> bool:
-    """Whether ``driver`` has just tried each voter, and failed."""
+    """Whether ``driver`` has never reached a voter, and has just tried each."""
+    if contact_of(driver).answered_at >= 0:
+        return False
     topology, now = driver._topology, loop_time()  # noqa: SLF001 - as above
     return not any(topology.usable_place(place.id, now) for place in topology.places)
 

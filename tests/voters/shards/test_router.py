@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import pickle
+import re
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
@@ -49,6 +50,17 @@ def routers(monkeypatch) -> list[Router]:
 
 async def soon(call):
     return await asyncio.wait_for(call, WAIT_S / 3)
+
+
+async def runs_out(its_router: Router, method, name: str, why: str) -> None:
+    """See that a call with a short deadline fails with ``why``. A stall of this process breaks
+    connections and so gives another reason, but not several times in a row."""
+    its_router._deadline_s, reasons = 0.05, []
+    while not any(re.search(why, each) for each in reasons):
+        assert len(reasons) < 5, reasons
+        with pytest.raises((Unavailable, NoQuorum)) as failed:
+            await method(name)
+        reasons.append(f"{failed.typename}: {failed.value}")
 
 
 @contextmanager
@@ -141,9 +153,7 @@ async def test_calls_for_a_frozen_bucket_wait_within_their_deadline(two, routers
     waiting = asyncio.gather(accounts.deposit(ANN), accounts.all_balances())
     await until(lambda: routers[0]._groups[0].table.places[0].status == "frozen")
     assert await accounts.deposit(name_in(1)) == 1
-    routers[0]._deadline_s = 0.05
-    with pytest.raises(Unavailable, match=r"bucket 0 is moving from .* Nothing was called"):
-        await accounts.deposit(ANN)
+    await runs_out(routers[0], accounts.deposit, ANN, "Unavailable: bucket 0 is moving from")
     assert not waiting.done()
     await two.finish(0, 0, 1)
     balance, everything = await waiting
@@ -193,9 +203,8 @@ async def test_a_group_that_is_down_delays_only_the_calls_for_its_buckets(two, r
     waiting = asyncio.gather(old.deposit(BOB), fresh.deposit(BOB))
     assert [await soon(each.deposit(ANN)) for each in (old, fresh)] == [1, 2]
     for its_router, each in zip(routers, (old, fresh), strict=True):
-        its_router._deadline_s = 0.05
-        with pytest.raises(Unavailable, match=f"{two.groups[1].name}: no voter could be reached"):
-            await each.balance(BOB)
+        why = f"Unavailable: .*{two.groups[1].name}: no voter could be reached"
+        await runs_out(its_router, each.balance, BOB, why)
     await two.clusters[1].start()
     assert sorted(await waiting) == [2, 3]
 

@@ -2,7 +2,6 @@
 
 from tests.mutants.tree import one
 
-GROUPS = "voters/shards/groups.py"
 MOVER = "voters/shards/mover.py"
 ROUTER = "voters/shards/router.py"
 
@@ -47,9 +46,9 @@ MUTANTS = (
     one(
         "router-takes-the-first-claim",
         "the highest epoch wins",
-        GROUPS,
-        " or place.epoch < found[1].epoch:",
-        " or found[1].epoch:",
+        ROUTER,
+        "group, place = newest(self._groups, bucket)",
+        "group, place = newest(self._groups[:1], bucket)",
         HIGHEST,
     ),
     one(
@@ -76,6 +75,7 @@ MUTANTS = (
         "            check_together(self._groups, self._keys)\n",
         "            pass\n",
         TEST_ROUTER + "test_groups_that_do_not_belong_together_get_no_call",
+        dies_of="Rejected",
     ),
     one(
         "mover-thaws-what-has-arrived",
@@ -92,6 +92,7 @@ MUTANTS = (
         "        step = last_step(epoch, seen)\n",
         '        step = "drop"\n',
         TEST_MOVER + "test_balance_ends_a_move_that_cancel_has_begun_to_undo",
+        dies_of="ConfigError",
     ),
     one(
         "mover-freezes-for-another-class",
