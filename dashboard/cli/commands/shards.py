@@ -117,7 +117,7 @@ def drain(
 
 
 @shards_app.command("cancel")
-@on_cluster(deadline=MOVE_S, groups=True)
+@on_cluster(deadline=REACH_S, groups=True)
 def cancel(call: Call) -> None:
     """Undo the moves under way. A bucket that has arrived already stays at its new group.
 
@@ -127,7 +127,7 @@ def cancel(call: Call) -> None:
     async def work(mover: Mover) -> tuple[str, int]:
         return "Undid the move of {}", await mover.cancel()
 
-    _run(call, call.read_groups(), work)
+    _run(call, call.read_groups(), work, needs_all=False)
 
 
 @shards_app.command("repair")
@@ -173,6 +173,8 @@ def _run(
     found: list[GroupFile],
     work: Callable[[Mover], Awaitable[tuple[str, int] | None]],
     to_move: Callable[[list[int]], int] = lambda _: 0,
+    *,
+    needs_all: bool = True,
 ) -> None:
     """Run ``work``, which returns a summary and the number of buckets to put into it. ``to_move``
     says how many will move, from the number that each group serves."""
@@ -191,7 +193,8 @@ def _run(
         async with open_groups(found, SERVICE_PREFIX, call.deadline_s) as groups:
             with progress:
                 mover = Mover(groups, call.deadline_s, progress.note)
-                await (mover if call.has_deadline else Mover(groups, REACH_S)).look()
+                if needs_all:
+                    await (mover if call.has_deadline else Mover(groups, REACH_S)).look()
                 progress.total = to_move([len(mover.served_by(group)) for group in groups])
                 done = await work(mover)
         if done is not None:
