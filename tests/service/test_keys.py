@@ -1,6 +1,7 @@
 """The keys of a sharded class: their buckets, how they are marked, and callers with other keys."""
 
 import enum
+import hashlib
 import sqlite3
 from typing import Annotated, Literal, NewType
 from uuid import UUID
@@ -206,3 +207,31 @@ def test_a_step_waits_only_for_a_voter_without_keys():
 
     assert "voter 2 runs a version of Diaries without any keys" in why_not(DiariesWithoutKeys)
     assert not why_not(Diaries)
+
+
+class Heaps:
+    numbers: set[int]
+    names: dict[str, int]
+
+    def __init__(self) -> None:
+        self.numbers, self.names = set(), {}
+
+    @command
+    def fill(self, count: int) -> None:
+        self.numbers = {n * 7919 - 5 << n % 70 for n in range(count)}
+        self.names = {str(-n): n for n in range(count)}
+
+
+@pytest.mark.parametrize(
+    ("count", "digest"),
+    [
+        (3, "57412dfe2ed01864"),
+        (1000, "287debd05b9ba107"),
+        (1001, "ee0ced38c265a1f9"),
+        (2500, "96fa2cef317a97e1"),
+    ],
+)
+def test_calls_and_snapshots_without_keys_have_the_bytes_from_before_shards(count, digest):
+    local, call = Local(Heaps), service_of(Heaps).methods["fill"].encode_call((count,), {})
+    local.apply(call)
+    assert hashlib.blake2b(call + local.snapshot(), digest_size=8).hexdigest() == digest

@@ -68,7 +68,7 @@ def test_init_is_repeated_without_effect_and_another_assignment_is_refused():
     before = source.snapshot()
     assert isinstance(source.submit(ShardsInit("a", ("a",))), Returned)
     for other in (ShardsInit("a", ("a", "b")), ShardsInit("b", ("a",))):
-        assert "another assignment" in source.submit(other).why
+        assert isinstance(source.submit(other), Declined)
     assert source.snapshot() == before
 
 
@@ -103,7 +103,7 @@ def test_a_bucket_that_is_frozen_again_is_encoded_again():
 
 def test_the_source_of_a_move_does_not_refuse_its_own_bucket():
     source = frozen()
-    assert "would lose it" in source.step("refuse", 1).why
+    assert isinstance(source.step("refuse", 1), Declined)
     source.step("thaw", 1)
     assert source("read", KEY) == ENTRIES
 
@@ -161,8 +161,8 @@ def test_a_part_is_under_a_mebibyte_and_fits_into_a_command():
 def test_parts_count_only_in_order_and_once():
     (first, second, *rest), target = frozen().parts(1), LocalGroup(name="b")
     sent = (second, rest[-1], first, first, rest[0], rest[-1], second, first, second)
-    received = [target.step("install", 1, part).received for part in sent]
-    assert received == [0, 0, 32, 32, 32, 32, 64, 64, 64]
+    for part, received in zip(sent, (0, 0, 32, 32, 32, 32, 64, 64, 64), strict=True):
+        assert target.step("install", 1, part) == StepResult(NOWHERE, received)
     assert install(target, rest) == SERVED
     target("write", KEY, "later")
     assert install(target, [first, second, *rest]) == SERVED
@@ -204,7 +204,8 @@ def test_a_wrong_digest_installs_nothing_and_the_move_can_begin_again():
     (first, *rest), target = frozen().parts(1), LocalGroup(name="b")
     changed = replace(first, data=first.data.replace(b"entry", b"ENTRY"))
     assert changed != first
-    assert "does not match its digest" in install(target, [changed, *rest[:-1]]).why
+    result = install(target, [changed, *rest[:-1]])
+    assert result == Declined("the bucket's data does not match its digest")
     assert target.step("install", 1, rest[-1]) == StepResult(NOWHERE)
     assert install(target, [first, *rest]) == SERVED and target("read", KEY) == ENTRIES
 
@@ -358,6 +359,15 @@ def test_each_kind_of_state_moves_there_and_back(cls, count, monkeypatch):
     assert twin.snapshot() == target.snapshot()
     twin.move_to(source)
     assert source("read", KEY) == [*ENTRIES[:count], "later"]
+
+
+def test_a_large_database_is_encoded_in_slices(monkeypatch):
+    source = frozen(DiariesInSql, ["x" * 500_000] * 5)
+    monkeypatch.setattr(sharded, "SLICE_S", 0)
+    for _ in range(9):
+        assert value_in(source.ask(BucketRead(BUCKET, 1, 0)), calls.BucketPart) is None
+        assert not source.held.exports[BUCKET].data, "it pauses between the pages"
+    assert source.part(1) == source.restored().part(1)
 
 
 def test_a_bucket_that_cannot_be_encoded_is_declined_each_time():

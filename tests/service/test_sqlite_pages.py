@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from trex_paxos.service.sqlite_pages import scrubbed
+from trex_paxos.service.sqlite_pages import scrubbing
 
 STATEMENTS = (
     "INSERT INTO t(a, b) VALUES ('aN', printf('%.Nc', 'x'))",
@@ -35,7 +35,7 @@ def opened(pragmas: str) -> sqlite3.Connection:
 def image_of(database: sqlite3.Connection) -> bytes:
     image = bytearray(database.serialize())
     image[24:28], image[92:100] = bytes(4), bytes(8)
-    return scrubbed(bytes(image))
+    return list(scrubbing(bytes(image)))[-1]
 
 
 @pytest.mark.parametrize(
@@ -72,4 +72,4 @@ def test_replicas_have_equal_bytes_and_lose_nothing(pragma, seed):
 
 
 def test_an_empty_database_has_no_pages():
-    assert scrubbed(b"") == b""
+    assert list(scrubbing(b"")) == [b""]

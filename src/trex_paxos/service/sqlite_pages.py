@@ -8,16 +8,19 @@ https://sqlite.org/fileformat2.html.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from typing import Final
 
 _INDEX_INTERIOR, _TABLE_INTERIOR, _INDEX_LEAF, _TABLE_LEAF = _TREE_PAGES = 2, 5, 10, 13
 _FILE_HEADER_BYTES: Final = 100
 _LOCK_BYTE: Final = 1 << 30
+_PAUSE_BYTES: Final = 1 << 18
 
 
-def scrubbed(image: bytes) -> bytes:
-    """The same database, with the same bytes at every replica that ran the same statements."""
-    return image and _Pages(image).scrubbed()
+def scrubbing(image: bytes) -> Iterator[bytes | None]:
+    """Yield the same database, with the same bytes at every replica that ran the same statements.
+    Each None before it is only a chance for the reader to pause."""
+    return _Pages(image).scrubbing() if image else iter([image])
 
 
 class _Pages:
@@ -29,13 +32,15 @@ class _Pages:
         self._size = 1 << 16 if size == 1 else size
         self._usable = self._size - image[20]
 
-    def scrubbed(self) -> bytes:
+    def scrubbing(self) -> Iterator[bytes | None]:
         others = self._copy_free_list() | self._copy_pointer_maps()
         for page in range(0, len(self._old), self._size):
             header = page or _FILE_HEADER_BYTES
             if page not in others and self._old[header] in _TREE_PAGES:  # overflow begins with 0
                 self._copy_tree_page(page, header)
-        return bytes(self._new)
+            if page % _PAUSE_BYTES == 0:
+                yield None
+        yield bytes(self._new)
 
     def _number(self, at: int, length: int = 4) -> int:
         return int.from_bytes(self._old[at : at + length])

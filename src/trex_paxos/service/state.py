@@ -22,7 +22,7 @@ from trex_paxos.service.codec import Codec, encode_unsorted, ranked
 from trex_paxos.service.context import with_room
 from trex_paxos.service.definition import Service
 from trex_paxos.service.marks import ServiceError
-from trex_paxos.service.sqlite_pages import scrubbed
+from trex_paxos.service.sqlite_pages import scrubbing
 
 PIECE_ITEMS: Final = 1000
 """Maximum number of an attribute's items in one piece."""
@@ -85,7 +85,8 @@ def captured(service: Service, instance: Any, *, is_frozen: bool = False) -> Ite
         if service.has_own_snapshot:
             own = instance.snapshot()
             chunks = [own] if isinstance(own, bytes | bytearray | memoryview) else own
-            return _checked_own(service, b"".join(chunks))
+            data = b"".join(chunks)  # the group that receives a frozen state tries it
+            return iter([data]) if is_frozen else _checked_own(service, data)
         if why := _why_unannotated(service, instance):
             return _failing(StateUnwritable(why))
         for name, codec in service.attributes.items():
@@ -223,7 +224,7 @@ def _checked(service: Service, parts: dict[str, Iterable[bytes]]) -> Iterator[by
     for name, encoded in parts.items():
         codec = service.attributes[name]
         try:
-            for part in _sorted(codec, encoded) if codec else map(scrubbed, encoded):
+            for part in _sorted(codec, encoded) if codec else scrubbing(*encoded):
                 yield b""  # a part may be large, so the reader can pause after each copy of it
                 if part is not None:
                     body = encode_unsorted((name, part, codec.fields if codec else ()))

@@ -61,7 +61,7 @@ MUTANTS = (
         "determinism-sees-old-data-in-sqlite",
         "the unused bytes of a database are not in its snapshot",
         "src/trex_paxos/service/state.py",
-        "map(scrubbed, encoded)",
+        "scrubbing(*encoded)",
         "encoded",
         f"{TESTS}::test_right_classes_pass",
     ),
