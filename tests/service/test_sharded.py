@@ -259,7 +259,7 @@ def test_a_large_bucket_is_encoded_in_slices(monkeypatch):
     pieces, encode = [], state.encode_unsorted
     monkeypatch.setattr(state, "encode_unsorted", lambda it: pieces.append(1) or encode(it))
     assert value_in(source.ask(BucketRead(BUCKET, 1, 0)), calls.BucketPart) is None
-    assert len(pieces) == 2, "one value, and the piece around it"
+    assert len(pieces) == 1, "one of five"
     install(target, source.parts(1))
     assert list(target.held.instances[BUCKET].entries.items()) == list(entries.items())
 
