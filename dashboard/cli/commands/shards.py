@@ -154,7 +154,7 @@ def repair(
     async def work(mover: Mover) -> tuple[str, int]:
         if await repair_plan(mover) != plan:
             end(REFUSED, "The groups have changed meanwhile. Nothing was repaired. Run it again")
-        return "Repaired {}", len(await mover.repair()) if plan else 0
+        return "Repaired {}", len(await mover.repair())
 
     _run(call, found, look)
     for line in plan:
