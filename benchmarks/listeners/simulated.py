@@ -201,6 +201,10 @@ class Fleet:
                 self._lost_slot = order.get("lost_slot", self._lost_slot)
                 for number in range(count if "start_s" in order else 0):
                     group.start_soon(self._listen, number, random.random() * order["start_s"])
+                for each in self._listeners if "hang_up" in order else ():
+                    archives = each._replica._archives  # noqa: SLF001 - not public
+                    assert isinstance(archives, CatchupConnection)
+                    await archives.hang_up()
                 talk.send(self._tell(count))
 
 
@@ -265,8 +269,9 @@ class Stage:
         return heard
 
     async def play(self, options: Options, seconds: float) -> dict[str, float]:
-        """The figures of one scenario."""
-        await self.order(loss=0, lost_slot=0)
+        """The figures of one scenario. Like its simulation, it begins without the connections of
+        earlier catch-ups."""
+        await self.order(loss=0, lost_slot=0, hang_up=True)
         self._fixed_s.clear()
         written, until_s = self._written(), anyio.current_time() + seconds
         await anyio.sleep(FAULT_MS / 1000)
