@@ -299,8 +299,8 @@ class ListenerReplica:
         self._read_revoked(self.state)
         self._roster = Roster()
         self._listeners_at_leader = 0
-        """The number of listeners that the leader knows. Without multicast, few of their reports
-        arrive here."""
+        """The number of listeners that the leader expects. Without multicast, few of their
+        reports arrive here."""
         self._network = network
         self.asks_voters: Final = isinstance(network, Asked)
         """Whether :attr:`barrier` can be used."""
@@ -471,7 +471,7 @@ class ListenerReplica:
     def _on_heartbeat(self, sender: int, message: StreamTip) -> None:
         digest = message.digest
         if message.leading:
-            self._listeners_at_leader = digest.listeners.known
+            self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)
             self.led_s = time.monotonic()
         elif digest.role == "follower" and digest.quorum_age_ms >= 0:
             self.led_s = max(self.led_s, time.monotonic() - digest.quorum_age_ms / 1000)

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.stream.roster import helper_address
+from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS
 from trex_paxos.runtime.net.fanout import NAMED_MAX
 
 ASKED_MAX: Final = 16
@@ -61,16 +62,22 @@ class UpstreamChoice:
         self._known: set[Upstream] = set()
         self._left = 0
         """How many more listeners this search may try."""
+        self._began_s = 0.0
+        self._overruns = 0
+        """How many searches in a row have waited in vain for the first answer of an archive."""
 
     def begin(self, archives: Sequence[Upstream], now_s: float, turns_s: float) -> None:
         """Begin a search. ``turns_s`` is the time over which a crowd spreads its turns, or 0."""
         if self._turn_s is None:  # an archive's own followers are few, and need not wait
             self._turn_s = now_s + (0 if self.place.voter else self._draw() * turns_s)
+        self._began_s = now_s
         places = list(self._named) if turns_s and not self.place.voter else []
         if now_s >= self._turn_s:
             self._turn_s = None
             voters = sorted({each.voter for each in archives})
-            first = voters[self._instance % len(voters)] if voters else 0
+            first = voters[(self._instance + self._overruns) % len(voters)] if voters else 0
+            if self._overruns:  # asking them all would multiply their load
+                archives = [each for each in archives if each.voter == first]
             places += sorted(archives, key=lambda each: (each.voter < first, each.voter))
         places.sort(key=lambda each: each == self.place)  # it has just failed
         self._places, self._known, self._left = deque(places), set(places), ASKED_MAX
@@ -115,10 +122,15 @@ class UpstreamChoice:
 
     def rest(self) -> None:
         """Record that the stream has arrived: the next search is a first one."""
-        self._pause_s, self._turn_s = PAUSE_S, None
+        self._pause_s, self._turn_s, self._overruns = PAUSE_S, None, 0
 
     def again_s(self, now_s: float) -> float:
         """When to search again, after a search that brought no stream."""
+        has_answer = self.place.host or self._named
+        if not has_answer and now_s - self._began_s >= OVERRUN_MS / 1000:
+            self._overruns += 1
+            return now_s + OVERRUN_TURNS_MS / 2000 * (0.5 + self._draw())
+        self._overruns = 0
         again_s = now_s + self._pause_s * (0.5 + self._draw())
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         return again_s if self._turn_s is None else min(again_s, self._turn_s)

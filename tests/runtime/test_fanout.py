@@ -56,9 +56,9 @@ class Node:
         finally:
             writer.transport.abort()
 
-    async def follow(self, instance=LISTENER, *, own=False, check=lambda _: ""):
+    async def follow(self, instance=LISTENER, *, own=False, check=lambda _: "", helps=""):
         context = papers(CLUSTER, "listener").client
-        follow = Follow("f", instance, own)
+        follow = Follow("f", instance, own, helps)
         return await open_feed("127.0.0.1", self.port, context, check, WHO, follow)
 
     async def until(self, holds):
@@ -264,3 +264,15 @@ async def test_a_feed_says_why_it_cannot_be_had_or_has_ended(monkeypatch):
         await feed.aclose()
     with pytest.raises(ConnectionError, match="refused"):
         await archive.follow()
+
+
+async def test_a_full_node_names_its_own_followers_before_any_that_it_has_only_heard_of():
+    own = [f"10.0.0.1:{port}" for port in (1, 2, 3)]
+    async with node(followers_max=5) as here:
+        feeds = [await here.follow(helps=each) for each in (*own, "", "no address")]
+        with pytest.raises(AskedOtherError) as refused:
+            await here.follow()
+        assert sorted(refused.value.addresses[:3]) == own
+        assert refused.value.addresses[3:] == OTHERS[:1]
+        for feed in feeds:
+            await feed.aclose()

@@ -27,7 +27,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
-from trex_paxos.core.stream.turns import turns_ms
+from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS, turns_ms
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     AskOther,
@@ -44,11 +44,6 @@ CROWD_ROUNDS_MAX: Final = 8
 REPAIR_SLOTS_MAX: Final = 256
 """Maximum number of slots in one repair request."""
 CATCHUP_BACKOFF_DOUBLINGS_MAX: Final = 5
-OVERRUN_MS: Final = 1_000
-"""A catch-up request that fails after this many milliseconds suggests that the archive is overrun.
-Listeners that start together do not know their number yet, and have only this sign."""
-OVERRUN_WAIT_MS_MAX: Final = 24_000
-"""The longest random wait of a starting listener after such failures."""
 HELPERS_MAX: Final = 8
 """Maximum number of listeners remembered as helpers; the most recently reported are kept."""
 HELPER_MS: Final = 10_000
@@ -153,7 +148,10 @@ class LearnerState(msgspec.Struct, frozen=True):
     crowd: int = 0
     """The number of listeners that the leader knows."""
     settled: bool = False
-    """Whether it has been up to date since it started."""
+    """Whether it has received the stream and been up to date since it started."""
+    overrun_ms: int = 0
+    """Until then: the time over which it spreads its catch-ups, because archives were overrun. It
+    halves with each catch-up."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -465,7 +463,9 @@ class _LearnerTurn:
         wait = self.config.retry_ms << min(catching.attempt, CATCHUP_BACKOFF_DOUBLINGS_MAX)
         turn_ms = catching.turn_ms
         if helper <= VOTER_ID_MAX:
-            turn_ms = self.turn_ms(max(self.turns_ms(), self.overrun_ms(catching)))
+            overrun_ms = self.overrun_ms(catching)
+            self.set(overrun_ms=max(self.state.overrun_ms, overrun_ms))
+            turn_ms = self.turn_ms(max(self.turns_ms(), overrun_ms))
         self.set(catching=CatchingUp(0, self.now + wait, catching.attempt + 1, turn_ms))
 
     def overrun_ms(self, failed: CatchingUp) -> int:
@@ -473,14 +473,15 @@ class _LearnerTurn:
         no sign of a crowd: that voter may be down."""
         if self.state.settled or not failed.attempt or self.now - failed.due_ms < OVERRUN_MS:
             return 0
-        return min(OVERRUN_WAIT_MS_MAX, OVERRUN_WAIT_MS_MAX * failed.attempt // 3)
+        return OVERRUN_TURNS_MS * min(failed.attempt, 3) // 3
 
     def turns_ms(self) -> int:
-        """The time over which the crowd spreads its turns. An archive's own followers are few, and
-        need not wait."""
-        if 0 < self.config.upstream <= VOTER_ID_MAX:
-            return 0
-        return turns_ms(self.state.crowd, len(self.config.voters))
+        """The time over which the crowd spreads its turns."""
+        return 0 if self.follows_archive() else turns_ms(self.state.crowd, len(self.config.voters))
+
+    def follows_archive(self) -> bool:
+        """An archive's own followers need no turn: they are few, and all others wait for them."""
+        return 0 < self.config.upstream <= VOTER_ID_MAX
 
     def turn_ms(self, within_ms: int) -> int:
         """A random time within the next ``within_ms``."""
@@ -514,7 +515,7 @@ class _LearnerTurn:
                     self.counters.append("gap_opened")
                 self.counters.append(f"gap_closed_by_{self.source}")
             self.set(gap=None)
-        if not state.settled and state.slot >= state.tip > 0:
+        if not state.settled and state.heard and state.slot >= state.tip > 0:
             self.set(settled=True)
         catching = self.state.catching
         if catching is None:
@@ -523,7 +524,8 @@ class _LearnerTurn:
                 or self.far_behind()
                 or self.repair_failed()
             ):
-                turn_ms = self.turn_ms(self.turns_ms() if state.settled else 0)
+                turn_ms = self.turn_ms(self.turns_ms() if state.settled else state.overrun_ms)
+                self.set(overrun_ms=state.overrun_ms // 2)
                 self.tend_catchup(CatchingUp(0, self.now, 0, turn_ms))
         elif catching.helper == 0:
             if state.slot >= state.tip and self.silent_for() < self.config.silence_ms:
@@ -537,7 +539,7 @@ class _LearnerTurn:
         self.set(catching=waiting)
         if self.now < waiting.due_ms:
             return
-        if self.now >= waiting.turn_ms:
+        if self.now >= waiting.turn_ms or self.follows_archive():
             self.ask(self.next_helper(waiting.attempt), waiting.attempt)
         elif self.config.upstream > VOTER_ID_MAX and self.silent_for() < self.config.silence_ms:
             self.ask(self.config.upstream, waiting.attempt, waiting.turn_ms)
@@ -548,8 +550,7 @@ class _LearnerTurn:
         return gap is not None and gap.rounds >= REPAIR_ROUNDS_MAX and self.now >= gap.due_ms
 
     def rounds_max(self) -> int:
-        crowded = self.state.catching is not None and self.turns_ms()
-        return CROWD_ROUNDS_MAX if crowded else REPAIR_ROUNDS_MAX
+        return CROWD_ROUNDS_MAX if self.turns_ms() else REPAIR_ROUNDS_MAX
 
     def repairs(self) -> bool:
         """Whether to request repairs. A crowd does so during a catch-up too, because one repair

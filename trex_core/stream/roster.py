@@ -47,7 +47,7 @@ VERSION_BYTES_MAX: Final = 64
 """Longest version in a report, in bytes."""
 HELPS_CHARS_MAX: Final = 47
 """Longest ``address:port`` of a report."""
-DIGEST_BYTES: Final = 24
+DIGEST_BYTES: Final = 27
 """An upper bound on the size of an encoded ListenerDigest without its rows."""
 
 _NEW_MS: Final = 2_000
@@ -319,9 +319,8 @@ class Roster:
                     break  # it comes first in the next digest, which may have more space
                 turns.append(entry)
             turns.popleft()
-        return ListenerDigest(
-            len(self._entries), counts.behind, counts.silent, counts.lag_max, tuple(rows)
-        )
+        known, expected = len(self._entries), self._expected(now_ms)
+        return replace(counts, known=known, rows=tuple(rows), expected=expected)
 
     def _survey(self, now_ms: int) -> None:
         """Forget expired listeners and count the others, unless that was done recently."""

@@ -12,6 +12,11 @@ from typing import Final
 TURNS_PER_S: Final = 100
 """Listeners that get their turn at one archive in a second: half of the handshakes that it starts.
 Up to this many listeners for each voter are no crowd, and do not wait."""
+OVERRUN_MS: Final = 1_000
+"""A request that fails after this many milliseconds suggests that the archive is overrun. Listeners
+that start together do not know their number yet, and have only this sign."""
+OVERRUN_TURNS_MS: Final = 24_000
+"""The longest time over which they then spread their turns."""
 
 
 def turns_ms(listeners: int, voters: int) -> int:

@@ -580,13 +580,15 @@ class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class ListenerDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One voter's summary of the listeners: how many are known, behind and silent, the largest lag
-    in slots, and a few reports. Successive digests rotate through all reports."""
+    in slots, and a few reports. Successive digests rotate through all reports. ``expected`` is the
+    number by which listeners pace their reports (``Roster.expected``); 0 from older versions."""
 
     known: Number = 0
     behind: Number = 0
     silent: Number = 0
     lag_max: Number = 0
     rows: tuple[ListenerSeen, ...] = ()
+    expected: Number = 0
 
 
 class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import Counter
 
 import pytest
 from msgspec.structs import replace
@@ -22,11 +23,13 @@ from trex_paxos.core.stream.learner import (
     TimeIs,
     learn,
 )
+from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS, turns_ms
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     VOTER_ID_MAX,
     AskOther,
     CatchupEntries,
+    ListenerDigest,
     RepairRequest,
     SignedTip,
     StreamRun,
@@ -585,3 +588,132 @@ def test_other_gaps_are_repaired_whatever_was_left_out(slot: int) -> None:
     one.take(StreamIn(1, left_out(slot, 6), 0))
     one.take(TimeIs(CONFIG.backoff_ms_max))
     assert len(one.requests) == 1 and not one.catchup
+
+
+# --- crowds -----------------------------------------------------------------------------------
+
+CROWD = 6000
+TURNS_MS = turns_ms(CROWD, len(CONFIG.voters))
+
+
+def among(known: int, slot: int) -> StreamTip:
+    return replace(tip(slot), digest=replace(DIGEST, listeners=ListenerDigest(known)))
+
+
+def settled(name: str = "one", known: int = CROWD, upstream: int = 0) -> Driven:
+    """A learner that is up to date at slot 1, at the time 0."""
+    one = Driven(replace(CONFIG, name=name, upstream=upstream), slot=1)
+    one.take(StreamIn(1, among(known, 1), 0))
+    return one
+
+
+def until_it_asks(one: Driven) -> int:
+    """Let the time pass. Returns when it has asked for the next catch-up."""
+    before = len(one.catchup)
+    for _ in range(100):
+        now = one.wake_ms
+        if one.take(TimeIs(now)) and len(one.catchup) > before:
+            return now
+    raise AssertionError("it never asks")
+
+
+def test_up_to_a_hundred_listeners_for_each_voter_are_no_crowd() -> None:
+    assert [turns_ms(known, 5) for known in (0, 500, 501, 10_000)] == [0, 0, 1002, 20_000]
+    assert until_it_asks(settled(known=300)) == CONFIG.silence_ms
+
+
+def test_a_crowd_spreads_its_catch_ups_and_its_retries() -> None:
+    crowd = [settled(f"n{number}") for number in range(200)]
+    asked = [until_it_asks(one) for one in crowd]
+    for one in crowd:
+        one.take(HelperFailed(one.catchup[-1].helper, 50_000))
+    again = [until_it_asks(one) for one in crowd]
+    for times, since in ((asked, CONFIG.silence_ms), (again, 50_000)):
+        assert since <= min(times) and max(times) <= since + TURNS_MS
+        assert max(Counter(each // 1000 for each in times).values()) <= 25
+
+
+def test_a_new_listener_in_a_crowd_asks_at_once() -> None:
+    one = Driven()
+    one.take(StreamIn(1, among(CROWD, 2900), 0))
+    assert one.catchup
+
+
+def test_who_comes_to_follow_an_archive_does_not_wait_for_its_turn() -> None:
+    one = settled()
+    one.take(StreamIn(1, among(CROWD, 2900), 1))
+    assert not one.catchup and one.state.gap is None, "it is too far behind for repairs"
+    one.config = replace(one.config, upstream=2)
+    one.take(TimeIs(2))
+    assert [asked.helper <= VOTER_ID_MAX for asked in one.catchup] == [True]
+
+
+def test_a_crowd_that_waits_for_its_turns_is_repaired_for_a_limited_time() -> None:
+    one = settled()
+    one.take(TimeIs(CONFIG.silence_ms))
+    one.take(StreamIn(1, among(CROWD, 50), 1001))
+    for now in range(1001, 2000):
+        one.take(TimeIs(now))
+    assert len(one.requests) == learner.CROWD_ROUNDS_MAX
+    other = settled()
+    other.take(TimeIs(CONFIG.silence_ms))
+    other.take(StreamIn(1, among(CROWD, 50), 1001))
+    other.take(StreamIn(2, run(2, 50, repair=True), 1002))
+    assert other.state.catching is None and not other.catchup
+
+
+def test_until_its_turn_it_asks_the_listener_that_it_follows() -> None:
+    one = settled(upstream=KIND[0])
+    one.take(TimeIs(CONFIG.silence_ms))
+    assert not one.catchup, "a relay that is silent is not asked"
+    turn_ms = one.state.catching.turn_ms
+    one.take(StreamIn(1, among(CROWD, 2900), 1001))
+    one.take(CatchupIn(KIND[0], entries(2, 9, 2900), 1002))
+    assert one.catchup == [learner.CatchupFrom(KIND[0], first) for first in (2, 10)]
+    one.take(HelperFailed(KIND[0], 1003))
+    assert one.state.catching.turn_ms == turn_ms, "a relay cannot put off the voter's turn"
+    one.take(StreamIn(1, among(CROWD, 2900), turn_ms))
+    assert one.catchup[-1].helper in CONFIG.voters
+
+
+def test_requests_of_one_round_count_once_and_the_next_round_has_a_back_off() -> None:
+    due = set()
+    for number in range(50):
+        one = settled(f"n{number}")
+        one.take(StreamIn(1, run(3, 3), 0))
+        for name in "abc":
+            one.take(RepairHeard(RepairRequest(name, 2, 2, 2), 0))
+        assert one.state.gap.rounds == 1
+        due.add(one.state.gap.due_ms)
+    assert len(due) > 2 and min(due) >= CONFIG.repair_wait_ms
+
+
+@pytest.mark.parametrize(("took_ms", "overrun"), [(OVERRUN_MS - 1, False), (OVERRUN_MS, True)])
+def test_listeners_that_start_together_take_slow_failures_for_a_crowd(took_ms, overrun) -> None:
+    longest = [0] * 5
+    for number in range(50):
+        one = Driven(replace(CONFIG, name=f"n{number}"))
+        one.take(StreamIn(1, tip(2900), now := 0))
+        for attempt in range(5):
+            one.take(HelperFailed(one.catchup[-1].helper, failed := now + took_ms))
+            now = until_it_asks(one)
+            longest[attempt] = max(longest[attempt], now - failed)
+    assert longest[0] == CONFIG.retry_ms, "one voter may be down"
+    assert longest[4] <= OVERRUN_TURNS_MS
+    assert (longest[4] > OVERRUN_TURNS_MS / 2) == overrun
+
+
+def test_without_a_stream_it_polls_overrun_archives_seldom_and_then_as_ever() -> None:
+    longest = [0] * 16
+    for number in range(20):
+        one = Driven(replace(CONFIG, name=f"n{number}"))
+        one.take(TimeIs(0))
+        now = until_it_asks(one)
+        for _ in range(2):
+            one.take(HelperFailed(one.catchup[-1].helper, now + OVERRUN_MS))
+            now = until_it_asks(one)
+        for poll in range(16):
+            one.take(CatchupIn(one.catchup[-1].helper, entries(1, 1, 1), answered := now))
+            now = until_it_asks(one)
+            longest[poll] = max(longest[poll], now - answered)
+    assert longest[0] > 5 * CONFIG.silence_ms and longest[-1] == CONFIG.silence_ms

@@ -348,3 +348,33 @@ def test_a_helper_has_a_name_that_no_voter_has():
             uptime_s=0, version="1", helps="127.0.0.1:9",
         )  # fmt: skip
         assert sane(report) is good
+
+
+def test_ten_thousand_are_all_listed_and_set_the_pace():
+    roster = Roster()
+    assert all(roster.heard(report(str(index)), 0) for index in range(10_000))
+    assert len(roster.applied()) == roster.expected(2_000) == 10_000
+
+
+def test_a_digest_tells_listeners_without_multicast_how_many_to_expect():
+    roster = Roster()
+    for index in range(40):
+        roster.heard(report(str(index)), 0)
+    digest = roster.digest(1, 0)
+    assert (digest.known, digest.expected) == (40, 200)
+
+
+@pytest.mark.parametrize(("others", "at_once"), [(0, True), (1000, False)])
+def test_relays_are_those_that_can_help_and_a_large_roster_is_scanned_once_a_second(
+    others, at_once
+):
+    roster = Roster()
+    for index in range(others):
+        roster.heard(report(str(index)), 0)
+    roster.heard(bad(name="behind", helps="10.0.0.1:1", behind_ms=1), 0)
+    roster.heard(bad(name="starting", helps="10.0.0.1:2", ready=False), 0)
+    assert roster.relays(0) == ()
+    roster.heard(bad(name="able", helps="10.0.0.1:3"), 1)
+    assert bool(roster.relays(1)) == at_once
+    assert roster.relays(1_000) == ("10.0.0.1:3",)
+    assert roster.relays(2 + roster.heard_all_ms(1_000)) == ()

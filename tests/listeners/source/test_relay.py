@@ -600,3 +600,15 @@ async def test_one_whose_store_is_of_another_past_stops_and_says_so(backbone, tm
     assert told["chain_held"] != told["chain_signed"]
     assert all(tip["voter"] in (1, 2, 3) and tip["slot"] >= last for tip in told["tips"])
     assert told["tips"]
+
+
+async def test_a_connection_that_was_closed_while_idle_is_no_failure(backbone):
+    backbone.append(*workload(random.Random(1), 29))
+    trust = trusting(backbone, tips=(30,), delivered=[(1, 30)])
+    async with relaying(backbone, trust, Counter()) as relay:
+        client = client_of(backbone, relay)
+        assert isinstance(await client.entries(HELPER, 1), CatchupEntries)
+        for session in relay._served:
+            session.writer.transport.abort()
+        assert isinstance(await client.entries(HELPER, 1), CatchupEntries)
+        await client.aclose()

@@ -7,7 +7,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 import pytest
+from msgspec.structs import replace
 
+import tests.listeners.backbone
+import trex_paxos.core.stream.learner
 import trex_paxos.core.stream.roster
 import trex_paxos.listeners.source.mode
 import trex_paxos.listeners.source.receiver
@@ -17,7 +20,7 @@ from tests.listeners import test_listener as told
 from tests.listeners.carrier import Carrier, source_of
 from tests.listeners.test_listener import following, take_until
 from tests.listeners.workload import put
-from trex_paxos.core.wire.messages import VOTER_ID_MAX
+from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerDigest
 from trex_paxos.listeners import SlotChanges
 from trex_paxos.listeners.source.unicast import UnicastSubscriber
 
@@ -144,6 +147,15 @@ async def test_who_gets_the_stream_through_this_listener_is_left_for_another(bac
         await listener.wait_applied(write(backbone), DEADLINE_S)
 
 
+async def test_the_leader_says_how_large_the_crowd_is(backbone, monkeypatch):
+    digest = replace(tests.listeners.backbone.DIGEST, listeners=ListenerDigest(900, expected=1200))
+    monkeypatch.setattr(tests.listeners.backbone, "DIGEST", digest)
+    async with following(backbone) as listener:
+        await until(backbone, lambda: listener._replica._learned.crowd)
+        assert listener.status.listeners_known == 1200
+        assert source_of(listener)._following.crowd == 900
+
+
 # --- auto -----------------------------------------------------------------------------------
 
 
@@ -263,3 +275,16 @@ async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
     assert source._fanout.followers, "nobody left it for that"
     released.set()
     await held.wait_applied(last, DEADLINE_S)
+
+
+@pytest.mark.slow
+async def test_in_a_crowd_a_listener_gets_what_it_missed_from_the_relay_that_it_follows(
+    tree, monkeypatch
+):
+    await tree.all_apply(write(tree.backbone))
+    monkeypatch.setattr(trex_paxos.core.stream.learner, "turns_ms", lambda *_: 1 << 50)
+    relays = [tree.listeners[name] for name in tree.listeners if len(tree.path(name)) == 1]
+    named = {fanout.relays()[0] for fanout in tree.backbone.fanouts.values() if fanout.followers}
+    assert named == {source_of(each).helps for each in relays}, "the first is its own follower"
+    await tree.all_apply(tree.backbone.append(put("a", "never streamed")))
+    assert sum(each.counters["relay_slots"] for each in tree.listeners.values())

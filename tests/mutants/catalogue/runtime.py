@@ -192,4 +192,12 @@ MUTANTS = (
         "voters/net/test_closed.py::test_the_socket_of_an_aborted_connection_may_be_asked",
         "ValueError",
     ),
+    one(
+        "crowd-is-referred-by-reports",
+        "a full node names its own followers",
+        FANOUT,
+        "chance.sample(followers, min(NAMED_MAX, len(followers)))",
+        "[]",
+        "runtime/test_fanout.py::test_a_full_node_names_its_own_followers_before_any_that_it_has_only_heard_of",
+    ),
 )

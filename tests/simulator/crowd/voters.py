@@ -34,7 +34,6 @@ REQUEST_BYTES = 100
 ANSWER_BYTES = 330
 """An answer of an archive without its values: the frame, a chain and two signed tips."""
 ANSWER_MS = 1.0
-BACKLOG = getattr(server, "BACKLOG", frame_server.CONNECTIONS_WAITING_MAX)
 
 
 class Unsigned:
@@ -71,7 +70,11 @@ class Voter:
             id,
         )
         self.port = Port(
-            self.clock, self, frame_server.GREETINGS_PER_S, frame_server.GREETINGS_BURST, BACKLOG
+            self.clock,
+            self,
+            frame_server.GREETINGS_PER_S,
+            frame_server.GREETINGS_BURST,
+            server.BACKLOG,
         )
         self.followers: dict[object, None] = {}
         self.followers_max = stream_relay.FOLLOWERS_MAX

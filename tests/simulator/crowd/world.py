@@ -102,7 +102,7 @@ class Crowd:
         self.roster = Roster()
         """That of every voter and archive, and by multicast of every listener."""
         self.known = 0
-        """How many listeners the leader has said that it knows."""
+        """How many listeners the leader has said that it expects."""
         self.voter_ids = tuple(range(1, options.voters + 1))
         self.voters = [Voter(self, each) for each in self.voter_ids]
         self.listeners = [Listener(self, each) for each in range(options.listeners)]
@@ -191,7 +191,7 @@ class Crowd:
                     if each in missing and each.up:
                         each.fall_out()
         elif message.leading:
-            self._heartbeat, self.known = message, message.digest.listeners.known
+            self._heartbeat, self.known = message, message.digest.listeners.expected
         self._all_learn(learner.StreamIn(sender, message, int(self.clock.now)))
         for each in list(self.hearing):
             if each not in missing and not (loss and self.chance.random() < loss):

@@ -9,6 +9,7 @@ PROOF = "trex_core/stream/proof.py"
 READ_BATCHING = "trex_core/stream/read_batching.py"
 REPAIR_CACHE = "trex_core/stream/repair_cache.py"
 ROSTER = "trex_core/stream/roster.py"
+TURNS = "trex_core/stream/turns.py"
 TOKEN_BUCKET = "trex_core/stream/token_bucket.py"
 
 MUTANTS = (
@@ -411,5 +412,85 @@ MUTANTS = (
         " or state.slot < state.left_out",
         "",
         "core/stream/test_learner.py::test_a_slot_that_was_left_out_of_the_stream_is_fetched_at_once",
+    ),
+    one(
+        "crowd-takes-no-turns",
+        "a crowd spreads its connections to the archives",
+        TURNS,
+        "listeners * 1000 // per_s if",
+        "0 if",
+        "simulation/test_crowd.py::test_a_thousand_around_three_voters[unicast-datagram]",
+    ),
+    one(
+        "crowd-asks-again-in-step",
+        "a suppressed request has a back-off in the next round too",
+        LEARNER,
+        "repair_wait_ms + backoff_ms\n",
+        'repair_wait_ms + backoff_ms * ("req" in counter)\n',
+        "simulation/test_crowd.py::test_a_thousand_around_three_voters[multicast-repair]",
+    ),
+    one(
+        "crowd-is-deaf-after-two-rounds",
+        "requests are suppressed in every round",
+        LEARNER,
+        "CROWD_ROUNDS_MAX if self.turns_ms() else REPAIR_ROUNDS_MAX",
+        "REPAIR_ROUNDS_MAX",
+        "simulation/test_crowd.py::test_a_thousand_around_three_voters[multicast-repair]",
+    ),
+    one(
+        "crowd-counts-each-request-as-a-round",
+        "requests that cross count as one round",
+        LEARNER,
+        "self.now - gap.round_ms < self.config.repair_wait_ms // 2",
+        "False",
+        "core/stream/test_learner.py::test_requests_of_one_round_count_once_and_the_next_round_has_a_back_off",
+    ),
+    one(
+        "crowd-waits-unrepaired",
+        "who waits for its turn still requests repairs",
+        LEARNER,
+        "return has_rounds and self.turns_ms() > 0 and not self.far_behind()",
+        "return False",
+        "core/stream/test_learner.py::test_a_crowd_that_waits_for_its_turns_is_repaired_for_a_limited_time",
+    ),
+    one(
+        "crowd-never-asks-its-relay",
+        "who waits for its turn asks the listener that it follows",
+        LEARNER,
+        "elif self.config.upstream > VOTER_ID_MAX and",
+        "elif False and",
+        "core/stream/test_learner.py::test_until_its_turn_it_asks_the_listener_that_it_follows",
+    ),
+    one(
+        "crowd-waits-for-the-top-of-its-tree",
+        "an archive's followers need no turn",
+        LEARNER,
+        "waiting.turn_ms or self.follows_archive():",
+        "waiting.turn_ms:",
+        "core/stream/test_learner.py::test_who_comes_to_follow_an_archive_does_not_wait_for_its_turn",
+    ),
+    one(
+        "crowd-overruns-again",
+        "starting listeners spread their retries after slow failures",
+        LEARNER,
+        "max(self.turns_ms(), overrun_ms)",
+        "self.turns_ms()",
+        "core/stream/test_learner.py::test_listeners_that_start_together_take_slow_failures_for_a_crowd",
+    ),
+    one(
+        "crowd-is-not-listed",
+        "ten thousand listeners are all in the roster",
+        ROSTER,
+        "LISTENERS_MAX: Final = 16_384",
+        "LISTENERS_MAX: Final = 4096",
+        "core/stream/test_roster.py::test_ten_thousand_are_all_listed_and_set_the_pace",
+    ),
+    one(
+        "crowd-is-not-expected",
+        "listeners without multicast learn of newcomers from the leader",
+        ROSTER,
+        "expected=expected",
+        "expected=known",
+        "simulation/test_crowd.py::test_a_thousand_around_three_voters[unicast-start]",
     ),
 )

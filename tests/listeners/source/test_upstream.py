@@ -1,0 +1,77 @@
+"""The choice of the node to follow: whom a listener asks, in which order, and when."""
+
+from __future__ import annotations
+
+from trex_paxos.listeners.source.upstream import ASKED_MAX, PAUSE_S, Upstream, UpstreamChoice
+
+ARCHIVES = [Upstream(voter, "voter", voter) for voter in (1, 2, 3)]
+RELAYS = [Upstream(0, "10.0.0.1", port) for port in range(1, 5)]
+NAMED = [f"10.0.0.1:{each.port}" for each in RELAYS]
+
+
+def searched(choice, now_s=0.0, turns_s=0.0, names=lambda _: ()):
+    """Whom it asks if all refuse."""
+    choice.begin(ARCHIVES, now_s, turns_s)
+    asked = []
+    while choice.has_next:
+        asked.append(place := choice.take())
+        choice.refused(place, names(place))
+    return asked
+
+
+def following(place):
+    choice = UpstreamChoice(0, lambda: 0.5)
+    searched(choice, names=lambda _: NAMED)
+    choice.found(place)
+    choice.rest()
+    return choice
+
+
+def test_listeners_begin_with_different_archives():
+    orders = [[each.voter for each in searched(UpstreamChoice(n, float))] for n in range(3)]
+    assert orders == [[1, 2, 3], [2, 3, 1], [3, 1, 2]]
+
+
+def test_relays_come_before_further_archives_unless_they_are_few():
+    choice = UpstreamChoice(0, float)
+    assert searched(choice, names=lambda _: NAMED) == [ARCHIVES[0], *RELAYS, *ARCHIVES[1:]]
+    assert searched(choice, names=lambda _: [NAMED[0], "nonsense"]) == [*ARCHIVES, RELAYS[0]]
+
+
+def test_relays_that_name_others_without_end_hide_no_archive():
+    ports = iter(range(1, 9999))
+    asked = searched(
+        UpstreamChoice(0, float), names=lambda _: [f"10.0.0.2:{next(ports)}" for _ in range(4)]
+    )
+    assert [each for each in asked if each.voter] == ARCHIVES
+    assert len(asked) == ASKED_MAX + len(ARCHIVES)
+
+
+def test_in_a_crowd_it_asks_known_relays_at_once_and_archives_in_its_turn():
+    choice = following(RELAYS[0])
+    assert searched(choice, 100, 20) == [*RELAYS[1:], RELAYS[0]]
+    now_s = 100
+    while (now_s := choice.again_s(now_s)) < 110:
+        assert not any(each.voter for each in searched(choice, now_s, 20))
+    assert now_s == 110
+    assert set(ARCHIVES) < set(searched(choice, now_s, 20))
+
+
+def test_few_listeners_and_the_followers_of_an_archive_ask_archives_at_once():
+    assert searched(following(RELAYS[0]), 100, 0) == ARCHIVES
+    assert searched(following(ARCHIVES[0]), 100, 20) == [*ARCHIVES[1:], ARCHIVES[0]]
+
+
+def test_a_new_listener_that_no_archive_answers_in_time_pauses_long():
+    refused, overrun = UpstreamChoice(0, lambda: 0.5), UpstreamChoice(0, lambda: 0.5)
+    old = following(ARCHIVES[0])
+    for choice in (refused, overrun, old):
+        searched(choice)
+    assert refused.again_s(0) == old.again_s(5) - 5 == PAUSE_S
+    assert overrun.again_s(5) == 17
+    for voter in (2, 3, 1):
+        assert [each.voter for each in searched(overrun)] == [voter], "one at a time"
+        overrun.again_s(5)
+    searched(overrun)
+    overrun.again_s(0)
+    assert len(searched(overrun)) == len(ARCHIVES), "a quick refusal is no overrun"

@@ -1,0 +1,72 @@
+"""Crowds of simulated listeners: what reaches a voter stays within its limits, and none starves."""
+
+from __future__ import annotations
+
+import json
+import xml.etree.ElementTree as ET
+
+import pytest
+
+from tests.simulator.crowd.__main__ import main
+from tests.simulator.crowd.world import SCENARIOS, WAYS, Options, simulate
+from trex_paxos.core.stream.roster import REPORTS_PER_S_MAX
+from trex_paxos.listeners.source.upstream import PATH_MAX
+from trex_paxos.voters.archive.rate_limit import BYTES_PER_S_MAX
+from trex_paxos.voters.net.frame_server import GREETINGS_BURST, GREETINGS_PER_S
+
+CASES = [(way, scenario) for way in WAYS for scenario in (*SCENARIOS, "repair")]
+LAST_S = {"loss": 4, "datagram": 2, "repair": 2, "switch": 15, "start": 60, "relays": 15}
+
+
+def check(options: Options) -> dict:
+    row = simulate(options)
+    worst, starts = row["worst_second"], options.scenario == "start"
+    assert row["starved"] == 0
+    assert row["last_ms"]["max"] <= 1000 * LAST_S[options.scenario]
+    assert row["depth"] <= PATH_MAX
+    assert worst["requests"] <= 60
+    assert worst["reports"] <= (2 if starts else 1.5) * REPORTS_PER_S_MAX
+    assert worst["handshakes"] <= GREETINGS_PER_S + GREETINGS_BURST + 1
+    assert worst["bytes_out"] <= 1.2 * BYTES_PER_S_MAX, "the stream and small answers come on top"
+    if starts:  # nobody knows of the crowd yet, and the kernel drops what is too much
+        assert row["all_voters"]["connects"] <= 20 * options.listeners
+        assert row["total"]["handshakes_in_vain"] <= row["total"]["handshakes"] / 3
+    else:
+        assert worst["connects"] <= 1.5 * GREETINGS_PER_S
+        assert row["listed"] == options.listeners
+    return row
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("way", "scenario"), CASES)
+def test_a_hundred(way, scenario):
+    check(Options(100, way, scenario, rate=4, seconds=7))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("way", "scenario"), CASES)
+def test_a_thousand_around_three_voters(way, scenario):
+    row = check(Options(1000, way, scenario, voters=3, rate=4, seconds=5))
+    if scenario in ("datagram", "repair"):
+        assert row["last_ms"]["max"] > 2, "the datagram was lost"
+        assert row["total"]["catchups"] <= (0 if way == "multicast" else 100)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(("way", "scenario"), CASES)
+def test_ten_thousand(way, scenario):
+    check(Options(10_000, way, scenario))
+
+
+@pytest.mark.slow
+def test_the_command_repeats_its_figures_plots_them_and_fails_if_listeners_starve(capsys, tmp_path):
+    arguments = ["--listeners", "10", "40", "--scenario", "switch", "--json"]
+    assert main([*arguments, "--plot", str(tmp_path / "plot.svg")]) == 0
+    printed = capsys.readouterr().out
+    assert [json.loads(line)["listeners"] for line in printed.splitlines()] == [10, 40] * 2
+    assert "Simulated" in "".join(ET.parse(tmp_path / "plot.svg").getroot().itertext())
+    assert main(arguments) == 0
+    assert capsys.readouterr().out == printed
+    assert main([*arguments[:-1], "--seconds", "4", "--seconds-max", "4"]) == 1
+    assert "starve" in capsys.readouterr().out
