@@ -97,7 +97,7 @@ def plot(rows: list[dict[str, Any]]) -> str:
             range(5),
             GREETINGS_PER_S,
         ),
-        ("ms until the last listener has a slot", lambda row: row["last_ms"]["max"], range(1, 6)),
+        ("ms until the last listener has a slot", lambda row: row["last_ms"]["max"], range(6)),
     )
     parts = [_text(10, 22, "Simulated, not measured", "start", ' font-size="15"')]
     parts += [_panel(rows, LEFT + at * (WIDTH + LEFT), *each) for at, each in enumerate(panels)]

@@ -318,7 +318,7 @@ MUTANTS = (
         UPSTREAM,
         "self._draw() * turns_s",
         "0.0",
-        "simulation/test_crowd.py::test_a_thousand_around_three_voters[multicast-switch]",
+        "listeners/source/test_upstream.py::test_in_a_crowd_it_asks_known_relays_at_once_and_archives_in_its_turn",
     ),
     one(
         "crowd-hides-its-relays",
@@ -335,5 +335,6 @@ MUTANTS = (
         "if not (is_reused and isinstance(error.__cause__, ConnectionError)):",
         "if error:",
         "listeners/source/test_relay.py::test_a_connection_that_was_closed_while_idle_is_no_failure",
+        "CatchupError",
     ),
 )
