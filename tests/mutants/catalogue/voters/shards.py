@@ -48,7 +48,8 @@ MUTANTS = (
         "the highest epoch wins",
         ROUTER,
         "group, place = newest(self._groups, bucket)",
-        "group, place = newest(self._groups[:1], bucket)",
+        'claims = [g for g in self._groups if g.table.places[bucket].status == "serving"]\n'
+        "            group, place = newest(claims[:1] or self._groups, bucket)",
         HIGHEST,
     ),
     one(
