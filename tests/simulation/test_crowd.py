@@ -29,7 +29,8 @@ def check(options: Options) -> dict:
     assert worst["handshakes"] <= GREETINGS_PER_S + GREETINGS_BURST + 1
     assert worst["bytes_out"] <= 1.2 * BYTES_PER_S_MAX, "the stream and small answers come on top"
     if starts:  # nobody knows of the crowd yet, and the kernel drops what is too much
-        assert row["all_voters"]["connects"] <= 20 * options.listeners
+        # A first search by unicast alone sends three SYNs to each of five archives.
+        assert row["all_voters"]["connects"] <= 25 * options.listeners
         assert row["total"]["handshakes_in_vain"] <= row["total"]["handshakes"] / 3
     else:
         assert worst["connects"] <= 1.5 * GREETINGS_PER_S
