@@ -56,8 +56,13 @@ async def guarded(
         is_health = scope["path"] in (*OPEN_PATHS, STATUS)
         await (health if is_health else api)(scope, receive, send)
 
+    was_ready = False
+
     async def revoked() -> frozenset[str]:
-        await watch.ready()  # until then the revocation list may be outdated
+        nonlocal was_ready
+        if not was_ready:  # until then the revocation list may be outdated
+            await watch.ready()
+            was_ready = True
         return listener.revoked()
 
     app: ASGIApp = Guard(

@@ -209,6 +209,34 @@ async def test_elsewhere_a_certificate_of_the_cluster_is_needed(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_busy", [True, False])
+async def test_a_revocation_ends_streams_and_polls_before_they_show_more(
+    backbone, listener, serving, monkeypatch, caplog, is_busy
+):
+    monkeypatch.setattr(auth, "AGAIN_S", 3600 if is_busy else 0.01)
+    monkeypatch.setattr(events, "HEARTBEAT_S", 3600)
+    waiting, wait = asyncio.Semaphore(0), service.Watch.wait_for_change
+    monkeypatch.setattr(
+        service.Watch, "wait_for_change", lambda *given: waiting.release() or wait(*given)
+    )
+    cluster = backbone.cluster
+    where = issue(cluster, Grant(f"gone-{is_busy}", "reader"))
+    reader = Credentials(where, cluster.cluster_id_bytes)
+    async with serving(tls=Tls(papers(cluster, "listener"), None)) as web:
+        web.tls = reader.client
+        poll = asyncio.create_task(web.ask(f"/v1/config?prefix=new&after={backbone.tip}&wait=5m"))
+        async with web.open("/v1/changes?prefix=new") as stream, asyncio.timeout(DEADLINE_S):
+            await waiting.acquire()
+            await waiting.acquire()
+            await fixed(backbone, listener, put(REVOKED_KEY, revoked_text({reader.holder.serial})))
+            if is_busy:
+                await fixed(backbone, listener, put("new", "secret"))
+            assert (await poll).error == (403, "forbidden")
+            assert b"secret" not in await stream.reader.read()
+    assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
+
+
+@pytest.mark.slow
 async def test_elsewhere_a_token_does_too_and_a_certificate_can_be_ones_own(
     backbone, serving, tmp_path
 ):

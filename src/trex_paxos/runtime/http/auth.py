@@ -16,6 +16,7 @@ and ``Origin``, such as those of a proxy. No web page may write, whatever its si
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import ssl
 from collections import Counter
@@ -29,7 +30,7 @@ from starlette.datastructures import Headers
 from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from trex_paxos.core.access import Grant
+from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
@@ -44,10 +45,12 @@ REQUESTS_MAX: Final = 256
 """Maximum number of concurrent requests, including streams and waiting requests."""
 CLIENT_REQUESTS_MAX: Final = 64
 """The same limit per remote address or certificate, so that one client cannot use them all."""
-AGAIN_S: Final = 10.0
-"""Seconds after which a client's access is checked again during a long response."""
+AGAIN_S: Final = 1.0
+"""Interval at which a client's access is checked again during a long request, in seconds. A
+revocation is also checked before each piece of a response."""
 GRANT: Final = "trex.grant"
 """The key of the caller's :class:`Grant` in the state of an ASGI scope."""
+_SERIAL: Final = "trex.serial"
 
 
 def grant_in(scope: Scope) -> Grant | None:
@@ -118,23 +121,56 @@ class Guard:
         except RefusedError as refusal:
             await refusal.response()(scope, receive, send)
             return
-        until_s = anyio.current_time() + AGAIN_S
-
-        async def sent(message: Message) -> None:
-            nonlocal until_s
-            if anyio.current_time() > until_s:
-                try:
-                    await self._client(scope, connection)
-                except RefusedError:
-                    connection.abort()
-                until_s = anyio.current_time() + AGAIN_S
-            await send(message)
-
         try:
-            await self._app(scope, receive, sent)
+            if _SERIAL in scope["state"] or self._tokens is not None:
+                await self._while_allowed(scope, receive, send, connection)
+            else:
+                await self._app(scope, receive, send)
         finally:
             self._asking[client] -= 1
             self._asking += Counter()  # drop clients without requests
+
+    async def _while_allowed(
+        self, scope: Scope, receive: Receive, send: Send, connection: Connection
+    ) -> None:
+        """Answer a request, unless its client loses its access. Then a read that has no answer yet
+        is refused. Any other request is broken off: a refusal would say that nothing was done."""
+        serial: str | None = scope["state"].get(_SERIAL)
+        request = anyio.CancelScope()
+        refusals: list[RefusedError] = []
+        has_begun = False
+
+        async def check() -> None:
+            try:
+                await (self._check_serial(serial) if serial else self._client(scope, connection))
+            except RefusedError as refusal:
+                refusals.append(refusal)
+                request.cancel()
+
+        async def keep_checking() -> None:
+            while not refusals:
+                await asyncio.sleep(AGAIN_S)
+                await check()
+
+        async def sent(message: Message) -> None:
+            nonlocal has_begun
+            if serial:  # after the piece was made, so it has nothing newer than this list
+                await check()
+            if not refusals:
+                has_begun = True
+                await send(message)
+
+        checking = asyncio.create_task(keep_checking())
+        try:
+            with request:
+                await self._app(scope, receive, sent)
+        finally:
+            checking.cancel()
+        if refusals and not has_begun and scope["method"] in _reading_methods(scope["path"]):
+            await refusals[0].response()(scope, receive, send)
+        elif refusals:
+            connection.abort()
+            await anyio.sleep_forever()  # until the lost connection cancels the request
 
     def _count(self, client: str) -> None:
         """Count a request of ``client``. Raises :class:`RefusedError` if a limit is reached."""
@@ -173,8 +209,9 @@ class Guard:
         headers = Headers(scope=scope)
         session = connection.transport.get_extra_info("ssl_object")
         if session is not None and session.getpeercert(binary_form=True):
-            grant = scope["state"][GRANT] = await self._grant(session)
-            return f"{grant.role} {grant.name}"
+            holder = await self._holder(session)
+            scope["state"].update({GRANT: holder.grant, _SERIAL: holder.serial})
+            return f"{holder.grant.role} {holder.grant.name}"
         if self._is_local and self._tokens is None:
             return ""
         if self._tokens is None or not self._tokens.have(headers.get("authorization", "")):
@@ -186,15 +223,18 @@ class Guard:
         address, _ = scope["client"] or ("", 0)  # none if the connection has been reset already
         return "" if self._is_local else address
 
-    async def _grant(self, session: ssl.SSLObject) -> Grant:
-        """The grant in the client's certificate. The application decides what it allows."""
+    async def _holder(self, session: ssl.SSLObject) -> Holder:
+        """The holder of the client's certificate. The application decides what it allows."""
         try:
             holder = other_end(session, self._cluster_id)
         except ConfigError as error:
             raise RefusedError(403, "forbidden", str(error)) from error
-        if holder.serial in await self._revoked():
+        await self._check_serial(holder.serial)
+        return holder
+
+    async def _check_serial(self, serial: str) -> None:
+        if serial in await self._revoked():
             raise RefusedError(403, "forbidden", "your certificate was revoked")
-        return holder.grant
 
 
 def _reading_methods(path: str) -> tuple[str, ...]:
