@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access import (
     REVOKED_KEY,
+    Grant,
     Holder,
     holder_of,
     revoked_in,
@@ -52,10 +53,12 @@ LISTENER: Final = "listener"
 
 
 class OldCertificate(msgspec.Struct, frozen=True):
-    """A certificate of the old authority. ``hosts`` is None unless it is for etcd's clients."""
+    """A certificate of the old authority. ``hosts`` is None unless it is for etcd's clients.
+    ``is_current``: it is the one in the old ``credentials/NAME``."""
 
     holder: Holder
     hosts: tuple[str, ...] | None
+    is_current: bool
 
 
 class OldCluster(msgspec.Struct, frozen=True):
@@ -109,7 +112,8 @@ def read_old(place: Path) -> OldCluster:
             current = base / FOLDER / _folder_name(holder) / CERTIFICATE_FILE
             is_current = current.is_file() and read_regular(current)[0] == data
             age = (holder.not_before_s, is_current, path.stat().st_mtime_ns, holder.serial)
-            found.append((age, OldCertificate(holder, etcd_hosts(path.parent, path.name))))
+            hosts = etcd_hosts(path.parent, path.name)
+            found.append((age, OldCertificate(holder, hosts, is_current)))
         for path in (each / REVOKED_FILE for each in lists):
             if path.exists():
                 revoked |= revoked_serials(read_regular(path)[0].decode(errors="replace"))
@@ -163,11 +167,12 @@ def init_like(
         for each in old.issued:
             by_name.setdefault(each.holder.grant.name, []).append(each)
         for _, history in sorted(by_name.items()):
-            newest = history[-1]
-            if _reissue(authority, config, newest, revoked, notes):
-                if newest.holder.grant.role != "voter":
-                    copies.append(_where_to(directory, newest))
-                notes.extend(_others(history, revoked))
+            chosen = _chosen(history, revoked)
+            is_issued = _reissue(authority, config, chosen, revoked, notes)
+            if is_issued and chosen.holder.grant.role != "voter":
+                copies.append(_where_to(directory, chosen))
+            if is_issued or chosen.holder.grant.role != "voter":
+                notes.extend(_others(history, chosen, revoked))
 
     path, config = write_cluster(directory, file_of(config), life, issue)
     return Successor(path, config, copies, notes)
@@ -265,17 +270,73 @@ def _reissue(
     return False
 
 
-def _others(history: Sequence[OldCertificate], revoked: frozenset[str]) -> list[str]:
-    """A note if an older certificate of the name is still valid, and differs from the newest."""
-    newest, now_s = history[-1], time.time()
-    if all(
-        (each.holder.grant, each.hosts) == (newest.holder.grant, newest.hosts)
+def _valid(history: Sequence[OldCertificate], revoked: frozenset[str]) -> list[OldCertificate]:
+    now_s = time.time()
+    return [
+        each
         for each in history
         if each.holder.serial not in revoked and each.holder.not_after_s > now_s
-    ):
-        return []
-    name = newest.holder.grant.name
-    return [f"{name!r} also had a certificate with other rights or hosts. The newest one counts"]
+    ]
+
+
+def _last(history: Sequence[OldCertificate]) -> OldCertificate:
+    """The certificate in the name's old folder, or else its newest."""
+    return next((each for each in history if each.is_current), history[-1])
+
+
+def _chosen(history: Sequence[OldCertificate], revoked: frozenset[str]) -> OldCertificate:
+    """The certificate of a name that its new folder is to be like. If that of the old folder is
+    unknown or no longer valid, another may stand in, but never with wider rights."""
+    last, valid = _last(history), _valid(history, revoked)
+    if last.is_current and last in valid:
+        return last
+    chosen = last
+    for each in reversed(valid):
+        grant, limit = each.holder.grant, chosen.holder.grant
+        if _is_within(grant, limit) and (chosen not in valid or not _is_within(limit, grant)):
+            chosen = each
+    return chosen
+
+
+def _is_within(grant: Grant, limit: Grant) -> bool:
+    """Whether ``limit`` allows all that ``grant`` does."""
+
+    def covers(outer: tuple[str, ...] | None, inner: tuple[str, ...] | None) -> bool:
+        return not outer or all(each.startswith(outer) for each in inner or ("",))
+
+    writes = grant.role not in ("reader", "listener")
+    return (
+        (
+            not writes
+            or (limit.role in (grant.role, ADMIN) and covers(limit.prefixes, grant.prefixes))
+        )
+        and covers(limit.readable, grant.readable)
+        and (limit.has_stream or not grant.has_stream)
+    )
+
+
+def _others(
+    history: Sequence[OldCertificate], chosen: OldCertificate, revoked: frozenset[str]
+) -> list[str]:
+    """Notes on the certificates of a name that are not taken over, if they matter."""
+    name, last = chosen.holder.grant.name, _last(history)
+    commands = {
+        f"`{issue_command(each.holder.grant)}`"
+        for each in _valid(history, revoked)
+        if (each.holder.grant, each.hosts) != (chosen.holder.grant, chosen.hosts)
+    }
+    notes = []
+    if last is not chosen and last.holder.serial in revoked:
+        notes.append(
+            f"{name!r} had a certificate that was REVOKED, and another that was not. Give its new "
+            "folder only to the holder of that other one"
+        )
+    if commands:
+        notes.append(
+            f"{name!r} also had a certificate with other rights or hosts, which is not issued "
+            f"again. If it is needed, add --out to {' or '.join(sorted(commands))}"
+        )
+    return notes
 
 
 def _folder_name(holder: Holder) -> str:

@@ -121,7 +121,7 @@ def test_revoked_and_expired_holders_are_left_out_and_named(old, monkeypatch):
     serials = {name: old.issue(Grant(name, "writer")) for name in names}
     old.issue(Grant("forgiven", "writer"))
     old.issue(Grant("twice", "writer"))
-    newest = old.issue(Grant("twice", "writer"))
+    newest = old.issue(Grant("twice", "writer", ("less/",)))
     old.issue(Grant("guest", "reader"), days=1)
     old.authority.save_revoked(frozenset({serials["in-authority"], newest}))
     (old.base / "voter-2").mkdir()
@@ -136,6 +136,33 @@ def test_revoked_and_expired_holders_are_left_out_and_named(old, monkeypatch):
     for name in ("in-backup", "in-authority", "at-voter", "twice", "listener"):
         assert f"'{name}' gets no certificate: it was revoked" in ran.err
     assert "'guest' gets no certificate: it expired" in ran.err and "'admin' was REVOKED" in ran.err
+
+
+@pytest.mark.parametrize("has_folders", [True, False])
+def test_a_folder_gets_no_wider_rights_than_it_had(old, tmp_path, has_folders):
+    wider = {
+        "admin-too": ("admin",),
+        "unlimited": ("writer",),
+        "reads-all": ("writer", ("a/",)),
+        "writes-more": ("writer", ("a/", "b/"), ("a/",)),
+    }
+    had = {name: Grant(name, "writer", ("a/",), ("a/", "b/")) for name in wider}
+    had["follows"], wider["follows"] = Grant("follows", "reader"), ("listener",)
+    for name, rights in wider.items():
+        old.issue(had[name])
+        old.issue(Grant(name, *rights), out=tmp_path / name)
+    had["renewed"] = Grant("renewed", "writer", ("a/",))
+    old.issue(had["renewed"])
+    old.authority.save_revoked(frozenset({old.issue(had["renewed"])}))
+    old.issue(Grant("widened", "writer", ("a/",)))
+    old.issue(Grant("widened", "writer", ("a/", "b/")))
+    had["widened"] = Grant("widened", "writer", ("a/", "b/") if has_folders else ("a/",))
+    if not has_folders:
+        shutil.rmtree(old.base / "credentials")
+    ran = old.like()
+    assert {name: each for name, each in grants(old.new).items() if name not in STANDARD} == had
+    assert "--out to `trex cert issue --role admin admin-too`" in ran.err
+    assert "'renewed' had a certificate that was REVOKED" in ran.err
 
 
 @pytest.mark.parametrize("is_same_cluster", [True, False])
