@@ -2,6 +2,7 @@
 //
 //   node follow.mjs unix:/run/trex/http.sock KEY
 //   node follow.mjs http://127.0.0.1:8270 KEY
+//   node follow.mjs https://HOST:PORT KEY CREDENTIALS RING
 //
 // Prints a line for each change: its slot, the members that joined, changed or left, the number of
 // members, and the current owner of KEY. It continues through restarts of the listener and of the
@@ -11,12 +12,12 @@
 import { isDeepStrictEqual } from "node:util";
 import { Listener, Ring } from "./trex.mjs";
 
-const [address, key = "some key"] = process.argv.slice(2);
+const [address, key = "some key", credentials, ring = "default"] = process.argv.slice(2);
 if (!address) {
-  console.error("usage: node follow.mjs unix:PATH|http://HOST:PORT [KEY]");
+  console.error("usage: node follow.mjs unix:PATH|URL [KEY [CREDENTIALS [RING]]]");
   process.exit(2);
 }
-const listener = new Listener(address);
+const listener = new Listener(address, credentials);
 
 const members = new Map();
 for await (const { name, slot, changes } of listener.events("kind=member")) {
@@ -34,7 +35,8 @@ for await (const { name, slot, changes } of listener.events("kind=member")) {
     else members.delete(id);
     (row ? came : left).push(id);
   }
-  const { ranges } = await listener.ask("GET", `/v1/ring?at_least=${slot}`);
+  const path = `/v1/ring?ring=${encodeURIComponent(ring)}&at_least=${slot}`;
+  const { ranges } = await listener.ask("GET", path);
   const [owner = null] = new Ring(ranges).replicas(key);
   console.log(JSON.stringify({ slot, name, came, left, members: members.size, owner }));
 }

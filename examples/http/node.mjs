@@ -3,8 +3,8 @@
 //   node node.mjs ADDRESS CREDENTIALS RING ID
 //
 // It joins on a lease, and joins again if the lease is lost. When it is killed, the lease ends and
-// it leaves the ring. It prints a line when it joins or loses its lease, and whenever the ring
-// changes. TTL_MS sets the time of the lease.
+// it leaves the ring. It never takes the id of another member. It prints a line when it joins or
+// loses its lease, and whenever the ring changes. TTL_MS sets the time of the lease.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Listener, Ring } from "./trex.mjs";
@@ -17,14 +17,31 @@ if (!id) {
 const TTL_MS = Number(process.env.TTL_MS ?? 5000);
 const listener = new Listener(address, credentials);
 const print = (line) => console.log(JSON.stringify(line));
+const member = `/v1/members/${encodeURIComponent(id)}`;
+
+/** Waits until no member has the id. At the start, only as long as a killed node's lease lasts. */
+async function freeId(isStart) {
+  const until = Date.now() + TTL_MS + 2000;
+  for (; ; await sleep(TTL_MS / 10)) {
+    const isLate = Date.now() > until;
+    const found = await listener.ask("GET", `${member}?read=linearizable`).catch((error) => {
+      if (error.code !== "not_found") throw error;
+    });
+    if (!found) return;
+    if (isStart && (!found.lease || isLate)) {
+      throw new Error(`The id ${id} is in use. Give each node an id of its own`);
+    }
+  }
+}
 
 async function stayMember() {
-  for (;;) {
+  for (let isStart = true; ; ) {
+    await freeId(isStart);
     try {
       const { lease } = await listener.ask("POST", "/v1/leases", { ttl_ms: TTL_MS });
-      // If the member is still there from an earlier run, this moves it to the new lease.
       const fields = { lease, attributes: { pid: String(process.pid) } };
-      await listener.ask("PUT", `/v1/members/${encodeURIComponent(id)}`, fields);
+      await listener.ask("PUT", member, fields, { "if-none-match": "*" });
+      isStart = false;
       print({ joined: id });
       for (;;) {
         await sleep(TTL_MS / 4);
@@ -33,7 +50,8 @@ async function stayMember() {
     } catch (error) {
       // Starting again is safe after an unknown outcome: a lease that nobody renews ends.
       if (error.code === "lease_not_found") print({ lost: id });
-      else if (error.code !== "outcome_unknown") throw error;
+      else if (error.code === "outcome_unknown") isStart = false;
+      else if (error.code !== "precondition_failed") throw error;
     }
   }
 }

@@ -37,8 +37,8 @@ export class Listener {
    * The answer to a request, which is repeated until the cluster has answered. Its Idempotency-Key
    * makes that safe for writes. A refusal is thrown, with its `error` as `code`.
    */
-  async ask(method, path, body = undefined) {
-    const headers = { "idempotency-key": randomUUID() };
+  async ask(method, path, body = undefined, conditions = {}) {
+    const headers = { "idempotency-key": randomUUID(), ...conditions };
     for (; ; await sleep(PAUSE_MS)) {
       let status, answer;
       try {

@@ -50,7 +50,8 @@ def test_two_applications_in_javascript_share_a_cluster(cluster):
             stack.callback(child.kill)
             return child
 
-        _, first, second, billing = (start(*each) for each in enumerate(programs.splitlines()))
+        lines = programs.splitlines()
+        _, first, second, billing, follower = (start(*each) for each in enumerate(lines))
         first.wait_for_line(re.escape(ring), SOON_S)
         billing.wait_for_line(re.escape('{"members":["billing/1"]'), SOON_S)
         printed = run_block(tries, cluster.directory, **environment)
@@ -60,6 +61,7 @@ def test_two_applications_in_javascript_share_a_cluster(cluster):
         def shows(line):
             return re.findall(r'{"members".*', first.output)[-1] == line
 
+        follower.wait_for_line('"members":2,"owner":"cache/2"', SOON_S)
         second.pause()
         until(lambda: shows(ALONE))
         second.resume()
@@ -68,3 +70,14 @@ def test_two_applications_in_javascript_share_a_cluster(cluster):
         second.kill()
         until(lambda: shows(ALONE))
         assert "billing" not in first.output and '"cache/' not in billing.output
+        follower.wait_for_line(re.escape('"left":["cache/2"]'), SOON_S)
+
+        run_block("trex members join cache/2 --state down", cluster.directory, **environment)
+        environment["TTL_MS"] = "600000"
+        holder = start("holder", lines[2].replace("cache/2", "cache/3"))
+        holder.wait_for_line('"joined"', SOON_S)
+        environment["TTL_MS"] = "100"
+        for name in ("2", "3"):  # without a lease, and on that of a live node
+            late = start(f"late-{name}", lines[2].replace("cache/2", f"cache/{name}"))
+            late.wait_for_line("is in use", SOON_S)
+            assert late.wait(SOON_S) == 1 and '"joined"' not in late.output
