@@ -153,6 +153,7 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
     from trex_paxos.core.monitoring.vitals import NO_METADATA
     from trex_paxos.listeners.listener import open_listener
     from trex_paxos.listeners.options import ListenerOptions
+    from trex_paxos.runtime.deliveries import why_ahead
 
     cluster, base = call.read_cluster()
     credentials = call.credentials_folder(base)
@@ -163,6 +164,8 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
         if listener.status.machine == OWN_MACHINE:
             end(REFUSED, f"There is nothing to watch: {NO_METADATA}")
         say(f"following {cluster.name} from slot {listener.applied}")
+        if since is not None and since > listener.applied:
+            say(why_ahead(since, listener.applied))
         changes = listener.changes(since, kind=kind, prefix=prefix)
         await _print(changes, call.as_json, count, "Output is too slow")
 

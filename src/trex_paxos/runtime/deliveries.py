@@ -66,3 +66,11 @@ def check_kind(kind: str | None) -> None:
     """Raise ``ValueError`` unless ``kind`` is one of KINDS, or None for all of them."""
     if kind is not None and kind not in KINDS:
         raise ValueError(f"there are no changes of kind {kind!r}. Use one of {', '.join(KINDS)}")
+
+
+def why_ahead(since: int, newest: int) -> str:
+    """The warning for a watch that begins after ``since``, which is beyond the ``newest`` slot."""
+    return (
+        f"Slot {since} is beyond the newest known one, {newest}. Nothing is shown until the "
+        "cluster has passed it. If it is a slot of another cluster, begin again from slot 0"
+    )

@@ -112,6 +112,7 @@ async def etcd_news(
     if position.etcd_cluster not in (None, header.cluster_id):
         raise ConfigError(ANOTHER_CLUSTER)
     since, position.etcd_cluster = header.revision, header.cluster_id
+    position.heard = max(position.heard, since, 1)
     port.silence_s = SILENCE_S
     if first_slot or not position.slot:
         yield WholeState(since, await _rows(port, keys, since, prefix), first_slot)

@@ -16,8 +16,8 @@ from trex_paxos.core.access import cut, why_unreadable
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
 from trex_paxos.runtime.credentials import tls_trouble
-from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
+from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.client.watch import etcd_port
 from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.voters.client.watch.exchange import (
@@ -32,6 +32,8 @@ from trex_paxos.voters.client.watch.position import News, WatchPosition, WholeSt
 from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
 
 LOG: Final = logging.getLogger("trex.client")
+AHEAD_LOG: Final = logging.getLogger("trex.client.watch")
+AHEAD_LOG.addFilter(spell_out)
 OUTAGE_S: Final = 60.0
 """Seconds for which a watch that has begun looks for a port, unless it was given a deadline."""
 ANSWER_S: Final = 12.0
@@ -67,7 +69,7 @@ class PortFollower:
         self._dialer = PortDialer(folder)
         self._kind = question.kind
         self._began_s: float | None = None
-        self._has_news = self._is_in_doubt = False
+        self._has_news = self._is_in_doubt = self._has_warned = False
         self.position: Final = WatchPosition(question.since)
         self.via = ""
         """The address that is followed, or was followed last."""
@@ -169,6 +171,7 @@ class PortFollower:
                         ):
                             marked = news.slot
                             await deliver(marked, Progress(marked))
+                    self._warn_if_ahead(address)
         except ConfigError:
             raise
         except (ValueError, RecursionError) as error:
@@ -176,6 +179,14 @@ class PortFollower:
         finally:
             port.close()
         return first_slot
+
+    def _warn_if_ahead(self, address: PortAddress) -> None:
+        """Log once if the watch begins after the newest slot that a port has named."""
+        since, heard = self._question.since or 0, self.position.heard
+        if 0 < heard < since and not self._has_warned:
+            self._has_warned = True
+            fields: dict[str, object] = {"via": address.text, "why": why_ahead(since, heard)}
+            log_event(AHEAD_LOG, logging.WARNING, "client.watch.ahead", fields)
 
     def _check_reach(self, address: PortAddress) -> None:
         """Raise Unauthorized if the port would cut the watch to nothing."""

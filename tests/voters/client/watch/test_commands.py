@@ -53,6 +53,10 @@ def test_a_writer_follows_its_prefix_across_a_restart_of_the_listener(tmp_path):
             lines = cluster.start("lines", *watch, "--json", extra=certified)
             words.wait_for_line("config b/rate: - -> '0'", SOON_S)
             lines.wait_for_line("b/rate", SOON_S)
+            for number, via in enumerate(((), ("--via", http))):
+                given = (*watch[:2], "--since=9999999999", f"--config={cluster.config_path}", *via)
+                ahead = cluster.start(f"ahead-{number}", *given, f"--deadline={SOON_S}")
+                ahead.wait_for_line("Slot 9999999999 is beyond the newest", SOON_S)
             listener.terminate()
             slots.append(client.put("b/rate", "1").slot)
             cluster.start(*listen)

@@ -26,7 +26,7 @@ from trex_paxos.voters import (
     Unavailable,
     do,
 )
-from trex_paxos.voters.client.watch import etcd_port, http_port, watches
+from trex_paxos.voters.client.watch import etcd_port, follower, http_port, watches
 from trex_paxos.voters.client.watch.position import WatchPosition, WholeState
 
 both = pytest.mark.parametrize("kind", KINDS)
@@ -70,6 +70,22 @@ async def test_it_yields_what_a_subscription_yields(ports, kind):
         last = (await admin.delete(p + "a")).slot
         while watch.slot < last:
             assert await following(watch) == await following(expected)
+
+
+@both
+async def test_a_slot_of_the_future_is_warned_of(ports, kind, monkeypatch):
+    logged = asyncio.Queue()
+    monkeypatch.setattr(follower.AHEAD_LOG, "handle", logged.put_nowait)
+    slot = (await ports.admin.put(ports.prefix + "a", "1")).slot
+    via = await ports.serve(kind)
+    await ports.here.listener.barrier(PATIENT_S)
+    async with ports.admin.watch(ports.prefix, via=via, since=slot) as watch:
+        await ports.admin.put(ports.prefix + "a", "2")
+        await following(watch)
+    assert logged.empty()
+    async with ports.admin.watch(ports.prefix, via=via, since=10**10):
+        record = await asyncio.wait_for(logged.get(), PATIENT_S)
+    assert record.levelname == "WARNING" and "10000000000" in record.trex_fields["why"]
 
 
 async def test_the_http_port_shows_leases_and_locks(ports):
