@@ -108,14 +108,14 @@ class DashApp(App[None]):
     ENABLE_COMMAND_PALETTE = True
     BINDINGS: ClassVar[list[BindingType]] = [
         *(Binding(str(at + 1), f"tab({at})", show=False) for at in range(len(PANES))),
+        Binding("q", "quit", "Quit"),  # first, because a narrow footer loses its end
         Binding("e", "explain", "Explain"),
         Binding("enter", "explain", show=False),
         Binding("question_mark", "help", "Help", key_display="?"),
         Binding("g", "go_to", "Go to"),
         Binding("space", "pause", "Pause"),
-        Binding("plus,equals_sign", "speed(1)", "Faster", key_display="+"),
-        Binding("minus", "speed(-1)", "Slower", key_display="-"),
-        Binding("q", "quit", "Quit"),
+        Binding("plus,equals_sign", "speed(1)", "Speed", key_display="+-"),
+        Binding("minus", "speed(-1)", show=False),
     ]
 
     def __init__(

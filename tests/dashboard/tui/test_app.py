@@ -310,6 +310,19 @@ def _colours(svg):
 
 
 @pytest.mark.slow
+async def test_the_footer_of_a_replay_shows_how_to_quit_at_80_columns():
+    stage, test = staged(feed=FakeFeed(source="night.trexrec.gz", whole_ms=31_000))
+    async with test as pilot:
+        await settled(stage, pilot)
+        for tab, key in (("2", "Map/table"), ("3", "Picture")):
+            await pilot.press(tab)
+            with anyio.fail_after(90):
+                while not all(word in stage.text().splitlines()[-1] for word in (key, "palette")):
+                    await pilot.pause()
+            assert "q Quit" in stage.text().splitlines()[-1]
+
+
+@pytest.mark.slow
 async def test_a_replay_says_where_it_is_and_is_paused_and_sped_up():
     feed = FakeFeed(source="night.trexrec.gz", whole_ms=31_000)
     feed.played_ms = 12_400
