@@ -143,7 +143,8 @@ def _out_of_reach(grant: Grant, kind: str, name: str, end: str | None) -> str:
             return ""  # granting a new lease affects no other client
         return (
             f"{grant.name!r} may only change what begins with {reach}. Lease {name} may be used by "
-            "other clients' members, so you cannot revoke it. Let it expire"
+            "other clients' members, so you cannot revoke it this way. Use `trex lease revoke` or "
+            "`client.revoke`, outside a transaction"
         )
     return f"{grant.name!r} may only change what begins with {reach}, and this command names no key"
 

@@ -9,7 +9,7 @@ faster kind.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from operator import attrgetter
 from pathlib import Path
@@ -63,6 +63,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     encode_question,
 )
+from trex_paxos.core.metadata.kv.commands import KvRevoke
 from trex_paxos.core.wire.messages import Eras, Outcome, Status
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
@@ -74,7 +75,7 @@ from trex_paxos.voters.client.recipes import Barrier, Counter
 from trex_paxos.voters.client.registration import Callback, Registration, registered
 from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
-from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
+from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, grant_held_by
 from trex_paxos.voters.driver.errors import (
     Fenced,
     OutcomeUnknown,
@@ -129,7 +130,7 @@ def done(outcome: Outcome) -> Done:
             return result
         case rows.RejectedResult(reason=reason, detail=detail, slot=slot):
             raise Rejected(reason, detail, slot)
-        case other:  # of a command of etcd's, which a client never sends
+        case other:  # of a command of etcd's
             return Done(other.slot)
 
 
@@ -426,8 +427,26 @@ class Client:
         return await self.execute(LeaseGrant(ttl_ms), deadline_s=deadline_s)
 
     async def revoke(self, lease: int, *, deadline_s: float | None = None) -> Done:
-        """End a lease now; its members leave. Rejected: lease_not_found."""
-        return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
+        """End a lease now; its members leave. Rejected: lease_not_found. A writer with prefixes
+        gets Unauthorized if the lease holds anything outside them."""
+        if not (prefixes := grant_held_by(self.driver).prefixes):
+            return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
+        ends_s = clock_s() + (self.driver.deadline_s if deadline_s is None else deadline_s)
+        if (found := await self.lease_info(lease, deadline_s=deadline_s)) is None:
+            with self._keeper.revoking((lease,)):
+                raise Rejected(rows.Reason.LEASE_NOT_FOUND, "no such lease")
+        # The state machine checks in the same slot that the lease holds nothing else.
+        data = encode_command(KvRevoke(found.etcd_id, prefixes))
+        try:
+            return await self._revoking(data, [{lease}], ends_s - clock_s())
+        except Rejected as error:
+            if error.reason not in (rows.Reason.DENIED, rows.Reason.LEVEL):
+                raise
+            raise Unauthorized(
+                f"Lease {lease} was not revoked. Your certificate may revoke only a lease that "
+                f"holds nothing but names that begin with {', '.join(map(repr, prefixes))}. That "
+                "needs feature level 4, and level 5 if it holds members or locks. Let it expire"
+            ) from error
 
     async def renew(
         self, leases: tuple[int, ...], *, deadline_s: float | None = None
@@ -587,13 +606,19 @@ class Client:
         revoked = [_revoked(branch) for branch in branches]
         if not any(revoked):
             return done(await self.driver.submit(data, deadline_s))
+        return await self._revoking(data, revoked, deadline_s)
+
+    async def _revoking(
+        self, data: bytes, revoked: Sequence[set[int]], deadline_s: float | None
+    ) -> Done:
+        """Replicate a command. ``revoked`` has the leases that each of its branches ends."""
         with self._keeper.revoking(revoked[0] | revoked[-1]) as ended:
             try:
                 result = done(await self.driver.submit(data, deadline_s))
             except TrexError as error:
                 is_gone = isinstance(error, Rejected) and error.reason == "lease_not_found"
                 is_refused = isinstance(error, Rejected | Unauthorized | TooLarge)
-                if error.retry_safe or (is_refused and (len(branches) > 1 or not is_gone)):
+                if error.retry_safe or (is_refused and (len(revoked) > 1 or not is_gone)):
                     ended.clear()
                 raise
             if isinstance(result, TxnDone):

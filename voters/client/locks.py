@@ -226,7 +226,7 @@ async def _release(client: Client, name: str, lease: int, claim: int, deadline_s
     try:
         try:
             await client.revoke(lease, deadline_s=deadline_s)
-        except Unauthorized:  # a writer that is limited to prefixes may not revoke
+        except Unauthorized:  # a writer with prefixes may not revoke every lease
             if claim:
                 await client.execute(ClaimEnd(claim, name), deadline_s=deadline_s)
     except Rejected as error:

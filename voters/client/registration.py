@@ -301,7 +301,7 @@ class _Registrar:
                 try:
                     with suppress(Rejected):  # it has ended already
                         await client.revoke(lease, deadline_s=ends_s - anyio.current_time())
-                except Unauthorized:  # a writer that is limited to prefixes may not revoke
+                except Unauthorized:  # a writer with prefixes may not revoke every lease
                     await client.txn(
                         compare=[when.member(self._id, lease=lease)],
                         then=[do.leave(self._id)],
