@@ -448,3 +448,15 @@ def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
         if held and held.keys.stream is None:
             return f". Your credentials cannot run one. {why_no_listener(held)}"
     return ""
+
+
+def if_readable(client: Client, nothing: str, prefix: str = "") -> str:
+    """The text ``nothing`` for an empty list of ``prefix``, with the limit that may have cut it."""
+    from trex_paxos.core.access import may_read
+    from trex_paxos.voters.driver.driver import grant_held_by
+
+    grant = grant_held_by(client.driver)
+    if may_read(grant, prefix):
+        return nothing
+    reach = ", ".join(map(repr, grant.readable or ()))
+    return f"{nothing}, as far as this certificate may read: what begins with {reach}"

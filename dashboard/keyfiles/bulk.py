@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.access import RESERVED_PREFIX
+from trex_paxos.core.access import RESERVED_PREFIX, may_read, why_unreadable
 from trex_paxos.core.metadata.commands import (
     BYTES_PREFIX,
     KEY_BYTES_MAX,
@@ -56,6 +56,8 @@ from trex_paxos.voters.client import (
     Unavailable,
 )
 from trex_paxos.voters.client.api import done
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import Unauthorized
 
 LINE_CHARS_MAX: Final = 1000
 """Maximum length of a line in a diff. A longer one is cut to the part where it begins to differ."""
@@ -216,7 +218,12 @@ def edits(
 async def plan(
     client: Client, wanted: Mapping[str, str | bytes], prune: str | None
 ) -> tuple[Edit, ...]:
-    """The :func:`edits` that the cluster needs now."""
+    """The :func:`edits` that the cluster needs now. Raises Unauthorized if a limit on reading may
+    hide keys that are to be pruned."""
+    grant = grant_held_by(client.driver)
+    if prune is not None and not may_read(grant, prune):
+        what = f"all of {prune!r}, which --prune needs unless --prefix narrows it"
+        raise Unauthorized(why_unreadable(grant, what))
     prefix = shared_prefix(wanted) if prune is None else prune
     found = await client.list(prefix) if wanted or prune is not None else ()
     return edits(wanted, found, prune)

@@ -183,30 +183,50 @@ def specs_of(infos: Iterable[RingInfo]) -> RingSpecs:
     return RingSpecs(RingSpec(info.name, info.prefix) for info in infos if info.name)
 
 
-def _info(infos: Iterable[RingInfo], name: str) -> RingInfo:
+def ring_among(client: Client, infos: Iterable[RingInfo], name: str) -> RingInfo:
+    """The ring ``name`` in the list that ``client`` got. Raises Rejected if there is none, or
+    Unauthorized if the list may have been cut."""
     for info in infos:
         if info.name == name:
             return info
+    if (grant := grant_held_by(client.driver)).read_prefixes:
+        what = f"a ring named {name!r}, if there is one" if name else "the default ring"
+        raise Unauthorized(why_unreadable(grant, what))
     raise unknown_ring(name)
 
 
 async def read_ring(client: Client, name: str = "") -> tuple[Ring, tuple[Member, ...]]:
     """Read a ring, and its members in any state. Raises Rejected if there is no such ring."""
     members = await client.members(ring=name)
-    return _ring(_info(await client.rings.list(), name), members), members.rows
+    return _ring(ring_among(client, await client.rings.list(), name), members), members.rows
 
 
 async def read_plans(
     client: Client, name: str | None = None, deadline_s: float | None = None
 ) -> list[tuple[Plan, tuple[str, ...]]]:
     """The plans of one ring (None: of all), each with the members that still have to fetch ranges.
-    Raises Rejected if there is no such ring, or a plan cannot be read."""
+    With a limit on reading, "all" are the readable rings. Raises Unauthorized if their plans are
+    not readable, and Rejected if there is no such ring, or a plan is damaged."""
+    infos: Iterable[RingInfo] = ()
+    if name is not None or grant_held_by(client.driver).read_prefixes:
+        infos = await client.rings.list(deadline_s=deadline_s)
+        rings = infos if name is None else [ring_among(client, infos, name)]
+        for prefix in [each.prefix for each in rings] or [""]:
+            _need_plans(client, prefix)
     entries: Iterable[ConfigEntry] = await client.list(PLAN_PREFIX, deadline_s=deadline_s)
     fetched = {entry.key for entry in await client.list(FETCHED_PREFIX, deadline_s=deadline_s)}
     if name is not None:
-        infos = await client.rings.list(deadline_s=deadline_s)
-        entries = _of_ring(entries, specs_of(infos), _info(infos, name).name)
+        entries = _of_ring(entries, specs_of(infos), name)
     return [(plan, _waits_for(plan, fetched)) for plan in _plans(entries)]
+
+
+def _need_plans(client: Client, prefix: str) -> None:
+    """Raise Unauthorized unless all plans and reports of the ring with ``prefix`` are readable. A
+    list that is cut would hide some."""
+    grant = grant_held_by(client.driver)
+    for start in (PLAN_PREFIX + prefix, FETCHED_PREFIX + prefix):
+        if not may_read(grant, start):
+            raise Unauthorized(why_unreadable(grant, f"all of {start!r}, which a plan needs"))
 
 
 def _of_ring(plans: Iterable[ConfigEntry], specs: RingSpecs, name: str) -> list[ConfigEntry]:
@@ -240,14 +260,11 @@ async def look(
     specs = specs_of(infos)
     name = ring_name_of(specs, member)
     prefix = specs[name].prefix if name else ""
-    grant = grant_held_by(client.driver)
-    for start in (PLAN_PREFIX + prefix, FETCHED_PREFIX + prefix):
-        if not may_read(grant, start):  # a list that is cut would hide the plans of others
-            raise Unauthorized(why_unreadable(grant, f"all of {start!r}, which a plan needs"))
+    _need_plans(client, prefix)
     plans = await client.list(PLAN_PREFIX + prefix, deadline_s=deadline_s)
     fetched = await client.list(FETCHED_PREFIX + prefix, deadline_s=deadline_s)
     members = await client.members(ring=name, deadline_s=deadline_s)
-    info = _info(infos, name)
+    info = ring_among(client, infos, name)
     found = _plans(_of_ring(plans, specs, name))
     versions = dict(info.versions)
     if not name:

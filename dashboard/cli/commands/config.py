@@ -18,6 +18,7 @@ from trex_paxos.dashboard.cli.common import (
     Local,
     end,
     given_value,
+    if_readable,
     on_cluster,
     output,
     say,
@@ -213,7 +214,7 @@ async def config_list(
     """List the keys that begin with PREFIX, with their values."""
     entries = await client.list(prefix, linearizable=not local)
     nothing = f"No key begins with {prefix!r}" if prefix else "There are no keys"
-    _show(call, entries, nothing)
+    _show(call, entries, if_readable(client, nothing, prefix))
 
 
 # --- many keys at once --------------------------------------------------------------------------
@@ -262,6 +263,8 @@ def config_export(
 
     async def work(client: Client) -> None:
         entries = await client.list(prefix, linearizable=not local)
+        if (note := if_readable(client, "This is all", prefix)) != "This is all":
+            say(note)
         exported = (each for each in entries if bulk.is_exported(each.key, prefix))
         values = {each.key: text_or_bytes(each.raw) for each in exported}
         with output():

@@ -12,6 +12,7 @@ from trex_paxos.dashboard.cli.common import (
     Call,
     Rows,
     end,
+    if_readable,
     on_cluster,
 )
 
@@ -104,4 +105,4 @@ async def lease_revoke(client: Client, lease: LeaseId) -> Rows:
 async def lease_list(client: Client, call: Call) -> None:
     """List the leases."""
     rows: Rows = [{"lease": lease.id, "ttl_ms": lease.ttl_ms} for lease in await client.leases()]
-    call.show(rows, "There are no leases")
+    call.show(rows, if_readable(client, "There are no leases"))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from trex_paxos.dashboard.cli.common import Call, on_cluster
+from trex_paxos.dashboard.cli.common import Call, if_readable, on_cluster
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.cli.wrapper.keeper import Hold
@@ -135,7 +135,7 @@ async def locks(
         row["token"] = row["token"] or None  # as in SQL
     columns = ("kind", "name", "claim", "value", "lease", "shared", "permits", "token")
     ordered = [{each: row[each] for each in (*columns, "waiting")} for row in rows]
-    call.show(ordered, "Nobody holds a lock or an election")
+    call.show(ordered, if_readable(client, "Nobody holds a lock or an election", prefix))
 
 
 def _run(

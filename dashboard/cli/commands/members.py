@@ -15,6 +15,7 @@ from trex_paxos.dashboard.cli.common import (
     Local,
     Rows,
     end,
+    if_readable,
     on_cluster,
     reader_may_leave,
     say,
@@ -91,12 +92,13 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
     """End the command unless ``member`` belongs to the ring ``name``, if one is given."""
     if name is None:
         return
-    from trex_paxos.core.metadata.rings.specs import no_ring, ring_name_of
-    from trex_paxos.voters.client.plan_steps import specs_of
+    from trex_paxos.core.metadata.rings.specs import ring_name_of
+    from trex_paxos.voters.client.plan_steps import ring_among, specs_of
 
-    specs = specs_of(await client.rings.list())
-    if name and name not in specs:
-        end(REFUSED, no_ring(name))
+    infos = await client.rings.list()
+    specs = specs_of(infos)
+    if name:
+        ring_among(client, infos, name)
     if (its := ring_name_of(specs, member)) != name:
         why = (
             f"the ids in the ring {name} begin with {specs[name].prefix!r}"
@@ -114,7 +116,10 @@ async def members_list(
 ) -> None:
     """List the members, of all rings or of one."""
     members = await client.members(ring=ring, linearizable=not local)
-    call.show([_member(member) for member in members], "There are no members")
+    nothing = f"The ring {ring} has no members" if ring else "The default ring has no members"
+    if ring is None:
+        nothing = if_readable(client, "There are no members")
+    call.show([_member(member) for member in members], nothing)
 
 
 @members_app.command("join")

@@ -21,6 +21,7 @@ from trex_paxos.dashboard.cli.common import (
     Local,
     Rows,
     end,
+    if_readable,
     on_cluster,
     output,
     say,
@@ -206,7 +207,9 @@ async def ring_plans(
     from trex_paxos.voters.client.plan_steps import look, read_plans
 
     if member is None:
-        call.show([_row(*each) for each in await read_plans(client, name)], "There are no plans")
+        rows = [_row(*each) for each in await read_plans(client, name)]
+        nothing = "There are no plans"
+        call.show(rows, if_readable(client, nothing, "ring-plans/") if name is None else nothing)
         return
     await check_ring(client, member, name)
     view = await look(client, member)

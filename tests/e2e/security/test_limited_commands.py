@@ -12,6 +12,7 @@ from contextlib import suppress
 import anyio
 import pytest
 
+from tests.dashboard.cli.test_cli import Ran
 from tests.e2e.harness import config_of
 from tests.e2e.operations.test_rolling_upgrade import start
 from tests.e2e.security.test_security import SOON_S, in_thread, trex
@@ -62,6 +63,26 @@ async def test_a_writer_that_follows_needs_one_folder_and_a_limited_one_is_told_
         assert b"may not receive the stream" in answer
         doctor = await in_thread(cluster, "doctor", "--json", name="billing")
         assert doctor.stdout.count("not checked: this certificate may not receive the stream") == 4
+
+
+def test_an_empty_list_names_the_limit_or_the_ring(tmp_path):
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        cluster.authority.issue(LIMITED, cluster.credentials("billing"))
+        cluster.start_voters()
+
+        def told(name, *words):
+            where = ("--config", cluster.config_path, "--credentials", cluster.credentials(name))
+            ran = Ran(*words, *map(str, where), "--deadline", str(SOON_S))
+            return ran.out + ran.err
+
+        for words in ("members", "config list secret/", "config export", "locks", "lease list"):
+            assert "may read: what begins with 'billing/'" in told("billing", *words.split())
+        assert "may read" not in told("billing", "config", "list", "shared/")
+        for words in ("ring plans", "ring plans --ring a", "members join billing/1 --ring a"):
+            assert "may only read" in told("billing", *words.split())
+        (file := tmp_path / "keys.toml").write_text('"billing/a" = "1"')
+        assert "--prune needs" in told("billing", "config", "apply", str(file), "--prune")
+        assert "The default ring has no members" in told("admin", "members", "--ring", "")
 
 
 async def answer_to(port: int, papers: Credentials, request: bytes) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -157,10 +158,27 @@ async def test_a_limited_writer_uses_its_ring_and_no_other(admin, holder):
             lambda: client.rings.create("mine", prefix="mine/"),
             lambda: client.rings.delete("store"),
             lambda: client.plans.join("cache/4"),
+            client.plans.list,
+            *(partial(client.plans.list, ring=ring) for ring in ("cache", "store", "none", "")),
         ):
             with pytest.raises(Unauthorized):
                 await call()
     assert await admin.member("cache/4") is None
+
+
+async def test_a_limited_writer_revokes_a_lease_that_holds_nothing_else(admin, holder):
+    async with holder(CACHE) as client, client.lease(600_000) as held:
+        await client.join("cache/3", lease=held.id)
+        await admin.put("other", "", lease=held.id)
+        with pytest.raises(Unauthorized, match="nothing but names that begin with 'cache/'"):
+            await client.revoke(held.id)
+        assert held.held and await admin.member("cache/3")
+        await admin.delete("other")
+        await client.revoke(held.id)
+        assert not held.held and await admin.member("cache/3") is None
+        with pytest.raises(Rejected) as gone:
+            await client.revoke(held.id)
+        assert gone.value.reason == "lease_not_found"
 
 
 async def test_plans_need_the_prefixes_that_the_manual_names(admin, holder):
@@ -168,6 +186,8 @@ async def test_plans_need_the_prefixes_that_the_manual_names(admin, holder):
     await admin.plans.start(await admin.plans.join("store/3"))
     async with holder(Grant("planner", "writer", writes, ("ring/cache/",))) as client:
         await client.plans.fetched(await client.plans.start(await client.plans.join("cache/3")))
+        for ring in ("cache", None):
+            assert [each.member for each in await client.plans.list(ring=ring)] == ["cache/3"]
         await client.plans.finish("cache/3")
         assert len(await owners(client, "cache")) == 3
     async with holder(Grant("reads-all", "writer", writes)) as client:
