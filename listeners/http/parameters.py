@@ -156,7 +156,10 @@ def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
     try:
         return msgspec.convert(given, question, strict=False)
     except msgspec.ValidationError as error:
-        raise RefusedError(400, "invalid", str(error)) from error
+        why = str(error)
+        if "matching regex" in why and why.endswith("`$.wait`"):
+            why = "wait must be a time such as 500ms, 30s or 5m, and above 0 for a write"
+        raise RefusedError(400, "invalid", why) from error
 
 
 def select_of(body: bytes) -> Select:

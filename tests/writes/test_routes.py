@@ -255,3 +255,13 @@ async def test_without_credentials_the_error_names_the_command(cluster, tmp_path
             assert answer.error == (403, "no_credentials")
             assert "trex cert issue --role writer etcd" in answer.json["message"]
         assert (await web.get("members")).status == 200
+
+
+async def test_a_malformed_header_or_time_is_explained_in_words(web):
+    for answer, name in (
+        (await web.put("config/a", if_match="soon"), "If-Match"),
+        (await web.put("config/a", idempotency_key=""), "Idempotency-Key"),
+        (await web.put("config/a?wait=soon"), "wait"),
+        (await web.ask("/v1/config/a?wait=soon"), "wait"),
+    ):
+        assert answer.error == (400, "invalid") and answer.json["message"].startswith(name)

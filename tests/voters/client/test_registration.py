@@ -133,6 +133,28 @@ async def test_a_member_that_was_removed_stays_out(here):
         assert await client.member(ID) is not None
 
 
+@pytest.mark.parametrize("has_left", [False, True])
+async def test_a_member_without_a_lease_keeps_a_stalled_process_out(here, monkeypatch, has_left):
+    monkeypatch.setattr(registration._Registrar, "_watch", lambda *_: anyio.sleep_forever())
+    async with (
+        client_of(here) as admin,
+        client_of(here) as client,
+        client.registered(ID, ttl_ms=LONG_MS) as kept,
+    ):
+        if not has_left:
+            await admin.update(ID, state="down", lease=0)
+        await admin.revoke(kept.lease)
+        if has_left:
+            await admin.join(ID, state="down")
+        waits = signal_of_wait(client, monkeypatch)
+        kept._held.lost.set()  # it goes on
+        with anyio.fail_after(SOON_S):
+            await waits.wait()
+        assert not kept.joined and (await admin.member(ID)).state == "down"
+        await admin.leave(ID)
+        await is_back(kept)
+
+
 async def test_a_restart_waits_for_the_lease_of_the_earlier_process(here, monkeypatch):
     async with client_of(here) as client, anyio.create_task_group() as group:
         old = (await client.grant(LONG_MS)).slot
