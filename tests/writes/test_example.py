@@ -33,6 +33,7 @@ def test_two_applications_in_javascript_share_a_cluster(cluster):
     cluster.start_voters()
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {**cluster.environment, "PATH": path, "EXAMPLE": str(EXAMPLE), "TTL_MS": "1000"}
+    environment["TREX_DEADLINE"] = str(SOON_S)  # the voters may still be starting
     ring, refusals = blocks("text", EXAMPLE / "README.md")
     with ExitStack() as stack:
         port = stack.enter_context(closing(PortBlock())).ports[0]

@@ -440,7 +440,8 @@ class Client:
         try:
             return await self._revoking(data, [{lease}], ends_s - clock_s())
         except Rejected as error:
-            if error.reason not in (rows.Reason.DENIED, rows.Reason.LEVEL):
+            refusals = rows.Reason.DENIED, rows.Reason.LEVEL, rows.Reason.MALFORMED
+            if error.reason not in refusals and "needs feature level" not in error.detail:
                 raise
             raise Unauthorized(
                 f"Lease {lease} was not revoked. Your certificate may revoke only a lease that "

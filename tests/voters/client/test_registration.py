@@ -7,6 +7,7 @@ import queue
 
 import anyio
 import pytest
+from msgspec.structs import replace
 
 from tests.credentials import issue
 from tests.voters.client.test_locks import LONG_MS, client_of, here  # noqa: F401 - a fixture
@@ -153,6 +154,19 @@ async def test_a_member_without_a_lease_keeps_a_stalled_process_out(here, monkey
         assert not kept.joined and (await admin.member(ID)).state == "down"
         await admin.leave(ID)
         await is_back(kept)
+
+
+@pytest.mark.parametrize("level", [3, 4])
+async def test_a_limited_writer_leaves_at_a_level_that_keeps_its_lease(here, level):
+    async with client_of(here) as admin, limited(here) as client:
+        await admin.put("ready", "")
+        for each in here.running.values():
+            machine = each.replica.machine
+            machine.state = replace(machine.state, level=level)
+        async with client.registered(ID, ttl_ms=LONG_MS) as kept, client.lock(ID, ttl_ms=LONG_MS):
+            with pytest.raises(Unauthorized, match="level 5 if it holds members"):
+                await client.revoke(kept.lease)
+        assert await admin.member(ID) is None and not await admin.locks()
 
 
 async def test_a_restart_waits_for_the_lease_of_the_earlier_process(here, monkeypatch):
