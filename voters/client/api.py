@@ -353,11 +353,11 @@ class Client:
     async def members(
         self,
         *,
-        ring: str | None = None,
         read: ReadLevel = "linearizable",
         at_least: int = 0,
         linearizable: bool = True,
         deadline_s: float | None = None,
+        ring: str | None = None,
     ) -> Rows[Member]:
         """All members, or those of one ``ring`` ("": the default ring), sorted by id. Rejected:
         not_found."""
@@ -371,11 +371,11 @@ class Client:
         self,
         key: str,
         *,
-        ring: str = "",
         read: ReadLevel = "linearizable",
         at_least: int = 0,
         linearizable: bool = True,
         deadline_s: float | None = None,
+        ring: str = "",
     ) -> Placement:
         """The members that hold ``key`` on the ring (the owner first), and the key's token.
         ``ring`` is the name of a named ring. Rejected: not_found."""
@@ -408,8 +408,8 @@ class Client:
         slot: int,
         where: Mapping[str, object] | None = None,
         *,
-        ring: str | None = None,
         deadline_s: float | None = None,
+        ring: str | None = None,
     ) -> None:
         """Wait until all live members that match ``where`` have applied ``slot``. The keys of
         ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped.
