@@ -81,6 +81,7 @@ LINE_BYTES_MAX: Final = 4096
 """A longer line is refused."""
 COLUMNS: Final = ("time", "machine id", "event type", "platform id", "cpus", "memory")
 ADD, REMOVE, UPDATE = "0", "1", "2"
+_SESSION_ENDED: Final = "session_expired"
 DONE: Final = "done"
 BREATH_ROWS: Final = 1024
 """A check yields to other tasks after this many rows."""
@@ -236,6 +237,8 @@ async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -
     except Compacted:
         return 0
     except Rejected as error:
+        if error.reason == _SESSION_ENDED:
+            raise
         line, event = next(
             each for count, each in enumerate(_rows(source.path, source.name), 1) if count == row
         )
@@ -473,6 +476,16 @@ async def import_file(
             await client.driver.close_session(place.session)
             return Imported(source.rows, first_row, finished or last_slot, source.key)
     except TrexError as error:
+        if isinstance(error, Rejected) and error.reason == _SESSION_ENDED:
+            # Another import has finished, or the session has expired. The key tells which.
+            return await import_file(
+                cluster,
+                credentials,
+                source,
+                in_flight_max=in_flight_max,
+                deadline_s=deadline_s,
+                told=told,
+            )
         where = "before its first row" if row is None else f"after {row} of {source.rows} rows"
         raise ImportStoppedError(
             f"The import stopped {where}: {error}. The same command goes on where it stopped, "

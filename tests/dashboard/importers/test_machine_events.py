@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import threading
+from contextlib import asynccontextmanager
 from functools import partial
 
 import anyio
@@ -40,6 +41,7 @@ from trex_paxos.dashboard.importers.machine_events import (
     import_file,
     row_command,
 )
+from trex_paxos.voters import open_driver
 
 pytestmark = pytest.mark.anyio
 
@@ -240,6 +242,23 @@ async def test_two_imports_at_once_are_one(few):
         async with anyio.create_task_group() as group:
             group.start_soon(run_import, fake, few)
             group.start_soon(run_import, fake, few)
+        assert members_only(fake) == expected(few)
+
+
+@pytest.mark.slow
+async def test_an_import_that_another_has_finished_meanwhile_is_done(few, monkeypatch):
+    async with FakeCluster() as fake:
+
+        @asynccontextmanager
+        async def overtaken(*args, **kwargs):
+            monkeypatch.undo()
+            await run_import(fake, few)
+            async with open_driver(*args, **kwargs) as driver:
+                yield driver
+
+        monkeypatch.setattr("trex_paxos.dashboard.importers.machine_events.open_driver", overtaken)
+        imported, told = await run_import(fake, few)
+        assert told[-1] == (imported.rows, imported.rows)
         assert members_only(fake) == expected(few)
 
 
