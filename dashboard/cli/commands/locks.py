@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, on_cluster
+from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, if_readable, on_cluster
 
 if TYPE_CHECKING:
     import anyio
@@ -138,7 +138,7 @@ async def locks(
         row["token"] = row["token"] or None  # as in SQL
     columns = ("kind", "name", "claim", "value", "lease", "shared", "permits", "token")
     ordered = [{each: row[each] for each in (*columns, "waiting")} for row in rows]
-    call.show(ordered, "Nobody holds a lock or an election")
+    call.show(ordered, if_readable(client, "Nobody holds a lock or an election", prefix))
 
 
 def _run(
@@ -235,4 +235,4 @@ async def lease_revoke(client: Client, lease: LeaseId) -> Rows:
 async def lease_list(client: Client, call: Call) -> None:
     """List the leases."""
     rows: Rows = [{"lease": lease.id, "ttl_ms": lease.ttl_ms} for lease in await client.leases()]
-    call.show(rows, "There are no leases")
+    call.show(rows, if_readable(client, "There are no leases"))

@@ -7,6 +7,7 @@ import queue
 
 import anyio
 import pytest
+from msgspec.structs import replace
 
 from tests.credentials import issue
 from tests.voters.client.test_locks import LONG_MS, client_of, here  # noqa: F401 - a fixture
@@ -131,6 +132,41 @@ async def test_a_member_that_was_removed_stays_out(here):
                     await wait()
             await client.join(ID)
         assert await client.member(ID) is not None
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+async def test_a_member_without_a_lease_keeps_a_stalled_process_out(here, monkeypatch, has_left):
+    monkeypatch.setattr(registration._Registrar, "_watch", lambda *_: anyio.sleep_forever())
+    async with (
+        client_of(here) as admin,
+        client_of(here) as client,
+        client.registered(ID, ttl_ms=LONG_MS) as kept,
+    ):
+        if not has_left:
+            await admin.update(ID, state="down", lease=0)
+        await admin.revoke(kept.lease)
+        if has_left:
+            await admin.join(ID, state="down")
+        waits = signal_of_wait(client, monkeypatch)
+        kept._held.lost.set()  # it goes on
+        with anyio.fail_after(SOON_S):
+            await waits.wait()
+        assert not kept.joined and (await admin.member(ID)).state == "down"
+        await admin.leave(ID)
+        await is_back(kept)
+
+
+@pytest.mark.parametrize("level", [3, 4])
+async def test_a_limited_writer_leaves_at_a_level_that_keeps_its_lease(here, level):
+    async with client_of(here) as admin, limited(here) as client:
+        await admin.put("ready", "")
+        for each in here.running.values():
+            machine = each.replica.machine
+            machine.state = replace(machine.state, level=level)
+        async with client.registered(ID, ttl_ms=LONG_MS) as kept, client.lock(ID, ttl_ms=LONG_MS):
+            with pytest.raises(Unauthorized, match="level 5 if it holds members"):
+                await client.revoke(kept.lease)
+        assert await admin.member(ID) is None and not await admin.locks()
 
 
 async def test_a_restart_waits_for_the_lease_of_the_earlier_process(here, monkeypatch):
