@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from trex_paxos.core.cluster import ConfigError
@@ -25,12 +24,11 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.definition import Service, service_of
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import error_of
 from trex_paxos.voters.client.api import Client
-from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import (
     Failed,
@@ -121,23 +119,6 @@ def _opener(
 def _caller(service: Service, driver: Driver) -> Driver | Router:
     """The caller of ``service`` on one cluster."""
     return Router([ShardGroup("this cluster", driver)], service.keys) if service.keys else driver
-
-
-@in_own_task
-async def client_for(
-    machine: str,
-    cluster: ClusterSource,
-    credentials: Path | str | None,
-    *,
-    deadline_s: float,
-    in_flight_max: int = IN_FLIGHT_MAX,
-) -> AsyncIterator[Client]:
-    """As :func:`connect`, for a client that sends nothing to a cluster with another ``machine``."""
-    cluster, folder = find_cluster(cluster, credentials, ADMIN)
-    driver = Driver(cluster, folder, deadline_s, in_flight_max, machine=machine)
-    keeper = LeaseKeeper(driver)
-    async with driver.opened(keeper.run):
-        yield Client(driver, keeper)
 
 
 # --- proxies --------------------------------------------------------------------------------
