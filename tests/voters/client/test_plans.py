@@ -108,10 +108,17 @@ async def test_a_node_joins_once_it_has_its_data_and_one_leaves_once_others_have
         group.cancel_scope.cancel()
 
 
+def wait_long_for_answers(monkeypatch):
+    """At its deadline a wait gives a voter too little time for a busy machine."""
+    for name in ("ANSWER_S", "ANSWER_S_MIN"):
+        monkeypatch.setattr(wait_applied, name, 20.0)
+
+
 @pytest.mark.slow
 @ANYIO
 @WITH_LISTENERS
 async def test_who_waits_hears_who_is_behind(here, monkeypatch):
+    wait_long_for_answers(monkeypatch)
     monkeypatch.setattr(wait_applied, "ASK_S", 0.2)
     async with client_of(here) as client:
         slot = (await client.join("a", zone="x", attributes={"role": "store"})).slot

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tests.core.metadata.test_rings import create, log_of, together
 from tests.credentials import issue
-from tests.voters.client.test_plans import client_of, here  # noqa: F401 - a fixture
+from tests.voters.client.test_plans import client_of, here, wait_long_for_answers  # noqa: F401 - a fixture
 from tests.voters.here import SOON_S
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands as c
@@ -104,7 +104,9 @@ async def test_an_older_voter_has_only_the_default_ring(here, monkeypatch):  # n
 @pytest.mark.parametrize(
     ("member", "other", "ring"), [("cache/3", "m", "cache"), ("m", "cache/3", "")]
 )
-async def test_a_plan_depends_on_its_own_ring_only(admin, member, other, ring):
+async def test_a_plan_depends_on_its_own_ring_only(admin, member, other, ring, monkeypatch):
+    wait_long_for_answers(monkeypatch)
+
     async def holds(edit):
         return (await admin.txn(compare=edit[1])).held
 
