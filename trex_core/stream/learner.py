@@ -27,7 +27,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
-from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS, turns_ms
+from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS, QUEUED_MS, turns_ms
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     AskOther,
@@ -152,6 +152,8 @@ class LearnerState(msgspec.Struct, frozen=True):
     overrun_ms: int = 0
     """Until then: the time over which it spreads its catch-ups, because archives were overrun. It
     halves with each catch-up."""
+    failures: int = 0
+    """Requests that have failed since the last answer, although their voters were on the stream."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -438,6 +440,7 @@ class _LearnerTurn:
             return
         self.source = "catchup"
         before = self.state.slot
+        self.time_answer(catching)
         self.set(heard_ms=self.now, tip=max(self.state.tip, message.tip.slot))
         if not self.take(message.first, message.chain_before, message.values):
             self.on_catchup_failed(helper)
@@ -449,6 +452,12 @@ class _LearnerTurn:
             self.ask(helper, 0)
         else:
             self.voters_turn()
+
+    def time_answer(self, answered: CatchingUp) -> None:
+        """Without a stream, only slow answers show a crowd. A single one may be chance."""
+        if not self.state.heard and self.now - answered.due_ms >= QUEUED_MS:
+            again = self.state.overrun_ms > 0
+            self.set(overrun_ms=OVERRUN_TURNS_MS if again else OVERRUN_TURNS_MS // 3)
 
     def voters_turn(self) -> None:
         """Go back to a voter after one answer from a listener, which may be slow on purpose."""
@@ -463,17 +472,26 @@ class _LearnerTurn:
         wait = self.config.retry_ms << min(catching.attempt, CATCHUP_BACKOFF_DOUBLINGS_MAX)
         turn_ms = catching.turn_ms
         if helper <= VOTER_ID_MAX:
-            overrun_ms = self.overrun_ms(catching)
+            overrun_ms = 0
+            if self.is_on_stream(helper):
+                overrun_ms = self.overrun_ms(catching)
+                self.set(failures=self.state.failures + 1)
             self.set(overrun_ms=max(self.state.overrun_ms, overrun_ms))
             turn_ms = self.turn_ms(max(self.turns_ms(), overrun_ms))
         self.set(catching=CatchingUp(0, self.now + wait, catching.attempt + 1, turn_ms))
 
+    def is_on_stream(self, voter: int) -> bool:
+        """Whether ``voter`` was heard lately. If not, its failures are no sign of a crowd: a
+        machine that is off lets requests time out just as an overrun archive does."""
+        since_ms = self.now - 3 * self.config.silence_ms
+        return any(h.voter == voter and h.at_ms > since_ms for h in self.state.heard)
+
     def overrun_ms(self, failed: CatchingUp) -> int:
         """The time over which starting listeners spread their next requests. One slow failure is
-        no sign of a crowd: that voter may be down."""
-        if self.state.settled or not failed.attempt or self.now - failed.due_ms < OVERRUN_MS:
+        no sign of a crowd: that voter may just have started or stopped."""
+        if self.state.settled or self.now - failed.due_ms < OVERRUN_MS:
             return 0
-        return OVERRUN_TURNS_MS * min(failed.attempt, 3) // 3
+        return OVERRUN_TURNS_MS * min(self.state.failures, 3) // 3
 
     def turns_ms(self) -> int:
         """The time over which the crowd spreads its turns."""
@@ -489,12 +507,15 @@ class _LearnerTurn:
 
     def on_installed(self, slot: int, chain: bytes) -> None:
         self.source = "catchup"
-        helper = self.state.catching.helper if self.state.catching else 0
+        catching, knows_tip = self.state.catching, self.state.tip > 0
+        helper = catching.helper if catching else 0
+        if catching and helper:
+            self.time_answer(catching)
         if slot > self.state.slot:
             self.set(slot=slot, chain=chain, tip=max(self.state.tip, slot))
             self.set(heard_ms=self.now)
             self.take_kept()
-        if self.state.slot >= self.state.tip:
+        if knows_tip and self.state.slot >= self.state.tip:
             self.set(catching=None)
         elif 0 < helper <= VOTER_ID_MAX:
             self.ask(helper, 0)
@@ -640,6 +661,8 @@ class _LearnerTurn:
 
     def ask(self, helper: int, attempt: int, turn_ms: int = 0) -> None:
         self.set(catching=CatchingUp(helper, self.now, attempt, turn_ms))
+        if not attempt:
+            self.set(failures=0)
         self.catchup.append(CatchupFrom(helper, self.state.slot + 1))
 
     def wake_ms(self) -> int:

@@ -14,7 +14,9 @@ TURNS_PER_S: Final = 100
 Up to this many listeners for each voter are no crowd, and do not wait."""
 OVERRUN_MS: Final = 1_000
 """A request that fails after this many milliseconds suggests that the archive is overrun. Listeners
-that start together do not know their number yet, and have only this sign."""
+that start together do not know their number yet, and have only such signs."""
+QUEUED_MS: Final = 500
+"""An answer that takes this long suggests the same: a full queue of handshakes takes longer."""
 OVERRUN_TURNS_MS: Final = 24_000
 """The longest time over which they then spread their turns."""
 

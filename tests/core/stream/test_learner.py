@@ -23,7 +23,7 @@ from trex_paxos.core.stream.learner import (
     TimeIs,
     learn,
 )
-from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS, turns_ms
+from trex_paxos.core.stream.turns import OVERRUN_MS, OVERRUN_TURNS_MS, QUEUED_MS, turns_ms
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     VOTER_ID_MAX,
@@ -695,6 +695,7 @@ def test_listeners_that_start_together_take_slow_failures_for_a_crowd(took_ms, o
         one = Driven(replace(CONFIG, name=f"n{number}"))
         one.take(StreamIn(1, tip(2900), now := 0))
         for attempt in range(5):
+            one.take(StreamIn(one.catchup[-1].helper, tip(2900), now))
             one.take(HelperFailed(one.catchup[-1].helper, failed := now + took_ms))
             now = until_it_asks(one)
             longest[attempt] = max(longest[attempt], now - failed)
@@ -703,17 +704,66 @@ def test_listeners_that_start_together_take_slow_failures_for_a_crowd(took_ms, o
     assert (longest[4] > OVERRUN_TURNS_MS / 2) == overrun
 
 
-def test_without_a_stream_it_polls_overrun_archives_seldom_and_then_as_ever() -> None:
-    longest = [0] * 16
+RETRY_MS_MAX = CONFIG.retry_ms << learner.CATCHUP_BACKOFF_DOUBLINGS_MAX
+
+
+def started(number: int, config: LearnerConfig = CONFIG) -> tuple[Driven, int]:
+    """A new learner without a stream, and the time of its first request."""
+    one = Driven(replace(config, name=f"n{number}"))
+    one.take(TimeIs(0))
+    return one, until_it_asks(one)
+
+
+@pytest.mark.parametrize("answered", [False, True])
+def test_voters_that_are_away_are_asked_as_often_as_ever(answered) -> None:
     for number in range(20):
-        one = Driven(replace(CONFIG, name=f"n{number}"))
-        one.take(TimeIs(0))
-        now = until_it_asks(one)
-        for _ in range(2):
-            one.take(HelperFailed(one.catchup[-1].helper, now + OVERRUN_MS))
+        one, now = started(number)
+        if answered:
+            one.take(CatchupIn(one.catchup[-1].helper, entries(1, 1, 1), now))
             now = until_it_asks(one)
-        for poll in range(16):
-            one.take(CatchupIn(one.catchup[-1].helper, entries(1, 1, 1), answered := now))
+        for turn in range(10):
+            if turn == 9:  # it is back, too late for this request
+                one.take(StreamIn(one.catchup[-1].helper, tip(2900), now + 1900))
+            one.take(HelperFailed(one.catchup[-1].helper, failed := now + 2000))
             now = until_it_asks(one)
-            longest[poll] = max(longest[poll], now - answered)
-    assert longest[0] > 5 * CONFIG.silence_ms and longest[-1] == CONFIG.silence_ms
+            assert now - failed <= RETRY_MS_MAX
+
+
+def test_voters_that_have_left_the_stream_are_no_sign_of_a_crowd() -> None:
+    config = replace(CONFIG, voters=(1, 2, 3, 4, 5))
+    for number in range(20):
+        one, now = started(number, config)
+        for voter in config.voters:
+            one.take(StreamIn(voter, tip(2900), now))
+        for _ in range(4):
+            other = one.catchup[-1].helper % 5 + 1
+            one.take(StreamIn(other, tip(2900), failed := now + 4000))
+            one.take(HelperFailed(one.catchup[-1].helper, failed))
+            now = until_it_asks(one)
+            assert now - failed <= RETRY_MS_MAX
+
+
+def test_without_a_stream_it_asks_for_the_tip_right_after_a_snapshot() -> None:
+    one, now = started(0)
+    one.take(Installed(100, CHAINS[100], now + 5000))
+    assert one.catchup[1:] == [learner.CatchupFrom(one.catchup[0].helper, 101)]
+    assert one.state.overrun_ms, "it was slow, which holds up only later polls"
+
+
+@pytest.mark.parametrize(
+    ("took_ms", "spread_ms"),
+    [
+        ([QUEUED_MS - 1] * 2, 0),
+        ([QUEUED_MS], OVERRUN_TURNS_MS // 3),
+        ([QUEUED_MS] * 2, OVERRUN_TURNS_MS),
+    ],
+)
+def test_without_a_stream_it_polls_slow_archives_seldom_and_then_as_ever(took_ms, spread_ms):
+    longest = [0] * 18
+    for number in range(20):
+        one, now = started(number)
+        for poll, took in enumerate(took_ms + [0] * (18 - len(took_ms))):
+            one.take(CatchupIn(one.catchup[-1].helper, entries(1, 1, 1), answered := now + took))
+            now = until_it_asks(one)
+            longest[poll] = max(longest[poll], now - answered - CONFIG.silence_ms)
+    assert spread_ms / 2 <= max(longest) <= spread_ms and longest[-1] == 0

@@ -119,7 +119,7 @@ class Crowd:
         self._loss = 0.0
         self._lost: tuple[int, float] = (0, 0.0)
         """The slot that nobody receives, and until when."""
-        self._heartbeat: StreamTip | None = None
+        self._heartbeats: dict[int, StreamTip] = {}
         self._alike: Counter[tuple[int, int, int]] = Counter()
         self._fixed_ms: dict[int, float] = {}
         self._had_ms: dict[int, float] = {}
@@ -155,11 +155,11 @@ class Crowd:
         return CatchupEntries(first, before, values, self.signed(last), self.signed(tip))
 
     def since(self, first: int) -> list[tuple[int, StreamRun | StreamTip]]:
-        """What the leader has sent from slot ``first`` on, in two messages."""
+        """What the leader has sent from slot ``first`` on as one run, and all heartbeats."""
         last = self.state.slot
         values = tuple(self.values[first - 1 : last])
         run = StreamRun(NO_BALLOT, first, self.chains[first - 1], values, last, self.chains[last])
-        return [(LEADER, each) for each in (run, self._heartbeat) if each is not None]
+        return [(LEADER, run), *self._heartbeats.items()]
 
     def delivered(self, run: FixedRun, depth: int) -> None:
         assert run.chains[-1] == self.chains[run.last], "a listener delivers only the log"
@@ -190,8 +190,10 @@ class Crowd:
                 for each in self.listeners if missing else ():
                     if each in missing and each.up:
                         each.fall_out()
-        elif message.leading:
-            self._heartbeat, self.known = message, message.digest.listeners.expected
+        else:
+            self._heartbeats[sender] = message
+            if message.leading:
+                self.known = message.digest.listeners.expected
         self._all_learn(learner.StreamIn(sender, message, int(self.clock.now)))
         for each in list(self.hearing):
             if each not in missing and not (loss and self.chance.random() < loss):

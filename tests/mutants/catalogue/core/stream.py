@@ -478,6 +478,14 @@ MUTANTS = (
         "core/stream/test_learner.py::test_listeners_that_start_together_take_slow_failures_for_a_crowd",
     ),
     one(
+        "absent-voters-pass-for-a-crowd",
+        "only failures of voters that are on the stream suggest a crowd",
+        LEARNER,
+        "if self.is_on_stream(helper):",
+        "if True:",
+        "core/stream/test_learner.py::test_voters_that_are_away_are_asked_as_often_as_ever",
+    ),
+    one(
         "crowd-is-not-listed",
         "ten thousand listeners are all in the roster",
         ROSTER,
