@@ -13,7 +13,7 @@ bounded for any input, and the cost of a report does not depend on the number of
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from typing import Final
 
 from msgspec.structs import replace
@@ -34,6 +34,8 @@ listeners."""
 SILENT_INTERVALS: Final = 3
 """A listener counts as silent after this many mean intervals without a report: two reports in a row
 were lost, or it died."""
+LEFT_OUT_MS: Final = SILENT_INTERVALS * LISTENERS_MAX * 1000 // REPORTS_PER_S_MAX
+"""A listener that found the roster full has reported again after this time, if it still runs."""
 FORGET_INTERVALS: Final = 10
 """A listener is forgotten after this many mean intervals without a report, but not before
 FORGET_MS_MIN."""
@@ -220,19 +222,24 @@ class Roster:
         self._counts = ListenerDigest()
         self._relays: tuple[str, ...] | None = None
         """The result of :meth:`relays`, until the next survey."""
+        self._levels: Counter[tuple[int, int]] = Counter()
+        """How many entries know each feature level and level of the service."""
+        self._ignored_ms: int | None = None
+        """When a report was last ignored because the roster was full."""
 
     def heard(self, report: ListenerReport, now_ms: int) -> bool:
         """Record a :func:`sane` report. Returns False if it was ignored because the roster is
         full."""
         report = incoming(report)
         key = (report.name, report.instance)
-        entry = self._entries.pop(key, None)
+        entry = self._remove(key) if key in self._entries else None
         if report.leaving:
             if entry is not None:
                 entry.gone = True
             return True
         if entry is None:
             if len(self._entries) >= LISTENERS_MAX and not self._evict_silent(now_ms):
+                self._ignored_ms = now_ms
                 return False
             entry = _KnownListener()
             self._newcomers_ms.append(now_ms)
@@ -240,15 +247,23 @@ class Roster:
             if len(self._turns) > 2 * LISTENERS_MAX:
                 self._turns = deque(each for each in self._turns if not each.gone)
         self._entries[key] = entry
+        self._levels[report.level_known, report.service_level_known] += 1
         entry.take(report, now_ms, self._mean_ms(now_ms))
         return True
+
+    def _remove(self, key: tuple[str, int]) -> _KnownListener:
+        entry = self._entries.pop(key)
+        levels = entry.report.level_known, entry.report.service_level_known
+        self._levels[levels] -= 1
+        if not self._levels[levels]:
+            del self._levels[levels]
+        return entry
 
     def _evict_silent(self, now_ms: int) -> bool:
         key, oldest = next(iter(self._entries.items()))
         if not oldest.silent(now_ms, self._mean_ms(now_ms)):
             return False
-        oldest.gone = True
-        del self._entries[key]
+        self._remove(key).gone = True
         return True
 
     def size(self, now_ms: int) -> int:
@@ -278,6 +293,16 @@ class Roster:
         self._survey(now_ms)
         return SILENT_INTERVALS * self._mean_ms(now_ms)
 
+    def leaves_out(self, now_ms: int) -> bool:
+        """Whether a listener that found the roster full may still run, and not be in it."""
+        return self._ignored_ms is not None and now_ms - self._ignored_ms <= LEFT_OUT_MS
+
+    def levels(self, now_ms: int) -> tuple[tuple[int, int], ...]:
+        """The different pairs of ``level_known`` and ``service_level_known`` among the listeners.
+        The cost does not depend on how many have each."""
+        self._survey(now_ms)
+        return tuple(self._levels)
+
     def entries(self, now_ms: int) -> tuple[ListenerSeen, ...]:
         """All listeners, the one with the oldest report first."""
         self._survey(now_ms)
@@ -295,6 +320,17 @@ class Roster:
                 if now_ms - entry.heard_ms <= age_ms_max
             )
         return self._relays
+
+    def differing(self, now_ms: int) -> list[tuple[str, int]]:
+        """The names of the running listeners that differ from the voters, sorted, each with the
+        slot since which it does. If two share a name, the later report wins."""
+        since_ms = now_ms - self.heard_all_ms(now_ms)
+        found: dict[str, int] = {}
+        for entry in self._entries.values():
+            report = entry.report
+            if (report.differs_since > 0 or report.name in found) and entry.heard_ms >= since_ms:
+                found[report.name] = report.differs_since
+        return sorted((name, slot) for name, slot in found.items() if slot > 0)
 
     def applied(self) -> dict[str, int]:
         """The applied slot in each listener's latest report, by name. If two share a name, the
@@ -342,5 +378,5 @@ class Roster:
             else:
                 silent += 1
         for key in forgotten:
-            self._entries.pop(key).gone = True
+            self._remove(key).gone = True
         self._counts = ListenerDigest(0, behind, silent, lag_max)

@@ -368,14 +368,7 @@ class StreamScheduler:
         """Name the running listeners that differ from the voters in the status."""
         if not self._may_differ:
             return
-        now_ms = int(now_s * 1000)
-        silent_ms = self._roster.heard_all_ms(now_ms)
-        since = {
-            each.report.name: each.report.differs_since
-            for each in self._roster.entries(now_ms)
-            if each.age_ms <= silent_ms
-        }
-        differing = sorted((name, slot) for name, slot in since.items() if slot > 0)
+        differing = self._roster.differing(int(now_s * 1000))
         self._report.differing_listeners = tuple(differing[:DIFFERING_MAX])
         self._may_differ = bool(differing)
 

@@ -7,12 +7,14 @@ import random
 from bisect import bisect_left
 
 import pytest
+from msgspec.structs import replace
 
 from trex_paxos.core.stream.roster import (
     BEHIND_MS,
     DIGEST_BYTES,
     FORGET_INTERVALS,
     FORGET_MS_MIN,
+    LEFT_OUT_MS,
     LISTENERS_MAX,
     NAME_BYTES_MAX,
     REPORT_MS_MIN,
@@ -378,3 +380,36 @@ def test_relays_are_those_that_can_help_and_a_large_roster_is_scanned_once_a_sec
     assert bool(roster.relays(1)) == at_once
     assert roster.relays(1_000) == ("10.0.0.1:3",)
     assert roster.relays(2 + roster.heard_all_ms(1_000)) == ()
+
+
+def test_it_knows_that_it_leaves_listeners_out_until_they_would_have_reported_again(monkeypatch):
+    monkeypatch.setattr("trex_paxos.core.stream.roster.LISTENERS_MAX", 1)
+    roster = Roster()
+    assert roster.heard(report("listed"), 0) and not roster.leaves_out(0)
+    assert not roster.heard(report("further"), 1)
+    roster.heard(report("listed", leaving=True), 2)
+    assert roster.leaves_out(1 + LEFT_OUT_MS) and not roster.leaves_out(2 + LEFT_OUT_MS)
+    assert 2 * report_interval_ms(LISTENERS_MAX, 1.0) <= LEFT_OUT_MS, "one report may be lost"
+
+
+def test_its_levels_are_those_of_its_entries_however_they_come_and_go(monkeypatch):
+    monkeypatch.setattr("trex_paxos.core.stream.roster.LISTENERS_MAX", 4)
+    roster, chance, now = Roster(), random.Random(1), 0
+    for _ in range(1000):
+        now += chance.choice((0, 1, 1, 1000, SILENT_MS, FORGOTTEN_MS))
+        one = report(instance=chance.randrange(7), leaving=chance.random() < 0.2)
+        known, of_service = chance.randrange(3), chance.randrange(2)
+        roster.heard(replace(one, level_known=known, service_level_known=of_service), now)
+        levels, reports = roster.levels(now), [each.report for each in roster.entries(now)]
+        assert set(levels) == {(each.level_known, each.service_level_known) for each in reports}
+
+
+def test_those_that_differ_are_named_unless_they_are_silent_or_have_started_anew():
+    roster = Roster()
+    roster.heard(replace(report("silent"), differs_since=3), 0)
+    for instance, (name, slot) in enumerate(
+        [("b", 5), ("anew", 4), ("a", 6), ("anew", 0), ("c", 0)]
+    ):
+        roster.heard(replace(report(name, instance), differs_since=slot), SILENT_MS)
+    assert roster.differing(SILENT_MS) == [("a", 6), ("b", 5), ("silent", 3)]
+    assert roster.differing(SILENT_MS + 1) == [("a", 6), ("b", 5)]

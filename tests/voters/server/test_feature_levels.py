@@ -191,6 +191,76 @@ async def test_a_voter_that_is_just_starting_is_waited_for(here, monkeypatch):
         assert await raising == LEVEL
 
 
+async def unraised(here, monkeypatch):
+    """Start a cluster that stays at level 1 until it is asked. Returns its leader."""
+    monkeypatch.setattr(LevelRaiser, "common", lambda _: 0)
+    await here.start()
+    return await here.leader()
+
+
+def hear(here, count, level=LEVEL, name="new"):
+    """Let every voter hear of ``count`` listeners. Returns whether all are listed."""
+    one = ListenerReport(name, 0, 3, 3, 3, 0, True, 0, 0, 0, 0, 1, "1", level_known=level)
+    reports = [msgspec.structs.replace(one, instance=number) for number in range(count)]
+    now_ms = int(asyncio.get_running_loop().time() * 1000)
+    listed = [voter._roster.heard(each, now_ms) for voter in running(here) for each in reports]
+    return all(listed)
+
+
+@pytest.mark.slow
+async def test_a_raise_is_refused_while_listeners_are_left_out(here, monkeypatch):
+    await unraised(here, monkeypatch)
+    monkeypatch.setattr(roster, "LISTENERS_MAX", 2)
+    monkeypatch.setattr(roster._KnownListener, "silent", lambda *_: False)
+    assert hear(here, 2) and not hear(here, 1, level=1, name="old")
+    async with client_of(here) as client:
+        with pytest.raises(Rejected, match=r"More listeners run than the 16,384 .* 17 minutes"):
+            await client.driver.raise_level()
+        assert levels(here) == [1, 1, 1]
+        monkeypatch.setattr(roster, "LEFT_OUT_MS", -1)
+        assert await client.driver.raise_level() == LEVEL
+
+
+@pytest.fixture
+def scans(monkeypatch):
+    """The rosters that were gone through, once for each time."""
+    seen, entries = [], roster.Roster.entries
+    monkeypatch.setattr(roster.Roster, "entries", lambda it, ms: seen.append(it) or entries(it, ms))
+    return seen
+
+
+@pytest.mark.slow
+async def test_a_waiting_raise_scans_no_roster_and_notices_an_old_listener(
+    here, monkeypatch, scans
+):
+    await unraised(here, monkeypatch)
+    looks = []
+    monkeypatch.setattr(LevelRaiser, "_knows_listeners", lambda _: bool(looks.append(1)))
+    hear(here, 10)
+    async with client_of(here) as client:
+        raising = asyncio.create_task(client.driver.raise_level())
+        while len(looks) < 20 and not raising.done():
+            await client.put("a", "1")
+        assert not scans
+        hear(here, 1, level=1, name="old")
+        with pytest.raises(Rejected, match="Listener old runs an older version"):
+            await raising
+
+
+@pytest.mark.slow
+async def test_the_view_of_many_listeners_is_made_once_a_second(here, monkeypatch, scans):
+    raiser = (await unraised(here, monkeypatch))._levels
+    now_ms = raiser._now_ms()
+    monkeypatch.setattr(raiser, "_now_ms", lambda: now_ms)
+    assert raiser.view().listeners_known == 0
+    hear(here, 1001)
+    assert {raiser.view().listeners_known for _ in range(5)} == {1001}
+    assert len(scans) == 2
+    hear(here, 1, name="further")
+    now_ms += 1000
+    assert raiser.view().listeners_known == 1002
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("machines", "level"), [([Counter], 1), ([Leveled], 3)])
 async def test_a_machine_of_a_user_is_raised_only_if_it_has_levels(here, level):

@@ -26,7 +26,7 @@ from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Propose, State
-from trex_paxos.core.stream.roster import Roster
+from trex_paxos.core.stream.roster import LEFT_OUT_MS, LISTENERS_MAX, Roster
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     LISTENER_LEVELS_MAX,
@@ -51,6 +51,13 @@ SILENT_MS: Final = 2000
 """How long a request waits for an unreachable voter. In an upgrade it has just been restarted."""
 UPGRADE: Final = "Upgrade {} first"
 UPGRADE_OR_STOP: Final = "Upgrade {} first, or stop {} and wait a minute"
+LEFT_OUT: Final = (
+    f"More listeners run than the {LISTENERS_MAX:,} that a voter keeps track of, so some may run "
+    "an older version unnoticed, which would stop at the new level. Stop listeners until no more "
+    f"than that run, and wait {math.ceil(LEFT_OUT_MS / 60_000)} minutes"
+)
+VIEW_MS: Final = 1000
+"""How long a view is reused that has too many listeners to list them all."""
 
 
 class LevelRaiser:
@@ -81,6 +88,8 @@ class LevelRaiser:
         """The ballot, level and slot of the newest proposal."""
         self._proposed_service = (NO_BALLOT, 0)
         """The ballot and level of the newest proposal for the service."""
+        self._view = (0, Levels(0, 0, ()))
+        """The latest view, and until when it may be reused."""
         seats.levels[config.voter] = replica.level_known
         seats.service_levels[config.voter] = replica.service_level_known
         seats.interface = replica.interface
@@ -96,9 +105,14 @@ class LevelRaiser:
 
     def view(self) -> Levels:
         """The levels as this voter sees them."""
+        until_ms, view = self._view
+        if view.listeners_known > LISTENER_LEVELS_MAX and self._now_ms() < until_ms:
+            return Levels(self._replica.level, view.listeners_known, view.listeners)
         rows = self._listeners()
         rows.sort(key=lambda row: (row.level_known, row.service_level_known or math.inf, row.name))
-        return Levels(self._replica.level, len(rows), tuple(rows[:LISTENER_LEVELS_MAX]))
+        view = Levels(self._replica.level, len(rows), tuple(rows[:LISTENER_LEVELS_MAX]))
+        self._view = (self._now_ms() + VIEW_MS, view)
+        return view
 
     def _listeners(self) -> list[ListenerLevel]:
         return [
@@ -199,11 +213,9 @@ class LevelRaiser:
         voters, stop = sorted(self._seats.peers), f", which would stop at feature level {level}"
         if old := [str(voter) for voter in voters if self._seats.levels.get(voter, 0) < level]:
             return _too_old("Voter", old, stop, UPGRADE)
-        if isinstance(replica.machine, MetadataMachine):  # only this machine has listeners
-            rows = self.view().listeners
-            if old := sorted({row.name for row in rows if row.level_known < level}):
-                return _too_old("Listener", old, stop, UPGRADE_OR_STOP)
-        return ""
+        if not isinstance(replica.machine, MetadataMachine):  # only this machine has listeners
+            return ""
+        return self._why_not_listeners("Listener", stop, lambda known, _: known < level)
 
     def _why_not_service(self, level: int) -> str:
         """The same for the level of the service. A listener without the class does not count."""
@@ -215,10 +227,20 @@ class LevelRaiser:
         voters = sorted(self._service_known().items())
         if old := [str(voter) for voter, known in voters if known < level]:
             return _too_old("Voter", old, stop, UPGRADE)
-        rows = self._listeners()
-        if old := sorted({row.name for row in rows if 0 < row.service_level_known < level}):
-            return _too_old("Read replica", old, stop, UPGRADE_OR_STOP)
-        return ""
+        return self._why_not_listeners("Read replica", stop, lambda _, known: 0 < known < level)
+
+    def _why_not_listeners(self, kind: str, harm: str, is_old: Callable[[int, int], bool]) -> str:
+        """The refusal because of listeners; "" if there is none. ``is_old`` judges the feature
+        level and the level of the service that one knows. A waiting request asks this in every
+        turn of the loop, so only a refusal goes through the roster."""
+        now_ms = self._now_ms()
+        if any(is_old(*levels) for levels in self._roster.levels(now_ms)):
+            reports = (seen.report for seen in self._roster.entries(now_ms))
+            old = {
+                each.name for each in reports if is_old(each.level_known, each.service_level_known)
+            }
+            return _too_old(kind, sorted(old), harm, UPGRADE_OR_STOP)
+        return LEFT_OUT if self._roster.leaves_out(now_ms) else ""
 
     def _who_is_silent(self) -> str:
         """The refusal that names the voters that do not answer; "" if all do."""
