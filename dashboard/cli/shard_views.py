@@ -104,10 +104,11 @@ class ShardSurvey:
                 "moving": [{"bucket": at, "to": to} for at, to in moves.items()],
                 "problem": error and str(error),
             }
+        failed = "(no answer)" if getattr(error, "retry_safe", False) else "(refused)"
         return row | {
             "size": None if bytes_ is None else f"~{size(bytes_)}",
             "moving": [f"{at} to {to}" for at, to in moves.items()],
-            "ranges": "(no answer)" if error else _text(served, RANGES_SHOWN) or None,
+            "ranges": failed if error else _text(served, RANGES_SHOWN) or None,
         }
 
     def _kinds_of_faults(self) -> list[tuple[list[int], str]]:
@@ -153,7 +154,7 @@ async def repair_plan(mover: Mover) -> list[str]:
         if not place.epoch or (place.status == "dropped" and place.to not in names):
             raise ConfigError(why_unserved(mover.groups, bucket))
         if not copies:
-            what = f"start empty in {names[place.to]}, because no copy is left"
+            what = f"start empty in {names[place.to]}, because no group that you named has a copy"
         elif (kept := copies.pop()) is holder:
             what = f"keep the copy in {kept.name}"
         else:
@@ -201,7 +202,7 @@ class ProgressLine:
         elif step == "thaw":
             self._show(f"bucket {bucket} stays in {name}")
         elif step == "drop" and not self.total:
-            self._show(f"bucket {bucket} has left {name}")
+            self._show(f"bucket {bucket} has arrived at its new group, and has left {name}")
 
     def _waiting(self) -> None:
         self._show("Waiting for a group. `trex shards` shows which one does not answer")

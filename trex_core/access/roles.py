@@ -124,7 +124,7 @@ def _limited(grant: Grant) -> str:
     if reach := ", ".join(map(repr, grant.readable or grant.prefixes)):
         return (
             f"{grant.name!r} is limited to what begins with {reach}, so it may not call the "
-            "service, whose methods name no keys. Use a certificate without prefixes"
+            "service, whose calls no prefix can limit. Use a certificate without prefixes"
         )
     return ""
 

@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import anyio
 import msgspec
@@ -31,6 +31,8 @@ from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected, TrexError
 
 Folders: TypeAlias = Path | str | Sequence[Path | str | None] | None
 """The credentials for one cluster, or a list of them for several."""
+
+ADD_ITS_FILE: Final = "Add its cluster file. If it is lost, see `trex shards repair --help`"
 
 _T = TypeVar("_T")
 
@@ -237,8 +239,8 @@ def why_unserved(groups: Sequence[ShardGroup], bucket: int) -> str:
     owner = next((each for each in groups if each.id == to), None)
     if owner is None:
         return (
-            f"bucket {bucket} belongs to a group that you did not name, with the cluster id {to}. "
-            "Add its cluster file"
+            f"bucket {bucket} {'is moving' if place.status == 'frozen' else 'belongs'} to a group "
+            f"that you did not name, with the cluster id {to}. {ADD_ITS_FILE}"
         )
     if place.status == "frozen":
         return (

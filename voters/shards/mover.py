@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
@@ -27,8 +28,10 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.service.buckets import StepResult, founded, last_step
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.voters.shards.groups import (
+    ADD_ITS_FILE,
     ShardGroup,
     all_of,
     check_together,
@@ -37,6 +40,8 @@ from trex_paxos.voters.shards.groups import (
     why_unserved,
 )
 
+MOVES_MAX: Final = 3
+"""A mover that has moved one bucket this often, and finds it back again, has a rival."""
 _HELD: Final = ("serving", "frozen")
 """The statuses in which a group has a bucket's data."""
 _T = TypeVar("_T")
@@ -156,6 +161,7 @@ class Mover:
 
     async def init(self) -> None:
         """Give the buckets their first owners. Repeating it changes nothing."""
+        _check_admin(*self.groups)
         await self.look()
         founders = tuple(sorted(group.id for group in self.groups))
         for group in self.groups:
@@ -228,6 +234,29 @@ class Mover:
             await self._step(target, BucketStep("refuse", "", bucket, epoch))
         return target.table.places[bucket]
 
+    async def successor_of(self, lost: str) -> ShardGroup:
+        """The new group that would take the place of the group with the id ``lost``."""
+        _check_admin(*self.groups)
+        await self.look()
+        tables = [group.table for group in self.groups]
+        known = {id_ for each in tables for id_ in (*each.founders, *(p.to for p in each.places))}
+        if not lost or lost not in known - {group.id for group in self.groups}:
+            raise ConfigError(
+                f"no group with the id {lost[:100]!r} is missing. `trex shards` shows the ids of "
+                "missing groups. Leave the lost group's cluster file out"
+            )
+        new = [group for group in self.groups if not group.table.founders]
+        if len(new) != 1:
+            raise ConfigError("name exactly one new, empty group, which takes the lost one's place")
+        return new[0]
+
+    async def replace(self, lost: str) -> None:
+        """Give the place of a group that is gone for good to a new one. That is then like the lost
+        group restored as it was when it joined, so :meth:`repair` must follow."""
+        group = await self.successor_of(lost)
+        founders = next(each.table.founders for each in self.groups if each.table.founders)
+        await self._init(group, ShardsInit(lost, founders))
+
     async def repair(self) -> list[int]:
         """After a restore: keep only the newest copy of each bucket, and make an empty one where
         none is left. What was written to another copy is lost. Returns the buckets."""
@@ -278,15 +307,26 @@ class Mover:
         if faults := await self.faults():
             raise ConfigError(faults[min(faults)])
         takers, moved = [group for group in self.groups if group is not drained], 0
+        mine = Counter[int]()
         while True:  # the deadline ends it
             for source, bucket in self.moves():
                 moved += await self._finish(source, bucket)
             served = {group: self.served_by(group) for group in self.groups}
             source = drained or max(takers, key=lambda group: len(served[group]))
             target = min(takers, key=lambda group: len(served[group]))
+            if drained:  # fill one group after the other, so that each gets a range
+                share = BUCKETS // len(takers)
+                target = next((each for each in takers if len(served[each]) < share), target)
             if len(served[source]) > (0 if drained else len(served[target]) + 1):
-                await self.freeze(source, bucket := served[source][-1], target)
-                moved += await self._finish(source, bucket)  # no look: a third group may be down
+                if mine[bucket := served[source][-1]] >= MOVES_MAX:
+                    raise ConfigError(
+                        f"another command keeps moving bucket {bucket} back to {source.name}. Wait "
+                        "for its end, and repeat this one. Drain one group at a time"
+                    )
+                await self.freeze(source, bucket, target)
+                has_moved = await self._finish(source, bucket)  # no look: a third may be down
+                mine[bucket] += has_moved
+                moved += has_moved
             elif sum(map(len, served.values())) == BUCKETS and not self.moves():
                 return moved
             elif faults := await self.faults():
@@ -298,6 +338,7 @@ class Mover:
     async def freeze(self, source: ShardGroup, bucket: int, target: ShardGroup) -> None:
         """Begin to move ``bucket``, if ``target`` can take it (S1)."""
         self._check_class(source, target)
+        _check_admin(source, target)
         await self._join(target, source.table.founders)
         epoch = source.table.places[bucket].epoch
         await self._step(source, BucketStep("freeze", "", bucket, epoch, target.id))
@@ -344,7 +385,7 @@ class Mover:
                 return group
         raise ConfigError(
             f"bucket {bucket} goes from {source.name} to a group that you did not name, with the "
-            f"cluster id {to}. Add its cluster file"
+            f"cluster id {to}. {ADD_ITS_FILE}"
         )
 
     def _check_class(self, source: ShardGroup, target: ShardGroup) -> None:
@@ -371,8 +412,11 @@ class Mover:
                     f"{group.name} has lost its state: it would serve bucket {bucket} anew, which "
                     "has moved on. Restore it from a backup that was made after `trex shards init`"
                 )
+        await self._init(group, ShardsInit(group.id, founders))
+
+    async def _init(self, group: ShardGroup, request: ShardsInit) -> None:
         try:
-            group.value_in(await self._submit(group, ShardsInit(group.id, founders)), type(None))
+            group.value_in(await self._submit(group, request), type(None))
         except Rejected as error:
             raise ConfigError(f"{group.name}: {error.detail}. See `trex shards`") from None
         await self._ask(group)
@@ -397,6 +441,16 @@ class Mover:
             return await group.driver.query(encode_request(request), deadline_s=self._left_s)
         except TrexError as error:
             raise group.named(error) from None
+
+
+def _check_admin(*groups: ShardGroup) -> None:
+    """Refuse early, so that no bucket is frozen for a step that its mover may not take."""
+    for group in groups:
+        if (grant := grant_held_by(group.driver)).role != "admin":
+            raise Unauthorized(
+                f"{group.name}: {grant.name!r} has the role {grant.role}. To move buckets, it "
+                "needs the role admin in each group. Name an admin's folder with --credentials"
+            )
 
 
 def _value_of_move(group: ShardGroup, reply: Outcome | Answer, kind: type[_T]) -> _T:

@@ -137,6 +137,15 @@ def repair(
     yes: Annotated[
         bool, typer.Option("--yes", envvar="TREX_SHARDS_REPAIR_YES", help="Do not ask.")
     ] = False,
+    lost: Annotated[
+        str | None,
+        typer.Option(
+            envvar="TREX_SHARDS_REPAIR_LOST",
+            metavar="ID",
+            help="The cluster id of a group that is gone for good, without a usable backup. Name a "
+            "new, empty group instead of it: that takes its place.",
+        ),
+    ] = None,
 ) -> None:
     """After a group was restored from an old backup, give each bucket one owner again. This loses
     data, so it shows what it would do, and asks.
@@ -156,7 +165,31 @@ def repair(
             end(REFUSED, "The groups have changed meanwhile. Nothing was repaired. Run it again")
         return "Repaired {}", len(await mover.repair())
 
+    if lost is not None:
+        _replace(call, found, lost, yes=yes)
     _run(call, found, look)
+    _confirm(plan, yes=yes)
+    _run(call, found, work)
+
+
+def _replace(call: Call, found: list[GroupFile], lost: str, *, yes: bool) -> None:
+    plan = list[str]()
+
+    async def look(mover: Mover) -> None:
+        await mover.look()
+        if all(group.table.group != lost for group in mover.groups):  # else it is done already
+            plan.append(
+                f"{(await mover.successor_of(lost)).name} takes the place of the group {lost}, "
+                "whose data is given up. Never start that group again"
+            )
+
+    _run(call, found, look)
+    _confirm(plan, yes=yes)
+    if plan:
+        _run(call, found, lambda mover: mover.replace(lost))
+
+
+def _confirm(plan: list[str], *, yes: bool) -> None:
     for line in plan:
         say(line)
     if plan and not yes:
@@ -165,7 +198,6 @@ def repair(
         say("This cannot be undone. Type yes to do it:")
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             end(REFUSED, "Nothing was changed")
-    _run(call, found, work)
 
 
 def _run(

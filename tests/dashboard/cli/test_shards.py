@@ -184,6 +184,25 @@ def test_faults_are_noticed_and_repaired_only_with_consent(pair, monkeypatch):
     assert trex("call", "add", "ann", 1).out == "1\n"
 
 
+def test_a_new_group_takes_the_place_of_a_lost_one(pair, monkeypatch):
+    a, b = pair
+    lost = read_cluster(b.config_path)[0].cluster_id_bytes.hex()
+    step(a, "freeze", ANN, b)
+    monkeypatch.setattr(sys, "stdin", io.StringIO())
+    assert "is missing" in trex("shards", "repair", "--lost", "f00", "--yes").err
+    assert "one new, empty" in trex("shards", "repair", *named(a), "--lost", lost, "--yes").err
+    with open_cluster_blocking(service=Tills, buckets=False) as new:
+        both = named(a, new)
+        unasked = trex("shards", "repair", *both, "--lost", lost)
+        assert unasked.code == 1 and "Never start that group again" in unasked.err
+        assert lost in trex("shards", *both).err
+        for _ in range(2):
+            assert trex("shards", "repair", *both, "--lost", lost, "--yes").code == 0
+        assert trex("shards", "cancel", *both).code == 0
+        assert [row["buckets"] for row in trex("shards", *both, "--json").rows] == [128, 128]
+        assert trex("call", *both, "add", "ann", 1).out == "6\n"
+
+
 def test_calls_are_routed_and_bad_input_is_refused(pair, monkeypatch):
     a, b = pair
     assert trex("call", "add", "ann", 1, "--config", a.config_path).out == "6\n"

@@ -57,7 +57,7 @@ MUTANTS = (
     one(
         "call-to-any-machine",
         "a proxy sends nothing to a cluster with another machine",
-        PROXIES,
+        "voters/shards/groups.py",
         "in_flight_max, machine=machine)",
         "in_flight_max)",
         TEST_PROXIES + "test_a_cluster_with_another_machine_is_sent_nothing",

@@ -12,7 +12,8 @@ from tests.voters.shards.sets import StoppedError, group_set, stop_after
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.calls import ShardsInit
 from trex_paxos.service import sharded
-from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unavailable
+from trex_paxos.voters.driver.errors import NoQuorum, TrexError, Unauthorized, Unavailable
+from trex_paxos.voters.shards.groups import find_groups, open_groups
 from trex_paxos.voters.shards.mover import Mover
 
 pytestmark = pytest.mark.slow
@@ -216,7 +217,31 @@ async def test_movers_that_work_against_each_other_end_by_their_deadlines(two):
     one, other = two.mover(deadline_s=0.2), two.mover(deadline_s=0.2)
     ran = one.drain(one.groups[0]), other.drain(other.groups[1])
     for error in await asyncio.gather(*ran, return_exceptions=True):
-        assert isinstance(error, TrexError)
+        assert isinstance(error, TrexError | ConfigError)
+
+
+async def test_a_mover_stops_if_a_rival_keeps_undoing_its_work(two, monkeypatch):
+    mover = two.mover()
+    finish, finished = mover._finish, []
+
+    async def and_back(source, bucket):
+        finished.append(await finish(source, bucket))
+        assert len(finished) < 10, "it never ends"
+        await two.move(bucket, 1, 0)
+        return True
+
+    monkeypatch.setattr(mover, "_finish", and_back)
+    with pytest.raises(ConfigError, match="another command keeps moving bucket 127 back"):
+        await mover.drain(mover.groups[0])
+    assert await two.counts() == [128, 128]
+
+
+async def test_nothing_is_frozen_without_an_admin_in_the_receiving_group(two):
+    folders = [None, two.clusters[1].credentials("listener")]
+    async with open_groups(find_groups(two.files(), folders), "service:", 60) as groups:
+        with pytest.raises(Unauthorized, match="role admin in each group"):
+            await Mover(groups, 60).drain(groups[0])
+    assert await two.counts() == [128, 128]
 
 
 # --- a group from an old backup -------------------------------------------------------------
