@@ -133,6 +133,8 @@ async def test_a_revocation_that_was_not_done_leaves_the_lease_held(here):
             await client.txn(then=[do.revoke(held.id), do.delete("a")])
         assert held.held
     async with connect(here.cluster, limited, deadline_s=SOON_S) as bob, bob.lease(LONG_MS) as held:
+        async with client_of(here) as client:
+            await client.put("not bob's", "", lease=held.id)
         with pytest.raises(Unauthorized):
             await bob.revoke(held.id)
         assert held.held
