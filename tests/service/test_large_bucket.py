@@ -9,7 +9,9 @@ from dataclasses import dataclass
 from queue import SimpleQueue
 
 import msgspec
+import pytest
 
+from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.calls import (
     BucketPart,
     BucketRead,
@@ -18,7 +20,7 @@ from trex_paxos.core.metadata.calls import (
     decode_call_result,
     encode_request,
 )
-from trex_paxos.service import command, sharded
+from trex_paxos.service import bucket_of, command, sharded, state
 from trex_paxos.service.buckets import PART_BYTES
 from trex_paxos.service.state import PIECE_ITEMS
 
@@ -41,7 +43,8 @@ class Attic:
 
     @command(key="name")
     def touch(self, name: str) -> None:
-        pass
+        self.papers.clear()
+        del name
 
 
 def group_with(**attributes):
@@ -82,3 +85,43 @@ def test_the_objects_of_a_dropped_bucket_are_freed_by_another_thread():
     take_step(machine, 3, "drop")
     freed_by = {FREED_BY.get(timeout=60) for _ in range(2 * len(numbers))}
     assert threading.get_ident() not in freed_by
+
+
+def test_a_snapshot_leaves_a_large_collection_to_its_reader(monkeypatch):
+    machine = group_with(papers={str(n): [] for n in range(5 * PIECE_ITEMS)})
+    encode, sizes = state.encode_unsorted, []
+    monkeypatch.setattr(state, "encode_unsorted", lambda it: sizes.append(len(it)) or encode(it))
+    chunks = machine.snapshot()
+    assert PIECE_ITEMS not in sizes
+    list(chunks)
+    assert sizes.count(PIECE_ITEMS) == 5
+
+
+def serving(papers):
+    """A machine that serves ``papers``, and a command that clears them."""
+    machine = sharded.ShardedMachine(Attic)
+    machine.apply(1, encode_request(ShardsInit("a", ("a",))))
+    machine.instance_of(bucket_of("ann")).papers = papers
+    return machine, machine.service.methods["touch"].encode_call(["ann"], {})
+
+
+def test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers():
+    papers = {str(n): [b"x"] for n in range(3 * PIECE_ITEMS)}
+    expected = list(serving(dict(papers))[0].snapshot())
+    large = [at for at, chunk in enumerate(expected) if len(chunk) > PIECE_ITEMS * 5]
+    assert len(large) >= 3
+    for read_first in (0, *large, large[-1] + 1):
+        machine, clear = serving(dict(papers))
+        begun, untouched = machine.snapshot(), machine.snapshot()
+        first = [next(begun) for _ in range(read_first)]
+        machine.apply(2, clear)
+        assert not machine.instance_of(bucket_of("ann")).papers
+        assert first + list(begun) == list(untouched) == expected
+
+
+def test_what_cannot_be_encoded_fails_the_snapshot_and_not_the_command():
+    machine, clear = serving({str(n): [object()] for n in range(2 * PIECE_ITEMS)})
+    chunks = machine.snapshot()
+    assert decode_call_result(machine.apply(2, clear)).value == msgspec.msgpack.encode(None)
+    with pytest.raises(StateUnwritable, match=r"Attic\.papers"):
+        list(chunks)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import threading
 import time
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -58,6 +59,7 @@ from trex_paxos.service.buckets import (
 )
 from trex_paxos.service.codec import encode_unsorted
 from trex_paxos.service.context import with_room
+from trex_paxos.service.deferred import DeferredParts
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.machine import ClassTooOld, ServiceMachine
 
@@ -99,6 +101,23 @@ class Holdings:
         self.arriving = arriving
         self.exports: dict[int, _Export] = {}
         """A cache, which is not replicated."""
+        self.deferred: dict[int, list[weakref.ref[DeferredParts]]] = {}
+        """What snapshots have yet to encode of each bucket. A pause for that comes only if the
+        bucket is used meanwhile, so never for one that is moving."""
+
+    def defer(self, bucket: int, parts: Iterator[bytes]) -> DeferredParts:
+        """Leave ``parts`` of ``bucket`` to the reader of a snapshot."""
+        later = DeferredParts(parts)
+        unread = [each for each in self.deferred.get(bucket, ()) if each() is not None]
+        self.deferred[bucket] = [*unread, weakref.ref(later)]
+        return later
+
+    def for_use(self, bucket: int) -> object:
+        """The instance of ``bucket``, which may now be changed."""
+        for each in self.deferred.pop(bucket, ()):
+            if (later := each()) is not None:
+                later.finish()
+        return self.instances[bucket]
 
 
 class _Trial(NamedTuple):
@@ -163,7 +182,7 @@ class ShardedMachine(ServiceMachine):
     def instance_of(self, bucket: int) -> object:
         """The instance of ``bucket``, or :class:`Moved` if this group does not serve it."""
         place = self.instance.table.places[bucket]
-        return self.instance.instances[bucket] if place.status == "serving" else Moved(place)
+        return self.instance.for_use(bucket) if place.status == "serving" else Moved(place)
 
     def _instance_for(self, call: ServiceCall) -> object:
         if call.bucket is None:
@@ -385,7 +404,10 @@ class ShardedMachine(ServiceMachine):
         held, capture = self.instance, partial(state.captured, self.service)
         arriving = sorted(held.arriving.items())
         head = encode_unsorted((held.table, {at: each[:3] for at, each in arriving}))
-        sources = [(_STATE, at, capture(held.instances[at])) for at in sorted(held.instances)]
+        sources = [
+            (_STATE, at, capture(held.instances[at], defer=partial(held.defer, at)))
+            for at in sorted(held.instances)
+        ]
         sources += [(_PART, at, iter(each.parts)) for at, each in arriving]
 
         def chunks() -> Iterator[bytes]:

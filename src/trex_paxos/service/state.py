@@ -9,7 +9,7 @@ voter's loop in between.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final, TypeAlias
 
@@ -75,10 +75,17 @@ def check_separate(service: Service, one: object, other: object) -> None:
             )
 
 
-def captured(service: Service, instance: Any, *, is_frozen: bool = False) -> Iterator[bytes]:  # noqa: ANN401
+def captured(
+    service: Service,
+    instance: Any,  # noqa: ANN401
+    *,
+    is_frozen: bool = False,
+    defer: Callable[[Iterator[bytes]], Iterable[bytes]] = list,
+) -> Iterator[bytes]:
     """Encode the state now. The chunks may be read later, in any thread. Reading them also decodes
     them, and raises ``StateUnwritable`` if they could not be made or could not be loaded. A state
-    that ``is_frozen`` never changes, so it is encoded only as the chunks are read."""
+    that ``is_frozen`` never changes, so it is encoded only as the chunks are read. ``defer`` gets
+    the parts of each large collection before they are encoded."""
     parts: dict[str, Iterable[bytes]] = {}
     name = "snapshot"
     try:
@@ -91,8 +98,8 @@ def captured(service: Service, instance: Any, *, is_frozen: bool = False) -> Ite
             return _failing(StateUnwritable(why))
         for name, codec in service.attributes.items():
             value = getattr(instance, name)
-            encoded = map(encode_unsorted, _cut(value)) if codec else [_image(value)]
-            parts[name] = encoded if is_frozen else list(encoded)
+            encoded = map(encode_unsorted, _cut(value)) if codec else iter([_image(value)])
+            parts[name] = encoded if is_frozen else (defer if _is_large(value) else list)(encoded)
     except Exception as error:  # noqa: BLE001 - whatever the user's objects raise
         return _failing(_unwritable(service, name, "cannot be written", error))
     return _checked(service, parts)
@@ -191,9 +198,13 @@ def _why_unannotated(service: Service, instance: object) -> str:
     return ""
 
 
-def _cut(value: object) -> Iterable[object]:
+def _is_large(value: object) -> bool:
+    return isinstance(value, dict | list | set | frozenset) and len(value) > PIECE_ITEMS
+
+
+def _cut(value: Any) -> Iterable[object]:  # noqa: ANN401
     """A large collection as several small ones."""
-    if not isinstance(value, dict | list | set | frozenset) or len(value) <= PIECE_ITEMS:
+    if not _is_large(value):
         return (value,)
     kind, items = (dict, iter(value.items())) if isinstance(value, dict) else (list, iter(value))
     return (kind(islice(items, PIECE_ITEMS)) for _ in range(0, len(value), PIECE_ITEMS))

@@ -67,6 +67,10 @@ MUTANTS = (
     group("export-outlives-a-thaw", "a move carries the newest data",
           "        held.exports.pop(bucket, None)\n", "",
           "a_bucket_that_is_frozen_again_is_encoded_again"),
+    one("bucket-changes-under-a-snapshot", "a snapshot has the state of its slot", GROUP,
+        "self.instance.for_use(bucket)", "self.instance.instances[bucket]",
+        "service/test_large_bucket.py::"
+        "test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers"),
     group("init-again", "init touches only buckets at epoch 0",
           "if not held.table.founders:  # so", "if True:  # so",
           "init_is_repeated_without_effect_and_another_assignment_is_refused"),
