@@ -551,6 +551,8 @@ def test_a_variable_never_means_two_things():
     for _, option in options():
         if isinstance(option.envvar, str):
             meanings.setdefault(option.envvar, set()).add(option.help)
+    for text in meanings.pop("TREX_CREDENTIALS"):  # with several groups, there is one for each
+        assert text.startswith("Folder of your certificate and keys")
     several = {name for name, helps in meanings.items() if len(helps) > 1}
     assert several <= known
 
