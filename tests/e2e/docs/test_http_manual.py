@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.readme import README, blocks, run_block
+from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = pytest.mark.e2e
@@ -27,6 +28,8 @@ BIN = Path(sys.executable).parent
 def cluster(tmp_path_factory):
     with LocalCluster(tmp_path_factory.mktemp("http") / "rex", 1) as here:
         here.start_voters()
+        with connect_blocking(here.config_path, here.credentials()) as client:
+            client.get("ready", deadline_s=DEADLINE_S)  # commands do not wait for a slow start
         yield here
 
 

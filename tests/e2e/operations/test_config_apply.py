@@ -8,6 +8,7 @@ import os
 import signal
 
 from tests.dashboard.cli.test_cli import Ran
+from trex_paxos import connect_blocking
 from trex_paxos.dashboard.cli.commands.config import config_app
 from trex_paxos.dashboard.cli.common import INTERRUPTED
 from trex_paxos.dashboard.keyfiles import bulk
@@ -35,6 +36,8 @@ def test_an_interrupted_apply_is_completed_by_the_same_command(tmp_path, monkeyp
 
     with LocalCluster(tmp_path / "cluster", voters=3) as cluster:
         cluster.start_voters()
+        with connect_blocking(cluster.config_path, cluster.credentials()) as client:
+            client.get("ready", deadline_s=60)  # the command does not wait for a slow start
         for name, value in cluster.environment.items():
             monkeypatch.setenv(name, value)
         with monkeypatch.context() as patch:
