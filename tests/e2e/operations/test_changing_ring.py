@@ -38,7 +38,7 @@ def test_the_commands_of_the_page_move_the_data_first(tmp_path):
         PATH=f"{Path(sys.executable).parent}:/usr/bin:/bin",
         TREX_CONFIG="rex/cluster.toml",
     )
-    joined, _, left = said.partition("finished")
+    joined, left = re.split(r"\bfinished\b", said, maxsplit=1)  # a log line may say "unfinished"
     fetched = r"node-4 fetches \d+ to \d+ from one of \('node-1',\)"
     assert re.search(fetched, joined) and re.search(fetched, left), said
     assert re.search(r"ring-plans/node-1 +prepared", left)
