@@ -43,8 +43,7 @@ class Attic:
 
     @command(key="name")
     def touch(self, name: str) -> None:
-        self.papers.clear()
-        del name
+        self.papers.update({key: [name.encode()] for key in self.papers})
 
 
 def group_with(**attributes):
@@ -98,7 +97,7 @@ def test_a_snapshot_leaves_a_large_collection_to_its_reader(monkeypatch):
 
 
 def serving(papers):
-    """A machine that serves ``papers``, and a command that clears them."""
+    """A machine that serves ``papers``, and a command that replaces each."""
     machine = sharded.ShardedMachine(Attic)
     machine.apply(1, encode_request(ShardsInit("a", ("a",))))
     machine.instance_of(bucket_of("ann")).papers = papers
@@ -111,17 +110,17 @@ def test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_r
     large = [at for at, chunk in enumerate(expected) if len(chunk) > PIECE_ITEMS * 5]
     assert len(large) >= 3
     for read_first in (0, *large, large[-1] + 1):
-        machine, clear = serving(dict(papers))
+        machine, touch = serving(dict(papers))
         begun, untouched = machine.snapshot(), machine.snapshot()
         first = [next(begun) for _ in range(read_first)]
-        machine.apply(2, clear)
-        assert not machine.instance_of(bucket_of("ann")).papers
+        machine.apply(2, touch)
+        assert machine.instance_of(bucket_of("ann")).papers["0"] == [b"ann"]
         assert first + list(begun) == list(untouched) == expected
 
 
 def test_what_cannot_be_encoded_fails_the_snapshot_and_not_the_command():
-    machine, clear = serving({str(n): [object()] for n in range(2 * PIECE_ITEMS)})
+    machine, touch = serving({str(n): [object()] for n in range(2 * PIECE_ITEMS)})
     chunks = machine.snapshot()
-    assert decode_call_result(machine.apply(2, clear)).value == msgspec.msgpack.encode(None)
+    assert decode_call_result(machine.apply(2, touch)).value == msgspec.msgpack.encode(None)
     with pytest.raises(StateUnwritable, match=r"Attic\.papers"):
         list(chunks)
