@@ -64,7 +64,7 @@ class UpstreamChoice:
         """How many more listeners this search may try."""
         self._began_s = 0.0
         self._overruns = 0
-        """How many searches in a row have waited in vain for the first answer of an archive."""
+        """Number of consecutive searches that timed out before an archive's first answer."""
 
     def begin(self, archives: Sequence[Upstream], now_s: float, turns_s: float) -> None:
         """Begin a search. ``turns_s`` is the time over which a crowd spreads its turns, or 0."""

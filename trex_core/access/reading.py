@@ -1,4 +1,4 @@
-"""Limits on reading, at a voter: what a grant with read prefixes may ask, and what it is told.
+"""Limits on reading, at a voter: the requests and replies allowed to a grant with read prefixes.
 
 A named thing outside the limit is refused, the same whether it exists or not. A list or a range is
 cut to the limit. A claim is asked for by its number, so one outside the limit appears to be absent.

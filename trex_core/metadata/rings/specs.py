@@ -204,7 +204,7 @@ def infos_of(state: MetadataState) -> tuple[RingInfo, ...]:
 def info_of(
     config: Mapping[str, ConfigEntry], name: str, prefix: str, settings: RingSettings, members: int
 ) -> RingInfo:
-    """What a client is told about a ring."""
+    """The description of a ring that a client gets."""
     entries = (config.get(key_of(name, part)) for part in (PREFIX, *SETTINGS))
     versions = {entry.key: entry.slot for entry in entries if entry is not None}
     factor, spread, tokens = msgspec.structs.astuple(settings)
