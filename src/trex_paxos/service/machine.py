@@ -80,6 +80,8 @@ class ServiceMachine(MetadataMachine):
         self.instance: Any = state.new_instance(self.service)
         """The user's object. A restore replaces it."""
         self.service_level = 1
+        self.after_command: Callable[[Method, int, object], None] | None = None
+        """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
         self._databases = [name for name, codec in self.service.attributes.items() if not codec]
         self._loaded: tuple[bytes, ServiceHead, bytes, Any] | None = None
@@ -157,6 +159,8 @@ class ServiceMachine(MetadataMachine):
         context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
         try:
             result = with_room(context.run, self._run, slot, instance, method, args, kwargs)
+            if self.after_command is not None:
+                self.after_command(method, slot, instance)
             return encode_call_result(result)
         except MemoryError as error:
             raise MemoryError(

@@ -55,13 +55,19 @@ def new_instance(service: Service) -> Any:  # noqa: ANN401 - of the user's class
             raise ServiceError(f"all instances share {title}.{name}. Set it in __init__")
         if codec is None and value.execute("pragma database_list").fetchone()[2]:
             raise ServiceError(f'{title}.{name} is a file. Use sqlite3.connect(":memory:")')
-    if not service.has_own_snapshot:
-        try:
-            for _ in captured(service, instance):
-                pass
-        except StateUnwritable as error:
-            raise ServiceError(f"after __init__, {error}") from error
+    if not service.has_own_snapshot and (why := why_not_restorable(service, instance)):
+        raise ServiceError(f"after __init__, {why}")
     return instance
+
+
+def why_not_restorable(service: Service, instance: object) -> str:
+    """Why a snapshot would not bring ``instance`` back as it is; "" if it would."""
+    try:
+        for _ in captured(service, instance):
+            pass
+    except StateUnwritable as error:
+        return str(error)
+    return ""
 
 
 def check_separate(service: Service, one: object, other: object) -> None:
