@@ -1,4 +1,4 @@
-"""A cluster of the last release is raised to the levels 4 and 5, with real processes of both."""
+"""A cluster of the last release is raised to the levels 4 to 6, with real processes of both."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ async def test_the_files_and_clients_of_the_last_release_go_on(tmp_path, tmp_pat
         said = (await anyio.run_process(program, env=cluster.environment | older)).stdout
         assert json.loads(said) == ["red", 1000 * TTL_S_MAX, "pink", sizes]
 
-        for folder, words in (("l", "has format 6"), ("older/l", "feature level 5")):
+        for folder, words in (("l", "has format 7"), ("older/l", "feature level 6")):
             listen = ("run", "--name", "l", "--dir", folder)
             code, said = run(cluster, "listeners", *listen, extra=older)
             assert code and words in said, said
