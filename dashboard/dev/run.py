@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, TextIO
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ConfigError
@@ -33,7 +33,7 @@ from trex_paxos.dashboard.dev.folder import (
 )
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalCluster
 from trex_paxos.runtime.cluster_file import read_cluster
-from trex_paxos.runtime.logs import TextLines, log_line
+from trex_paxos.runtime.logs import TextLines, event_of, fields_of, log_line
 from trex_paxos.runtime.net.sockets import server_socket
 
 if TYPE_CHECKING:
@@ -50,6 +50,8 @@ NODE_SETTINGS: Final = ("TREX_VOTER_", "TREX_LISTENER_", "TREX_CREDENTIALS", "TR
 """How the environment variables begin that configure a voter or a listener."""
 ETCD: Final = "etcd"
 """The name of the credentials with which a listener writes for clients of etcd and HTTP."""
+STATE_EVENT: Final = "service.state.unrestorable"
+"""The event with which a voter reports that a command has left a state that cannot be restored."""
 LOG: Final = logging.getLogger("trex.dev")
 
 
@@ -111,11 +113,16 @@ class DevCluster(LocalCluster):
             self.etcd = f"127.0.0.1:{port}"
             yield
 
-    def bring_up(self, service: str | None, *, is_sharded: bool = False) -> None:
+    def bring_up(
+        self, service: str | None, *, is_sharded: bool = False, check_state: bool = True
+    ) -> None:
         """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
         options = ("--service", service) if service else ()
+        module = "dashboard.dev.voter" if service and check_state else "voters"
         for voter in self.voter_ids:
-            self.start(f"voter-{voter}", "trex_paxos.voters", "run", "--id", str(voter), *options)
+            self.start(
+                f"voter-{voter}", f"trex_paxos.{module}", "run", "--id", str(voter), *options
+            )
         place = ("--name", LISTENER, "--dir", self.directory / LISTENER, "--http", self.http)
         served = ("--http-write", "--etcd", self.etcd)
         self.start(LISTENER, "trex_paxos.listeners", "run", *place, *served)
@@ -194,7 +201,12 @@ def _ended(child: Child) -> DevFailedError:
 
 
 def run_dev(
-    directory: Path | None, voters: int | None, service: str | None, etcd_port: int
+    directory: Path | None,
+    voters: int | None,
+    service: str | None,
+    etcd_port: int,
+    *,
+    check_state: bool = True,
 ) -> None:
     """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
     :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
@@ -209,7 +221,9 @@ def run_dev(
         stack.enter_context(cluster.serving_etcd(etcd_port))
         stack.callback(cluster.stop)
         stack.enter_context(_showing_warnings())
-        cluster.bring_up(service, is_sharded=bool(definition and definition.keys))
+        cluster.bring_up(
+            service, is_sharded=bool(definition and definition.keys), check_state=check_state
+        )
         print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
         cluster.watch(until=lambda: bool(signals))
 
@@ -245,10 +259,29 @@ def _load(service: str) -> Service:
         raise ConfigError(f"--service: {error}") from error
 
 
+class _Warnings(logging.StreamHandler[TextIO]):
+    """Shows events as lines of text, and a fault of the state as a paragraph. Each voter reports
+    that fault, so only the first report is shown."""
+
+    _has_shown_fault = False
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if event_of(record) != STATE_EVENT:
+            super().emit(record)
+        elif not self._has_shown_fault:
+            self._has_shown_fault = True
+            print(
+                f"\n{fields_of(record)['why']}\nCalls go on, but no snapshot or backup can be made "
+                "of this state. Correct the class, and start again with new data.\n",
+                file=self.stream,
+                flush=True,
+            )
+
+
 @contextmanager
 def _showing_warnings() -> Iterator[None]:
     """Show the warnings and errors of all processes, and what a service prints."""
-    handler = logging.StreamHandler()
+    handler = _Warnings()
     handler.setFormatter(TextLines())
     LOG.propagate = False
     LOG.setLevel(logging.WARNING)

@@ -193,6 +193,25 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("option", "shown"), [("--voters=3", 1), ("--no-check-state", 0)])
+def test_a_state_that_cannot_be_restored_is_shown_once(dev, place, monkeypatch, option, shown):
+    faulty = COUNTER.replace("self.total += amount", "self.total = print('ran', amount)")
+    (place / "counter.py").write_text(
+        faulty.format(level=1).replace("return self.total", "return 7")
+    )
+    monkeypatch.chdir(place)
+    child = dev("--service", "counter:Counter", option)
+    typed = [ready(child)[0], *(f"{TREX} call add {n} --deadline 60" for n in (1, 2))]
+    assert run_block("\n".join(typed), place).split() == ["7", "7"]
+    for voter in range(1, 4 if shown else 2):
+        child.wait_for_line(f"voter-{voter} .*ran 2", SOON_S)
+    found = re.findall(
+        r"^Counter.add, in slot \d+, has left .*\n  Counter.total ", child.output, re.MULTILINE
+    )
+    assert len(found) == child.output.count("has left") == shown, child.output
+
+
+@pytest.mark.slow
 def test_a_sharded_service_gets_all_buckets(dev, place, monkeypatch):
     monkeypatch.chdir(README.parent / "examples")
     child = dev("--service", "sharded_accounts:Accounts")

@@ -74,6 +74,34 @@ def run_pytest(folder: Path) -> str:
     return ran.stdout
 
 
+FAULTY = """
+import pytest
+from trex_paxos.service import command
+
+class Stock:
+    count: int = 0
+
+    @command
+    def forget(self) -> None:
+        self.count = None
+
+@pytest.mark.xfail(strict=True, raises=AssertionError)
+@pytest.mark.trex(service=Stock)
+def test_fails(trex_cluster):
+    trex_cluster.service(deadline_s=50).forget()
+
+@pytest.mark.trex(service=Stock, check_state=False)
+def test_unchecked(trex_cluster):
+    trex_cluster.service(deadline_s=50).forget()
+"""
+
+
+@pytest.mark.slow
+def test_a_state_that_cannot_be_restored_fails_the_test_itself(tmp_path):
+    (tmp_path / "test_user.py").write_text(FAULTY)
+    assert " 1 passed, 1 xfailed in " in run_pytest(tmp_path)
+
+
 @pytest.mark.slow
 def test_the_fixtures_and_the_marker(tmp_path):
     assert NAME == PLUGIN, "else pytest refuses a project that names the plugin itself"

@@ -289,6 +289,15 @@ def dev(
             help="Serve etcd's API on this port if it is free, and otherwise on another.",
         ),
     ] = 2379,
+    check_state: Annotated[
+        bool,
+        typer.Option(
+            "--check-state/--no-check-state",
+            envvar="TREX_DEV_CHECK_STATE",
+            help="While the service's state is small, check after each command that a snapshot "
+            "can bring it back.",
+        ),
+    ] = True,
 ) -> None:
     """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL, HTTP and etcd's
     API.
@@ -301,6 +310,6 @@ def dev(
     if voters not in (None, *VOTER_COUNTS):
         end(USAGE, f"--voters must be 1, 3, 5 or 7, not {voters}")
     try:
-        run_dev(directory, voters, service, etcd_port)
+        run_dev(directory, voters, service, etcd_port, check_state=check_state)
     except DevFailedError as error:
         end(REFUSED, str(error))

@@ -16,7 +16,12 @@ if TYPE_CHECKING:
         open_cluster_blocking,
         open_shards_blocking,
     )
-    from trex_paxos.testing.cluster import InProcessCluster, open_cluster, open_shards
+    from trex_paxos.testing.cluster import (
+        InProcessCluster,
+        NotRestorable,
+        open_cluster,
+        open_shards,
+    )
     from trex_paxos.testing.determinism import NotDeterministic, check_deterministic
     from trex_paxos.testing.moment import set_current
 
@@ -24,6 +29,7 @@ __all__ = [
     "BlockingCluster",
     "InProcessCluster",
     "NotDeterministic",
+    "NotRestorable",
     "check_deterministic",
     "open_cluster",
     "open_cluster_blocking",

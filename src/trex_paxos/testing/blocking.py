@@ -69,7 +69,8 @@ class BlockingCluster:
 
     def close(self) -> None:
         """Close what the cluster has opened, stop the voters, and delete the files. A second call
-        does nothing. Raises ``VoterFailedError`` if a voter has stopped itself."""
+        does nothing. Raises ``VoterFailedError`` if a voter has stopped itself, and
+        ``NotRestorable``."""
         self._opened.close()
 
     def credentials(self, name: str = ADMIN) -> Path:
@@ -128,6 +129,10 @@ class BlockingCluster:
     cut_off = _blocking(InProcessCluster.cut_off)
     heal = _blocking(InProcessCluster.heal)
 
+    def _finish_check(self) -> None:
+        if self._thread.running:
+            self._thread.run(self._thread.value._finish_check)  # noqa: SLF001
+
     def end_lease(self, lease: int | HeldLease | HeldClaim) -> None:
         """As :meth:`InProcessCluster.end_lease`."""
         self._thread.run(lambda: self._thread.value.end_lease(lease))
@@ -144,14 +149,22 @@ def open_cluster_blocking(
     machine: Callable[[], Machine] | None = None,
     deadline_s: float = DEADLINE_S,
     buckets: bool = True,
+    check_state: bool = True,
 ) -> BlockingCluster:
     """As :func:`open_cluster`, with the voters in a thread of their own. Use it in a ``with``
     statement, or call ``close()``."""
     check_threads()
     opener = functools.partial(
-        open_cluster, voters, service=service, level=level, machine=machine, deadline_s=deadline_s
+        open_cluster,
+        voters,
+        service=service,
+        level=level,
+        machine=machine,
+        deadline_s=deadline_s,
+        buckets=buckets,
+        check_state=check_state,
     )
-    return BlockingCluster(LoopThread("cluster", functools.partial(opener, buckets=buckets)))
+    return BlockingCluster(LoopThread("cluster", opener))
 
 
 @contextmanager
@@ -162,13 +175,16 @@ def open_shards_blocking(
     *,
     level: int | None = None,
     deadline_s: float = DEADLINE_S,
+    check_state: bool = True,
 ) -> Iterator[list[BlockingCluster]]:
     """As :func:`open_shards`, with each group in a thread of its own."""
     check_shards(service, groups)
     options: Options = {"service": service, "level": level, "deadline_s": deadline_s}
     with ExitStack() as stack:
         opened = [
-            stack.enter_context(open_cluster_blocking(voters, buckets=False, **options))
+            stack.enter_context(
+                open_cluster_blocking(voters, buckets=False, check_state=check_state, **options)
+            )
             for _ in range(groups)
         ]
         threads = [each._thread for each in opened]  # noqa: SLF001

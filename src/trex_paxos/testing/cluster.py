@@ -36,6 +36,7 @@ from trex_paxos.core.wire.messages import Kind, Value, encode_value
 from trex_paxos.dashboard.admin.authority import make_authority
 from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
 from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.dashboard.dev.state_check import StateCheck
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.service.definition import service_of
@@ -72,13 +73,18 @@ T = TypeVar("T")
 Options: TypeAlias = dict[str, Any]
 
 
+class NotRestorable(AssertionError):  # noqa: N818 - a finding, not an error of the program
+    """A command has left a state that a snapshot cannot bring back. The message names the method
+    and the value."""
+
+
 class InProcessCluster:
     """A running cluster, created by :func:`open_cluster`.
 
     The methods that stop, start, cut off or heal voters return when the cluster has settled: the
     connected voters follow one leader and have caught up with it, or no voter leads if they are no
-    majority. They raise ``TimeoutError`` after ``deadline_s`` seconds, and ``VoterFailedError`` if
-    a voter has stopped itself.
+    majority. They raise ``TimeoutError`` after ``deadline_s`` seconds, ``VoterFailedError`` if a
+    voter has stopped itself, and :class:`NotRestorable`.
     """
 
     def __init__(
@@ -87,13 +93,17 @@ class InProcessCluster:
         machine: Callable[[], Machine],
         service: type | None,
         deadline_s: float,
+        *,
+        check_state: bool = True,
     ) -> None:
         self.config_path: Final = config_path
         """The cluster file. The credentials are beside it, where every program looks for them."""
         self.deadline_s: Final = deadline_s
         self._config = read_cluster(config_path)
         self.voter_ids: Final = self._config[0].voter_ids
-        self._machine = machine
+        self._faults: list[str] = []
+        self._check = StateCheck(service, self._faults.append) if service and check_state else None
+        self._machine = self._check.machine if self._check else machine
         self._service = service
         self._group = VoterGroup(self._open_voter, deadline_s)
         self._changing = asyncio.Lock()
@@ -251,6 +261,7 @@ class InProcessCluster:
                 raise ValueError(f"There is no voter {voter!r}. The cluster has {known}")
         async with self._changing:
             self._check_open()
+            self._raise_fault()
             yield
             await self._settle()
 
@@ -298,6 +309,21 @@ class InProcessCluster:
         if self._is_closed:
             raise RuntimeError("This cluster is closed. Open a new one.")
 
+    def _raise_fault(self) -> None:
+        """Raise what the check of the state has found, once."""
+        __tracebackhide__ = True
+        if self._faults:
+            raise NotRestorable(
+                f"{self._faults.pop()}\nCorrect the class. To test it as it is, open the cluster "
+                "with check_state=False"
+            )
+
+    async def _finish_check(self) -> None:
+        __tracebackhide__ = True
+        if self._check is not None:
+            self._check.check_large()
+        self._raise_fault()
+
     # --- beginning and end ------------------------------------------------------------------
 
     def _open_voter(self, voter: int) -> AbstractAsyncContextManager[Voter]:
@@ -323,6 +349,7 @@ class InProcessCluster:
                 failures = await self._group.crash()
         for failure in failures:
             raise failure
+        await self._finish_check()
 
     async def _hurry_election(self) -> None:
         """Put the clock of the first voter forward to its next poll, until an election begins. The
@@ -369,6 +396,7 @@ async def open_cluster(
     machine: Callable[[], Machine] | None = None,
     deadline_s: float = DEADLINE_S,
     buckets: bool = True,
+    check_state: bool = True,
 ) -> AsyncIterator[InProcessCluster]:
     """Run a new, empty cluster of ``voters`` voters in this event loop while the block lasts.
 
@@ -378,6 +406,9 @@ async def open_cluster(
     stopped itself, the end of the block raises ``VoterFailedError``.
 
     With a sharded class it serves all buckets; with ``buckets=False`` it is a new, empty group.
+
+    If a command leaves a state that a snapshot cannot bring back, the end of the block raises
+    :class:`NotRestorable`. ``check_state=False`` turns that off.
     """
     if type(voters) is not int or voters not in VOTER_COUNTS:
         raise ValueError(f"voters must be 1, 3, 5 or 7, not {voters!r}")
@@ -403,7 +434,9 @@ async def open_cluster(
         config, base = read_cluster(path)
         make_authority(base, config)
         format_voters(path, config)
-        cluster = InProcessCluster(path, machine or MetadataMachine, service, deadline_s)
+        cluster = InProcessCluster(
+            path, machine or MetadataMachine, service, deadline_s, check_state=check_state
+        )
         async with cluster._running():  # noqa: SLF001
             if service is not None:
                 await cluster.raise_service_level(level)
@@ -428,12 +461,15 @@ async def open_shards(
     *,
     level: int | None = None,
     deadline_s: float = DEADLINE_S,
+    check_state: bool = True,
 ) -> AsyncIterator[list[InProcessCluster]]:
     """Run ``groups`` clusters that share the buckets of the sharded class ``service``. The other
     arguments are those of :func:`open_cluster`. Give each one's ``config_path`` to
     ``connect_service``."""
     check_shards(service, groups)
-    opener = functools.partial(open_cluster, service=service, level=level, deadline_s=deadline_s)
+    opener = functools.partial(
+        open_cluster, service=service, level=level, deadline_s=deadline_s, check_state=check_state
+    )
     async with AsyncExitStack() as stack:
         opened = [
             await stack.enter_async_context(opener(voters, buckets=False)) for _ in range(groups)

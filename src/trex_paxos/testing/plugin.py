@@ -19,9 +19,20 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marker."""
     config.addinivalue_line(
         "markers",
-        "trex(voters=1, service=None, level=None, machine=None, deadline_s=30, buckets=True): the "
-        "arguments of the fixture trex_cluster",
+        "trex(voters=1, service=None, level=None, machine=None, deadline_s=30, buckets=True, "
+        "check_state=True): the arguments of the fixture trex_cluster",
     )
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Fail a test whose commands have left a state that cannot be restored. The end of the fixture
+    would raise that too, but pytest would count the test as passed, with an error."""
+    cluster = getattr(item, "funcargs", {}).get("trex_cluster")
+    try:
+        getattr(cluster, "_finish_check", lambda: None)()
+    except AssertionError as fault:
+        raise fault.with_traceback(None) from None  # the frames of TRex say nothing about it
 
 
 @pytest.fixture

@@ -1,0 +1,62 @@
+"""The check of a service's state after each command, for ``trex dev`` and the test clusters.
+
+A snapshot finds the same faults, but much later, and cannot say which method caused them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from trex_paxos.service import state
+from trex_paxos.service.definition import service_of
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.methods import Method
+from trex_paxos.service.sharded import machine_for
+
+SMALL_BYTES: Final = 16_000
+"""The size up to which a state, or a bucket, is checked after each command."""
+SMALL_DATABASE_BYTES: Final = 256_000
+"""The same for a class with a SQLite database, where an empty table takes 4,096 bytes."""
+
+
+class StateCheck:
+    """Checks replicas of the class ``cls`` that run in one thread, and reports the first fault."""
+
+    def __init__(self, cls: type, report: Callable[[str], None]) -> None:
+        self._service = service_of(cls)
+        self._report = report
+        has_database = None in self._service.attributes.values()
+        self._small_bytes = SMALL_DATABASE_BYTES if has_database else SMALL_BYTES
+        self._slot = 0
+        self._has_reported = False
+        self._large: dict[int, tuple[object, int]] = {}
+        """The instances that are no longer checked, by id, each with the slot at which it grew."""
+
+    def machine(self) -> ServiceMachine:
+        """A new replica that is checked."""
+        machine = machine_for(self._service.cls)
+        machine.after_command = self._after_command
+        return machine
+
+    def check_large(self) -> None:
+        """Check the states that have become too large for a check after each command."""
+        for instance, slot in self._large.values():
+            self._check(instance, f"A command after slot {slot}, when the state became large,")
+        self._large.clear()
+
+    def _after_command(self, method: Method, slot: int, instance: object) -> None:
+        if self._has_reported or id(instance) in self._large:
+            return
+        if slot > self._slot:  # else another replica was first
+            self._slot = slot
+            self._check(instance, f"{method.title}, in slot {slot},")
+        with suppress(Exception):  # whatever the user's objects raise
+            if state.estimated_bytes(self._service, instance) > self._small_bytes:
+                self._large[id(instance)] = instance, slot
+
+    def _check(self, instance: object, who: str) -> None:
+        if not self._has_reported and (why := state.why_not_restorable(self._service, instance)):
+            self._has_reported = True
+            self._report(f"{who} has left a state that a snapshot cannot bring back.\n  {why}")
