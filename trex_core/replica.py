@@ -201,6 +201,7 @@ class MachineReplica(Generic[_M]):
         """Continue after ``slot``. Like :meth:`restore`, for a replica that was created with a
         machine that has the state of that slot already. ``genesis`` may be NOT_FORMED."""
         self.applied, self.chain = slot, chain
+        self.hashes.restored = slot
         self.genesis = None if genesis == NOT_FORMED else genesis
         self.sessions = sessions
         self.eras = eras

@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.core.monitoring import alarms
-from trex_paxos.core.wire.messages import Status, VoterDigest
+from trex_paxos.core.wire.messages import Divergence, Status, VoterDigest
 from trex_paxos.dashboard.health.rules import Cause
 
 CHECKS: Final = {
@@ -20,14 +22,22 @@ CHECKS: Final = {
     "snapshot_failed": "snapshots",
 }
 """The doctor's heading for each code."""
+WHY_BYTES_MAX: Final = 4000
+"""Maximum length of a voter's reason as it is shown. It is more than a voter sends."""
+
+
+def _divergence(report: Status | VoterDigest) -> Divergence | None:
+    """A voter of an older version knows nothing of restores, so its verdict is no proof."""
+    found = report.divergence
+    return replace(found, outvoted=False) if found and found.restored is None else found
 
 
 def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int, Cause]]:
     """The alarms of all voters. Unlike other causes, they do not keep a voter from voting. A voter
     that differs only from outvoted ones has none: the fault is theirs."""
-    outvoted = {v for v, each in reports.items() if each.divergence and each.divergence.outvoted}
+    outvoted = {v for v, each in reports.items() if (found := _divergence(each)) and found.outvoted}
     for voter, report in reports.items():
-        found = report.divergence
+        found = _divergence(report)
         if found and (found.outvoted or not outvoted.issuperset(found.voters)):
             code, short = "voters_differ", "state differs"
             if found.only_bytes:
@@ -37,6 +47,7 @@ def alarms_of(reports: Mapping[int, Status | VoterDigest]) -> Iterator[tuple[int
             advice = alarms.divergence_advice(found, voter, report.machine)
             yield voter, Cause(code, short, alarms.divergence_words(found), advice)
         if report.snapshot_error:
-            words = f"cannot write a snapshot: {report.snapshot_error.rstrip('.')}"
+            why = alarms.one_line(report.snapshot_error, WHY_BYTES_MAX)  # older voters send it raw
+            words = f"cannot write a snapshot: {why.rstrip('.')}"
             advice = alarms.SNAPSHOT_ADVICE.format(voter)
             yield voter, Cause("snapshot_failed", "no snapshot", words, advice)

@@ -174,6 +174,10 @@ class Evidence(msgspec.Struct, frozen=True):
         heard = advice.facts_from(self.view)
         last = {each.voter: each.digest for each in self.view.voters if each.digest is not None}
         reports = dict(sorted({**last, **self.statuses, **heard.reports}.items()))
+        for voter, status in self.statuses.items():  # a heartbeat has only the start of the reason
+            if status.snapshot_error and reports[voter].snapshot_error:
+                whole = status.snapshot_error
+                reports[voter] = msgspec.structs.replace(reports[voter], snapshot_error=whole)
         return msgspec.structs.replace(
             heard,
             free_bytes_min=self.cluster.journal.free_bytes_min,

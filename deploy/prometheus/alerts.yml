@@ -110,7 +110,7 @@ groups:
           severity: critical
         annotations:
           summary: Voter {{ $labels.instance }} has other results or another state than another voter
-          description: 'First seen at slot {{ $value | printf "%.0f" }}. The code is not deterministic, or memory is damaged. `trex status` names the voter to replace.'
+          description: 'First seen at slot {{ $value | printf "%.0f" }}. Back up every voter before you restart or replace any, because a majority may be wrong. `trex status` says how.'
       - alert: TrexSnapshotsDiffer
         expr: trex_snapshots_differ_slot > 0
         for: 1m
@@ -126,7 +126,7 @@ groups:
           severity: warning
         annotations:
           summary: Voter {{ $labels.instance }} cannot write a snapshot
-          description: Its journal grows until it can. `trex status` names the attribute or the error.
+          description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
   - name: trex-listeners
     rules:
       - alert: TrexListenerDown
@@ -151,7 +151,7 @@ groups:
           severity: critical
         annotations:
           summary: Listener {{ $labels.listener }} has other results or another state than the voters
-          description: What is read from it may be wrong. Check its code, and start it again without its stored state.
+          description: Save its data before you restart it, because it may hold the only right copy. `trex status` says how.
       - alert: TrexListenerLosesPackets
         expr: rate(trex_nack_sent_total[2m]) * 60 >= 20
         for: 10m

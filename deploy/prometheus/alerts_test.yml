@@ -181,14 +181,14 @@ tests:
           - exp_labels: {severity: critical, job: trex-voters, instance: v1}
             exp_annotations:
               summary: Voter v1 has other results or another state than another voter
-              description: First seen at slot 2048. The code is not deterministic, or memory is damaged. `trex status` names the voter to replace.
+              description: First seen at slot 2048. Back up every voter before you restart or replace any, because a majority may be wrong. `trex status` says how.
       - eval_time: 20s
         alertname: TrexListenerDiffers
         exp_alerts:
           - exp_labels: {severity: critical, listener: web}
             exp_annotations:
               summary: Listener web has other results or another state than the voters
-              description: What is read from it may be wrong. Check its code, and start it again without its stored state.
+              description: Save its data before you restart it, because it may hold the only right copy. `trex status` says how.
       - eval_time: 2m
         alertname: TrexSnapshotsDiffer
         exp_alerts:
@@ -202,7 +202,7 @@ tests:
           - exp_labels: {severity: warning, job: trex-voters, instance: v1}
             exp_annotations:
               summary: Voter v1 cannot write a snapshot
-              description: Its journal grows until it can. `trex status` names the attribute or the error.
+              description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
   - name: an etcd endpoint is down, and another fails and refuses calls
     interval: 1m
     input_series:

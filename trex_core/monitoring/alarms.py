@@ -12,14 +12,31 @@ from trex_paxos.core.wire.messages import Divergence
 
 _PAGE: Final = "See docs/troubleshooting.md, Replicas differ."
 LISTENER_ADVICE: Final = (
-    "What is read from it may be wrong. It may run other code than the voters, its program may "
-    "have changed the state, or its memory or store is damaged. Correct that, and start it again "
-    f"without its stored state. {_PAGE}"
+    "First save both sides: the voters' with `trex snapshot save FILE`, and the listener's by a "
+    "copy of its folder or, for a read replica, by its queries before its program ends. If the "
+    "voters were restarted or restored since it began, it may hold the only right copy. Otherwise "
+    "it runs other code, its program has changed the state, or its memory or store is damaged. "
+    f"Only if the voters are right, correct that, and start it with an empty folder. {_PAGE}"
 )
 SNAPSHOT_ADVICE: Final = (
-    "Nothing is lost, but its journal grows until a snapshot succeeds. If the state is the cause, "
-    "correct it with a command, or correct the class. Then try again: `trex snapshot --voter {}`."
+    "Nothing is lost: its journal stays, and grows until a snapshot succeeds. Never delete it, for "
+    "it may be the only copy. If the state is the cause, repair it with a command, or correct the "
+    "class and restart the voters one by one. Then try again: `trex snapshot --voter {}`."
 )
+_BACKUP: Final = (
+    "First back up every side, before you restart or replace any voter: `trex snapshot save FILE "
+    "--voter N` for each voter. If one cannot write a snapshot, stop it, and run `trex-voter "
+    "salvage --id N --out FILE` on its machine."
+)
+_CUT: Final = "…"
+
+
+def one_line(text: str, bytes_max: int) -> str:
+    """``text`` without characters that steer a terminal. It ends with "…" if it had to be cut."""
+    data = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text).encode()
+    if len(data) <= bytes_max:
+        return data.decode()
+    return data[: bytes_max - len(_CUT.encode())].decode(errors="ignore") + _CUT
 
 
 def divergence_words(found: Divergence) -> str:
@@ -32,8 +49,19 @@ def divergence_words(found: Divergence) -> str:
     return words + (", and a majority agrees against it" if found.outvoted else "")
 
 
+def _restores(found: Divergence, voter: int) -> str:
+    """A sentence on the last restore of each voter that ``found`` names."""
+    slots = dict(zip(found.voters, found.others_restored, strict=False)) | {voter: found.restored}
+    parts = []
+    for each in sorted((voter, *found.voters)):
+        slot = slots.get(each)
+        when = "unknown" if slot is None else f"at slot {slot:,}" if slot else "never"
+        parts.append(f"voter {each} {when}")
+    return f"Last restart or restore: {', '.join(parts)}."
+
+
 def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
-    """The likely causes and the remedy, for ``voter`` in a cluster that runs ``machine``."""
+    """The backup, likely causes and remedy, for ``voter`` in a cluster that runs ``machine``."""
     if found.only_bytes:
         return (
             "This is harmless if `snapshot` can give different bytes for equal states, as pickle "
@@ -44,17 +72,22 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
     if machine != METADATA:
         check = " `check_deterministic` finds most." if machine.startswith(SERVICE_PREFIX) else ""
         causes = (
-            "Likely causes: the code is not deterministic (a clock, random numbers, the order of a "
-            f"set, a query that writes), or the voters run different code.{check} Correct it first."
+            "Likely causes: a restore has lost a part of the state, the code is not deterministic "
+            "(a clock, random numbers, the order of a set, a query that writes), or the voters run "
+            f"different code.{check} Correct the cause."
         )
     if found.outvoted:
-        remedy = f"Give voter {voter} an empty disk, and run `trex voters replace {voter}`."
+        remedy = (
+            "No restore of the majority explains the difference. If its data is right, give voter "
+            f"{voter} an empty disk, and run `trex voters replace {voter}`."
+        )
     else:
         remedy = (
-            "If no majority agrees, choose the voter whose state you keep: `trex snapshot save "
-            "FILE --voter N`, then `trex init DIR --seed FILE`."
+            "A majority may be wrong: the voter that has run longest without a restore may hold "
+            "the only right copy. Check the data of each side, and go on from the right one: `trex "
+            "init DIR --seed FILE`."
         )
-    return f"{causes} {remedy} {_PAGE}"
+    return f"{_BACKUP} {_restores(found, voter)} {causes} {remedy} {_PAGE}"
 
 
 def listener_words(since: int) -> str:

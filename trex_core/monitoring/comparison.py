@@ -4,6 +4,9 @@ A difference lasts until there is proof that it is gone: equal states at that sl
 If results differed, the newest span must be equal too, unless one of the two has restarted since.
 Voters repeat their findings to each other, so one that restarts learns again that it differs.
 
+A restore can lose the same data at every voter, so a majority that agrees may be wrong. It outvotes
+a voter only if one of its members is a *witness*: its own restore is known not to be the cause.
+
 :class:`VoterComparison` is a voter's part, and :class:`ListenerComparison` a listener's.
 """
 
@@ -100,6 +103,24 @@ class _Peer(_Pair):
         self.boot = 0
         self.compared: tuple[Compared, ...] = ()
         """What that voter found by its own comparisons."""
+        self.restored: int | None = None
+        """The slot since which that voter has run without a restore; None: unknown."""
+        self._cleared = 0
+        """The slot of this voter's newest restore that lost nothing which that voter has."""
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether this voter's newest restore, if any, is no cause of a difference between them."""
+        return self._cleared == self._own.restored
+
+    def clear_restore(self, *, hides_state: bool) -> None:
+        """Equal states after the restores of both clear this voter's. If the machine
+        ``hides_state`` from its hash, a voter that has run for longer may still hold more."""
+        own, other = self._own.restored, self.restored
+        if other is None or self.since() or (hides_state and other < own):
+            return
+        if self.states.equal >= max(own, other):
+            self._cleared = own
 
 
 Disk: TypeAlias = tuple[int, int]
@@ -108,12 +129,14 @@ Disk: TypeAlias = tuple[int, int]
 
 class VoterComparison:
     """What the voter ``me`` knows about its differences from the others. ``states_count`` is false
-    for a ``Machine`` of the user's, whose snapshots may differ although its states are equal."""
+    for a ``Machine`` of the user's, whose snapshots may differ although its states are equal.
+    ``hides_state`` is true for all users' code, whose objects may hold more than a snapshot."""
 
-    def __init__(self, me: Disk, own: OwnHashes, *, states_count: bool) -> None:
+    def __init__(self, me: Disk, own: OwnHashes, *, states_count: bool, hides_state: bool) -> None:
         self._me = me
         self._own = own
         self._states_count = states_count
+        self._hides_state = hides_state
         self._peers: dict[Disk, _Peer] = {}
         self._majority = 0
 
@@ -135,7 +158,7 @@ class VoterComparison:
             peer.results.restart()
             peer.states.restart()
         peer.hear(heard)
-        peer.compared = compared
+        peer.compared, peer.restored = compared, heard.restored
         for each in compared:
             if (each.voter, each.incarnation) == self._me:
                 peer.results.widen(each.results)
@@ -145,12 +168,23 @@ class VoterComparison:
         """Compare all that was heard with this voter's own hashes."""
         for peer in self._peers.values():
             peer.compare()
+            peer.clear_restore(hides_state=self._hides_state)
 
     def compared(self) -> tuple[Compared, ...]:
-        """This voter's findings, for the others."""
+        """This voter's findings, for the others. A voter of an older version gives way to any
+        majority that reports equal hashes, so only a witness against it reports them."""
+        peers = self._peers
+        is_mute = any(p.restored is None and p.since() and not p.is_witness for p in peers.values())
         return tuple(
-            Compared(*disk, p.results.differs, p.states.differs, p.results.equal, p.states.equal)
-            for disk, p in self._peers.items()
+            Compared(
+                *disk,
+                peer.results.differs,
+                peer.states.differs,
+                0 if is_mute else peer.results.equal,
+                0 if is_mute else peer.states.equal,
+                peer.is_witness,
+            )
+            for disk, peer in peers.items()
         )
 
     def divergence(self) -> Divergence | None:
@@ -160,18 +194,27 @@ class VoterComparison:
             if voters := tuple(voter for (voter, _), since in found.items() if since):
                 since = min(filter(None, found.values()))
                 only_bytes = states != self._states_count
-                return Divergence(since, voters, bool(self.outvoted_by()), only_bytes)
+                outvoted, own = bool(self.outvoted_by()), self._own.restored
+                others = tuple(self._peers[disk].restored for disk in found if found[disk])
+                return Divergence(since, voters, outvoted, only_bytes, own, others)
         return None
 
     def outvoted_by(self) -> tuple[int, ...]:
-        """A majority of voters that agree with each other and differ from this one, or nothing."""
+        """A majority of voters that agree with each other, differ from this one and include a
+        witness, or nothing."""
         differing = [
             disk for disk, peer in self._peers.items() if peer.since(states=self._states_count)
         ]
         for group in combinations(differing, self._majority):
+            if not any(map(self._is_witness, group)):
+                continue
             if all(self._agree(a, b) and self._agree(b, a) for a, b in combinations(group, 2)):
                 return tuple(voter for voter, _ in group)
         return ()
+
+    def _is_witness(self, disk: Disk) -> bool:
+        compared = self._peers[disk].compared
+        return any(each.witness for each in compared if (each.voter, each.incarnation) == self._me)
 
     def _agree(self, one: Disk, other: Disk) -> bool:
         """Whether ``one`` has found ``other`` equal where this voter differs from it, or later."""

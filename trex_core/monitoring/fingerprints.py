@@ -54,6 +54,8 @@ class OwnHashes:
         self.results: Final[Hashes] = {}
         """For each span that this replica has applied from start to end, by its last slot."""
         self.states: Final[Hashes] = {}
+        self.restored = 0
+        """The slot since which the replica has run without a restore; 0: it never had one."""
         self.span_slots = CHAIN_CHECK_SLOTS
         self._comparable = comparable
         self._first = self._next = self._hash = 0
@@ -84,7 +86,8 @@ class OwnHashes:
 
     def fingerprints(self) -> Fingerprints:
         """The newest hashes, for a message."""
-        return Fingerprints(self.machine, self.shape, newest(self.results), newest(self.states))
+        results, states = newest(self.results), newest(self.states)
+        return Fingerprints(self.machine, self.shape, results, states, self.restored)
 
 
 class StateHash:

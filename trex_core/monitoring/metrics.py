@@ -146,7 +146,7 @@ VOTER: Final = (
     Metric(
         "trex_outvoted",
         "gauge",
-        "1 if it differs from a majority that agrees",
+        "1 if it differs from a majority that agrees, and no restore of theirs can be the cause",
         lambda v, _: v.status.divergence is not None and v.status.divergence.outvoted,
     ),
     Metric(

@@ -251,18 +251,21 @@ class Tip(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Fingerprints(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A replica's newest hashes, each as (slot, hash): of the ``results`` of the CHAIN_CHECK_SLOTS
     slots that end there, and of the ``states`` there. Results are comparable if ``machine`` is
-    equal, states if ``shape`` is too (``monitoring.fingerprints``)."""
+    equal, states if ``shape`` is too (``monitoring.fingerprints``). ``restored`` is the slot since
+    which the replica has run without a restore; None from older versions."""
 
     machine: Number
     shape: Number
     results: tuple[tuple[Number, Number], ...] = ()
     states: tuple[tuple[Number, Number], ...] = ()
+    restored: Number | None = None
 
 
 class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the sender found by comparing itself with one disk of ``voter``. ``results`` and
     ``states`` are the first and last slot at which these differed; None if they do not differ.
-    ``equal_*`` is the newest slot at which they were equal (0: none)."""
+    ``equal_*`` is the newest slot at which they were equal (0: none). ``witness``: no restore of
+    the sender can be the cause of a difference from that voter."""
 
     voter: Number
     incarnation: int
@@ -270,17 +273,21 @@ class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
     states: tuple[Number, Number] | None = None
     equal_results: Number = 0
     equal_states: Number = 0
+    witness: bool = False
 
 
 class Divergence(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's report that it differs from ``voters``, first seen at slot ``since``. ``outvoted``:
-    they are a majority that agrees. ``only_bytes``: only the snapshots of a ``Machine`` of the
-    user's differ, which equal states may cause too."""
+    they are a majority that agrees, and their restores are not the cause. ``only_bytes``: only the
+    snapshots of a ``Machine`` of the user's differ, which equal states may cause too. ``restored``
+    is ``Fingerprints.restored`` of this voter, and ``others_restored`` of each of ``voters``."""
 
     since: Number
     voters: tuple[Number, ...]
     outvoted: bool = False
     only_bytes: bool = False
+    restored: Number | None = None
+    others_restored: tuple[Number | None, ...] = ()
 
 
 # --- voter to voter -------------------------------------------------------------------------
@@ -1145,6 +1152,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """Why its last snapshot failed; "" if it did not."""
     differing_listeners: tuple[tuple[str, Number], ...] = ()
     """Some of the listeners that report a ``differs_since``, by name, with that slot."""
+    restored_slot: Number | None = None
+    """The slot since which it has run without a restore or a restart; None from older versions."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec.structs import replace
 
 from trex_paxos.core.machine import StateUnwritable
-from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE
+from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.journal import Journal
@@ -43,7 +43,7 @@ SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
 STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
-WHY_BYTES_MAX: Final = 1000
+WHY_BYTES_MAX: Final = 2000
 """Maximum length of the reason why a snapshot failed, in bytes."""
 _GOLDEN: Final = 0x9E3779B97F4A7C15
 """The fractional part of the golden ratio, times 2 ** 64."""
@@ -58,7 +58,7 @@ def why_unwritable(error: BaseException) -> str:
         why = str(error)
     else:
         why = f"`snapshot` raised {format_exception_only(error)[-1].strip()}"
-    return why.encode(errors="replace")[:WHY_BYTES_MAX].decode(errors="ignore")
+    return one_line(why, WHY_BYTES_MAX)
 
 
 class Due(Enum):

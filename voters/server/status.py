@@ -17,7 +17,7 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE
+from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
 from trex_paxos.core.replica import name_of
@@ -280,6 +280,7 @@ class StatusReporter:
             divergence=self.divergence,
             snapshot_error=self.snapshot_error,
             differing_listeners=self.differing_listeners,
+            restored_slot=self._replica.hashes.restored,
             used=self._replica.used,
             machine=name_of(self._replica.machine),
         )
@@ -363,6 +364,6 @@ class StatusReporter:
             voters=voters,
             agreed=self.agreed,
             divergence=self.divergence,
-            snapshot_error=self.snapshot_error.encode()[:ERROR_BYTES_MAX].decode(errors="ignore"),
+            snapshot_error=one_line(self.snapshot_error, ERROR_BYTES_MAX),
             used=self._replica.used,
         )

@@ -21,6 +21,7 @@ from trex_paxos.core.monitoring.comparison import ListenerComparison, VoterCompa
 from trex_paxos.core.monitoring.fingerprints import HASHES_KEPT, OwnHashes, state_hash
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import Delivered, Session, sessions_of
+from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Divergence,
@@ -105,23 +106,28 @@ def test_old_hashes_are_dropped():
 class Voters:
     """Voters whose hashes are given as letters, one for each voter; "-": it has none."""
 
-    def __init__(self, count=3, *, states_count=True):
-        self.states_count = states_count
+    def __init__(self, count=3, *, states_count=True, hides_state=True):
+        self.kind = {"states_count": states_count, "hides_state": hides_state}
+        self.older = set()
         self.disks = {voter: (voter, 100 + voter) for voter in range(1, count + 1)}
         self.boots = dict.fromkeys(self.disks, 0)
         self.own, self.sides = {}, {}
         for voter in self.disks:
             self.start(voter)
 
-    def start(self, voter, machine="metadata", shape=""):
+    def start(self, voter, machine="metadata", shape="", restored=0):
         self.boots[voter] += 1
         self.own[voter] = own = OwnHashes(machine, shape)
-        self.sides[voter] = VoterComparison(self.disks[voter], own, states_count=self.states_count)
+        own.restored = restored
+        self.sides[voter] = VoterComparison(self.disks[voter], own, **self.kind)
         for side in self.sides.values():
             side.use_voters(self.disks.values())
 
     def send(self, sender, to):
         heard, compared = self.own[sender].fingerprints(), self.sides[sender].compared()
+        if sender in self.older:
+            heard = replace(heard, restored=None)
+            compared = tuple(replace(each, witness=False) for each in compared)
         self.sides[to].hear(self.disks[sender], self.boots[sender], heard, compared)
         self.sides[to].compare()
 
@@ -146,7 +152,8 @@ KINDS = ("results", "states")
 
 
 def third_differs(since):
-    return [Divergence(since, (3,)), Divergence(since, (3,)), Divergence(since, (1, 2), True)]
+    right = Divergence(since, (3,), restored=0, others_restored=(0,))
+    return [right, right, Divergence(since, (1, 2), True, restored=0, others_restored=(0, 0))]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -187,6 +194,92 @@ def test_voters_that_were_equal_earlier_or_differ_later_are_no_majority():
     assert not voters.have("results", 11, "-ab")[2].outvoted
     assert voters.have("states", 12, "aab")[2].outvoted
     assert not any(each.outvoted for each in voters.have("results", 13, "ab-"))
+
+
+def restarted(slots, **kind):
+    voters = Voters(**kind)
+    for voter, slot in enumerate(slots, 1):
+        voters.start(voter, restored=slot)
+    return voters
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("slots", "outvoted"),
+    [
+        ((5, 6, 0), False),
+        ((5, 5, 5), False),
+        ((5, 6, 7), False),
+        ((0, 6, 0), True),
+        ((0, 0, 7), True),
+    ],
+)
+def test_a_majority_does_not_outvote_if_its_restores_may_be_the_cause(kind, slots, outvoted):
+    found = restarted(slots).have(kind, 10, "aab")[2]
+    assert found == Divergence(10, (1, 2), outvoted, False, slots[2], slots[:2])
+
+
+@pytest.mark.parametrize("hides_state", [False, True])
+@pytest.mark.parametrize("odd", [1, 2, 3])
+def test_equal_states_clear_a_restore_unless_the_other_may_hide_more(odd, hides_state):
+    voters = restarted((5, 6, 7), hides_state=hides_state)
+    voters.have("states", 8, "aaa")
+    letters = ["b" if voter == odd else "a" for voter in voters.disks]
+    expected = odd != 1 or not hides_state
+    assert voters.have("results", 10, letters)[odd - 1].outvoted == expected
+    voters.start(odd, restored=11)
+    assert voters.talk()[odd - 1].outvoted == expected, "its own restart changes no verdict"
+
+
+def test_what_was_equal_before_a_snapshot_was_installed_clears_nothing():
+    voters = restarted((5, 5, 5), hides_state=False)
+    voters.have("states", 6, "aaa")
+    voters.own[1].restored = voters.own[2].restored = 8
+    voters.talk()
+    assert not voters.have("states", 10, "aab")[2].outvoted
+
+
+def test_equal_states_clear_no_restore_while_results_differ():
+    voters = restarted((5, 5, 5))
+    voters.have("results", 10, "aab")
+    assert not voters.have("states", 10, "aaa")[2].outvoted
+
+
+def test_voters_of_an_older_version_are_no_witnesses_and_clear_no_restore():
+    voters = Voters()
+    voters.older = {1, 2}
+    assert voters.have("states", 10, "aab")[2] == Divergence(
+        10, (1, 2), False, False, 0, (None,) * 2
+    )
+
+
+@pytest.mark.parametrize("restored", [0, 5])
+def test_an_older_voter_hears_that_a_majority_agrees_only_from_witnesses(restored):
+    voters = restarted((restored, restored, 5), hides_state=False)
+    voters.older = {3}
+    voters.have("states", 8, "aaa")
+    voters.have("states", 10, "aab")
+    voters.have("results", 10, "aab")
+    of_second = voters.sides[1].compared()[0]
+    assert (of_second.equal_results, of_second.equal_states) == ((0, 0) if restored else (10, 10))
+
+
+def test_an_alarm_for_other_bytes_lasts_through_an_upgrade_and_ends_with_it():
+    voters = Voters()
+    voters.have("states", 10, "aab")
+    for voter, letters in enumerate(("cab", "ccb", "ccc"), 1):
+        assert voters.talk()[2].since == 10
+        voters.start(voter, shape="newer", restored=10 + voter)
+        found = voters.have("states", 10 + voter, letters)
+        assert not found[0] or found[0].voters == (3,)
+    assert found == NONE
+
+
+def test_a_replica_reports_its_last_restore():
+    replica = MachineReplica(MetadataMachine(), bytes(32))
+    assert replica.hashes.fingerprints().restored == 0
+    replica.resume(7, bytes(32), NOT_FORMED, replica.sessions, None)
+    assert replica.hashes.fingerprints().restored == 7
 
 
 def test_a_voter_that_has_not_heard_of_the_other_is_no_witness():
@@ -272,7 +365,7 @@ def test_other_shapes_compare_only_results_and_other_machines_nothing():
 
 def test_the_snapshots_of_an_own_machine_only_warn_and_its_results_alarm():
     voters = Voters(states_count=False)
-    assert voters.have("states", 5, "aab")[2] == Divergence(5, (1, 2), only_bytes=True)
+    assert voters.have("states", 5, "aab")[2] == Divergence(5, (1, 2), False, True, 0, (0, 0))
     assert voters.sides[1].agreed().states == ()
     voters.have("states", 7, "abc")
     assert voters.have("results", 10, "aab") == third_differs(10)
@@ -312,7 +405,7 @@ def test_the_alarm_names_voters_slot_causes_and_remedy():
     assert "voters 1 and 2" in words and "slot 2,048" in words and "majority" in words
     assert "majority" not in alarms.divergence_words(tied)
     assert "trex voters replace 3" in alarms.divergence_advice(outvoted, 3, "metadata")
-    assert "replace" not in alarms.divergence_advice(tied, 3, "metadata")
+    assert "voters replace" not in alarms.divergence_advice(tied, 3, "metadata")
     assert "damaged memory" in alarms.divergence_advice(tied, 3, "metadata")
     assert "check_deterministic" in alarms.divergence_advice(tied, 3, "service:S")
     assert "check_deterministic" not in alarms.divergence_advice(tied, 3, "machine")
@@ -320,3 +413,17 @@ def test_the_alarm_names_voters_slot_causes_and_remedy():
     assert "other snapshots than voter 2" in alarms.divergence_words(warning)
     assert "harmless" in alarms.divergence_advice(warning, 3, "machine")
     assert "slot 1,024" in alarms.listener_words(1024)
+
+
+@pytest.mark.parametrize("outvoted", [False, True])
+def test_the_advice_begins_with_a_backup_and_names_each_restore(outvoted):
+    found = Divergence(9, (1, 3), outvoted, restored=0, others_restored=(2048, None))
+    advice = alarms.divergence_advice(found, 2, "service:S")
+    assert advice.startswith("First back up every side")
+    assert "voter 1 at slot 2,048, voter 2 never, voter 3 unknown." in advice
+    assert ("empty disk" in advice) == outvoted
+
+
+def test_a_reason_becomes_one_harmless_line_that_shows_where_it_was_cut():
+    assert alarms.one_line("é\x1b[2J\n\u202e\ud800", 99) == r"é\x1b[2J\n\u202e\ud800"
+    assert [alarms.one_line("ééé", most) for most in (6, 5, 4)] == ["ééé", "é…", "…"]

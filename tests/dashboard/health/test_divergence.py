@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.dashboard.health.test_doctor import VOTERS, evidence, said, tip, view
+from tests.dashboard.health.test_doctor import VOTERS, evidence, replies, said, tip, view
 from tests.dashboard.health.test_status import Cluster
 from trex_paxos.core.wire.messages import Divergence, Fingerprints, ListenerReport
 from trex_paxos.dashboard.health import advice, status_report
@@ -14,8 +14,9 @@ from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG
 
 OUTVOTED = {
     **{voter: {"divergence": Divergence(2048, (5,))} for voter in (1, 2, 3, 4)},
-    5: {"divergence": Divergence(2048, (1, 2, 3, 4), outvoted=True)},
+    5: {"divergence": Divergence(2048, (1, 2, 3, 4), outvoted=True, restored=0)},
 }
+OLDER = {5: {"divergence": Divergence(2048, (1, 2, 3, 4), outvoted=True)}}
 UNDECIDED = {5: {"divergence": Divergence(2048, (1,))}}
 ONLY_BYTES = {5: {"divergence": Divergence(2048, (1,), only_bytes=True)}}
 UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
@@ -25,6 +26,7 @@ UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
     ("changes", "code", "check", "level", "words"),
     [
         (OUTVOTED, "voter_diverged", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
+        (OLDER, "voters_differ", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
         (UNDECIDED, "voters_differ", "replicas", "bad", "differ since slot 2,048"),
         (ONLY_BYTES, "snapshots_differ", "replicas", "warn", "other snapshots than voter 1"),
         (UNWRITABLE, "snapshot_failed", "snapshots", "warn", "Shop.stock is not a dict[str, int]"),
@@ -41,6 +43,14 @@ def test_all_tools_name_the_voter_at_fault_and_no_other(changes, code, check, le
     assert (line.subject, line.level, exit_code) == ("voter 5", level, WRONG)
     assert words in line.words and line.advice in cluster.said
     assert advice.verdict(shown).state == "degraded"
+
+
+def test_status_and_doctor_give_the_whole_reason_as_harmless_text():
+    why = f"Shop.payments['\x1b[2J{'k' * 400}'] is a Transfer. Annotate it"
+    shown = view({voter: tip(voter, snapshot_error=why[:160]) for voter in VOTERS})
+    lines, _ = said(evidence(view=shown, replies=replies(snapshot_error=why)), "snapshots")
+    for text in (lines[0].words, Cluster(changes={5: {"snapshot_error": why}}).said):
+        assert why.replace("\x1b", r"\x1b") in text
 
 
 def test_all_tools_name_a_listener_that_differs():

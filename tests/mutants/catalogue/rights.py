@@ -60,6 +60,7 @@ _EDITS = (
     ("await-claim", "to a watch too", READING, 'if found and request.table == "claim" and', "if False and", RULE + "a_claim_outside_the_limit_is_absent"),
     ("status-counts", "a status has no counts of rows", READING, "used=(), ", "", STATUS),
     ("status-names", "nor other listeners", READING, " if may_read(grant, each[0]))", ")", STATUS),
+    ("status-quotes-the-state", "nor the reason for a failed snapshot", READING, ", snapshot_error=why)", ")", STATUS),
     ("levels-names", "nor have the levels", READING, " if may_read(grant, each.name))", ")", STATUS),
     ("voter-does-not-ask", "a voter judges each request of a limited client", "voters/net/clients.py", "        if grant.read_prefixes:\n", "        if False:\n", CUT),
     ("voter-does-not-cut", "a voter cuts its answers", REPLICA, "        if not grant.read_prefixes:\n", "        if True:\n", CUT),

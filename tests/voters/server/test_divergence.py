@@ -131,7 +131,7 @@ async def test_a_leader_with_other_results_hands_over_each_time_and_is_not_ready
         await submit(driver, b"x")
         await here.until(lambda: outvoted(here) == [me] and here.leading() not in (None, odd))
         others = tuple(sorted(set(here.running) - {me}))
-        assert found(here)[me] == Divergence(CHAIN_CHECK_SLOTS, others, outvoted=True)
+        assert found(here)[me] == Divergence(CHAIN_CHECK_SLOTS, others, True, False, 0, (0, 0))
         failing, metrics = monitored(odd)
         assert "state" in failing and "state" not in monitored(here.running[others[0]])[0]
         assert (metrics["trex_diverged_slot"], metrics["trex_outvoted"]) == (CHAIN_CHECK_SLOTS, 1)
@@ -195,9 +195,12 @@ async def test_damaged_metadata_is_found_when_quiet_and_after_restarts_until_the
         assert machine._collect(machine.state.slot, "k", "wrong")
         await here.until(lambda: outvoted(here) == [3])
         await driver.snapshot_now(3, SOON_S)
+        await here.stop(3)
+        await here.start(3)
+        await here.until(lambda: outvoted(here) == [3])
         await here.crash()
         await here.start()
-        await here.until(lambda: outvoted(here) == [3])
+        await here.until(lambda: all(found(here).values()))
         await here.stop(3)
         shutil.rmtree(here.path(3))
         format_voter(here.cluster, 3, here.path(3))
@@ -206,6 +209,30 @@ async def test_damaged_metadata_is_found_when_quiet_and_after_restarts_until_the
         await changed(here, add=(3,))
         await agreed_at_the_end(here)
         assert not any(found(here).values()) and logged(caplog, "voter.divergence.ended")
+
+
+@pytest.mark.usefixtures("snapshots_only")
+@pytest.mark.parametrize("by_snapshot", [True, False])
+async def test_a_restarted_majority_does_not_outvote_the_voter_that_kept_running(
+    tmp_path, caplog, by_snapshot
+):
+    async with running(tmp_path, Own) as (here, driver):
+        await submit(driver, b"x", 3)
+        if by_snapshot:
+            await snapshot_all(here, driver)
+        for each in here.running.values():
+            each.replica.machine.result = b"what a restart loses"
+        for voter in (1, 2):
+            await here.stop(voter)
+            await here.start(voter)
+        await submit(driver, b"x", 2 * CHAIN_CHECK_SLOTS)
+        await here.until(lambda: (d := found(here)[3]) and d.voters == (1, 2))
+        await each_second(here, 5)
+        assert [bool(here.running[v].status().restored_slot) for v in (1, 2, 3)] == [1, 1, 0]
+        assert not outvoted(here) and "state" not in monitored(here.running[3])[0]
+        assert not logged(caplog, "voter.leader.resigns")
+        advice = [each["advice"] for each in logged(caplog, "voter.divergence.found")]
+        assert "voter 3 never" in advice[-1] and "empty disk" not in "".join(advice)
 
 
 class Shop:
@@ -308,7 +335,7 @@ async def test_whatever_the_chunks_of_an_own_machine_raise_the_voter_goes_on(tmp
         voter = here.running[1]
         for snapshot, said in (
             (lambda: Lazy(KeyError("gone")), "KeyError: 'gone'"),
-            (lambda: Lazy(SystemExit("\ud800" * 5000)), "SystemExit: ?"),
+            (lambda: Lazy(SystemExit("\ud800" * 5000)), r"SystemExit: \ud800"),
             (lambda: iter(Lazy(OverflowError())), "OverflowError"),
             (lambda: ("text",), "TypeError"),
         ):

@@ -270,7 +270,7 @@ def worst_digest(transitions=8):
             for number in range(1, transitions + 1)
         ),
         agreed=Fingerprints(1 << 31, 1 << 31, *[((MOST, MOST),) * HASHES_SENT] * 2),
-        divergence=Divergence(MOST, (0xFFFF,) * 6, True),
+        divergence=Divergence(MOST, (0xFFFF,) * 6, True, False, MOST, (MOST,) * 6),
         snapshot_error="e" * ERROR_BYTES_MAX,
     )  # fmt: skip
 

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.monitoring.alarms import divergence_advice, divergence_words
 from trex_paxos.core.monitoring.comparison import VoterComparison
 from trex_paxos.core.paxos.state import Config, Receive, State
@@ -36,10 +36,12 @@ class DivergenceWatch:
         self._report = report
         self._send_to_all = send_to_all
         self._machine = name_of(replica.machine)
+        replica.hashes.restored = replica.applied  # a replay, too, may give another state
         self._comparison: Final = VoterComparison(
             (config.voter, config.incarnation),
             replica.hashes,
             states_count=self._machine != OWN_MACHINE,
+            hides_state=self._machine != METADATA,
         )
         self.outvoted_by: Final = self._comparison.outvoted_by
 
