@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cache, cached_property
+from functools import cached_property
 from random import Random
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
+
+if TYPE_CHECKING:
+    from ctypes import c_int
 
 STACK_ROOM: Final = 1000
 """The number of nested calls after which a command gets ``RecursionError``."""
@@ -88,27 +90,46 @@ def running(slot: int, level: int, time_ms: int) -> Iterator[None]:
         MOMENT.reset(token)
 
 
-_limit_locks: Final = [threading.RLock()]
-"""Python has one recursion limit for all threads. A forked process replaces the lock."""
-os.register_at_fork(after_in_child=lambda: _limit_locks.__setitem__(0, threading.RLock()))
-
-
-@cache
-def _depth_in(message: str) -> int:
-    return int(message.partition("depth ")[2].partition(":")[0])
+_thread: Final = threading.local()
+_ROOM: Final = STACK_ROOM + (sys.version_info < (3, 12))  # 3.11 also counts a call of C code
+_HEAD_INTS: Final = 24
+"""How much of a thread's state is searched. In every version of CPython it is larger than this."""
 
 
 def with_room(work: Callable[..., _T], *args: object) -> _T:
     """Call ``work(*args)`` with STACK_ROOM, however deep the caller is and whatever limit the
-    program has set. Otherwise one replica could get ``RecursionError`` where another does not."""
-    with _limit_locks[0]:
-        limit, depth = sys.getrecursionlimit(), 0
-        try:
-            sys.setrecursionlimit(1)  # always refused, and the only way to learn the exact depth
-        except RecursionError as error:
-            depth = _depth_in(error.args[0])
-        try:
-            sys.setrecursionlimit(depth + STACK_ROOM)
-            return work(*args)
-        finally:
-            sys.setrecursionlimit(limit)
+    program has set. Otherwise one replica could get ``RecursionError`` where another does not.
+
+    ``sys.setrecursionlimit`` would change all threads. So this sets the count of calls that this
+    thread has left, as greenlet does when it switches."""
+    try:
+        left = _thread.calls_left
+    except AttributeError:
+        left = _thread.calls_left = _calls_left()
+    taken = left.value - _ROOM
+    try:
+        left.value = _ROOM
+        return work(*args)
+    finally:
+        left.value += taken  # the program may have set another limit meanwhile
+
+
+def _calls_left() -> c_int:
+    """CPython's count of the nested calls that this thread may still make. Its place differs by
+    version, so it is found by its behaviour: it precedes the limit, and each call takes one."""
+    import ctypes
+
+    state = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))()
+    head = (ctypes.c_int * _HEAD_INTS).from_address(state)
+
+    def seen(depth: int) -> list[int]:
+        return seen(depth - 1) if depth else head[:]
+
+    near, far = seen(0), seen(3)
+    for at in range(_HEAD_INTS - 1):
+        if near[at] - far[at] == 3 and near[at + 1] == far[at + 1] == sys.getrecursionlimit():
+            return ctypes.c_int.from_buffer(head, at * ctypes.sizeof(ctypes.c_int))
+    raise RuntimeError(
+        f"TRex cannot limit the nested calls of a command in Python {sys.version}, so replicas "
+        "could differ. Run this replica with CPython 3.11 to 3.14, or upgrade TRex"
+    )
