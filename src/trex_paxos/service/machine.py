@@ -11,6 +11,7 @@ from zlib import crc32
 
 from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import (
+    SERVICES_LEVEL,
     CallResult,
     Declined,
     Lost,
@@ -36,9 +37,10 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import state
 from trex_paxos.service.codec import encode_unsorted
 from trex_paxos.service.context import MOMENT, CommandMoment, with_room
+from trex_paxos.service.databases import begun, ended
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.methods import Method
-from trex_paxos.service.outcomes import raised_of
+from trex_paxos.service.outcomes import is_listed, raised_of
 
 VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
 """Largest encoded result of a method, in bytes."""
@@ -63,8 +65,8 @@ class ServiceMachine(MetadataMachine):
     """A replica of the class ``cls``. Make it in the thread that applies, because a SQLite
     connection belongs to one thread. Raises ``ServiceError`` if the class cannot work.
 
-    A method's exception is a result, and nothing is undone. So ``apply`` raises only ``TooOld``
-    and ``MemoryError``.
+    A method's exception is a result, and only an open SQLite transaction is undone. So ``apply``
+    raises only ``TooOld`` and ``MemoryError``.
     """
 
     def __init__(self, cls: type) -> None:
@@ -298,18 +300,24 @@ class ServiceMachine(MetadataMachine):
     def _run(
         self, slot: int, instance: object, method: Method, args: list[Any], kwargs: dict[str, Any]
     ) -> CallResult:
+        databases = self._databases if method.is_command else ()
         try:
+            if databases and self.level >= SERVICES_LEVEL:
+                begun([getattr(instance, name) for name in databases])
+            is_kept = False
             try:
                 value = method.function(instance, *args, **kwargs)
+                is_kept = True
             finally:
-                if self._databases and method.is_command:
-                    self._commit(instance)
+                if databases:  # a failed commit is the command's error
+                    connections = [getattr(instance, name) for name in databases]
+                    ended(connections, is_kept=is_kept, level=self.level)
         except BaseException as error:
             if _is_of_this_host(error, method):
                 raise
-            if isinstance(error, Exception) and type(error) not in self.service.raises.values():
+            if isinstance(error, Exception) and not is_listed(error, self.service):
                 self.on_error(method.name, slot, error)
-            return raised_of(error, self.service)
+            return raised_of(error, self.service, level=self.level)
         try:
             data = method.result.encode(value)
         except Exception as error:
@@ -319,16 +327,6 @@ class ServiceMachine(MetadataMachine):
         if len(data) > VALUE_BYTES_MAX:
             return Lost(f"its result has {len(data)} bytes, and the limit is {VALUE_BYTES_MAX}")
         return Returned(data)
-
-    def _commit(self, instance: object) -> None:
-        """End the transactions of a command. A failed commit is the command's error."""
-        databases = [getattr(instance, name) for name in self._databases]
-        try:
-            for database in databases:
-                database.commit()
-        finally:
-            for database in databases:
-                database.rollback()
 
 
 def _is_of_this_host(error: BaseException, method: Method) -> bool:

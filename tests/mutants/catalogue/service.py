@@ -7,6 +7,8 @@ _MACHINE, _STATE = "service/test_machine.py::test_", "service/test_state.py::tes
 _MOMENT = _MACHINE + "time_and_chance_come_from_the_log_also_after_a_restore"
 _LEVEL = _MACHINE + "a_command_of_a_new_level_waits_for_the_raise_at_old_and_new_replicas_alike"
 _EQUAL = _STATE + "equal_states_give_equal_bytes_and_come_back_whole"
+_DATABASES = "service/test_databases.py::test_"
+_ROLLED_BACK = _DATABASES + "a_command_that_raises_loses_only_what_it_has_not_committed"
 _DATABASE = _STATE + "a_database_is_committed_after_every_command_and_restored_into_its_connection"
 _UNLOADABLE = _STATE + "a_state_that_would_not_load_fails_in_the_writer_with_its_attribute"
 
@@ -104,17 +106,49 @@ _ROWS = (
     (
         "failed-commit-stays-open",
         "no transaction outlives its command",
-        "machine.py",
+        "databases.py",
         "database.rollback()",
         "pass",
         _DATABASE,
     ),
     (
+        "half-transaction-is-kept",
+        "a command that raises does not commit",
+        "databases.py",
+        "databases if is_kept or is_old else ()",
+        "databases",
+        _ROLLED_BACK,
+    ),
+    (
+        "rollback-below-level-6",
+        "a logged command keeps its result",
+        "databases.py",
+        "is_old = level < SERVICES_LEVEL",
+        "is_old = False",
+        _ROLLED_BACK,
+    ),
+    (
+        "rollback-undoes-init",
+        "a command that raises undoes nothing of __init__",
+        "databases.py",
+        "ended([database], is_kept=True)",
+        "pass",
+        _ROLLED_BACK,
+    ),
+    (
+        "rowid-outlives-command",
+        "a restored database answers as the live one",
+        "databases.py",
+        "            execute(reset)\n",
+        "            pass\n",
+        _DATABASES + "a_command_does_not_see_the_counters_of_the_one_before",
+    ),
+    (
         "room-depends-on-depth",
         "every replica has the same room on its stack",
         "context.py",
-        "depth + STACK_ROOM",
-        "STACK_ROOM",
+        "left.value = _ROOM",
+        "taken = 0",
         _MACHINE + "every_replica_has_the_same_room_on_its_stack",
     ),
     (
@@ -161,8 +195,8 @@ _ROWS = (
         "exception-by-its-name",
         "a caller gets only the class that was raised",
         "outcomes.py",
-        "if _class_named(name, service) is not type(error):",
-        "if _class_named(name, service) is None:",
+        "if _class_named(kind.__name__, service) is kind:",
+        "if _class_named(kind.__name__, service):",
         _MACHINE + "any_other_exception_gives_only_its_name_and_message",
     ),
 )

@@ -1,0 +1,198 @@
+"""The SQLite connections of a service: their transactions, and what they hold beside their pages.
+
+A snapshot has only the pages of the main database, and a restore loads them into the connection of
+a new instance. Call these functions in the thread of the connection. They import ``sqlite3``
+themselves, so that other services do not need it.
+"""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from types import FunctionType, MethodType
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from trex_paxos.core.metadata.calls import SERVICES_LEVEL
+
+if TYPE_CHECKING:
+    from sqlite3 import Connection
+
+Settings: TypeAlias = dict[str, object]
+"""What a connection holds, by its name in a message, such as "the temporary table x"."""
+_Ask: TypeAlias = Callable[[str], list[Any]]
+
+_OURS: Final = "trex_scratch"
+"""The name of a database that TRex attaches, and of its table."""
+_PRAGMAS: Final = (
+    *("analysis_limit", "automatic_index", "count_changes", "foreign_keys", "full_column_names"),
+    *("ignore_check_constraints", "journal_mode", "legacy_alter_table", "max_page_count"),
+    *("query_only", "recursive_triggers", "reverse_unordered_selects", "short_column_names"),
+    *("trusted_schema", "writable_schema"),
+)
+"""The pragmas that change results, and are not stored in the pages."""
+_RESET_BY_LOADING: Final = ("cache_size", "journal_mode", "max_page_count", "writable_schema")
+_OPTIONS: Final = ("row_factory", "text_factory", "isolation_level", "autocommit")
+_OR: Final = "or undo it before the command ends. Data belongs in the main database"
+_DEPTH_MAX: Final = 8
+"""How deep the containers in an attribute of a connection are compared."""
+
+
+# --- around a command -----------------------------------------------------------------------
+
+
+def begun(databases: Sequence[Connection]) -> None:
+    """Prepare for a command. Commit what ``__init__`` left open, or a rollback would undo it.
+    Reset ``last_insert_rowid()`` and ``changes()``, which no snapshot holds: an INSERT that adds
+    no row would give the ``lastrowid`` of an earlier command, but not after a restore."""
+    import sqlite3
+
+    # Only an insert resets them. Python opens no transaction for one that begins with WITH.
+    reset = f"with _ as (select 0) replace into {_OURS}.{_OURS} (rowid) values (0)"  # noqa: S608
+    for database in databases:
+        execute = sqlite3.Cursor(database).execute
+        try:
+            execute(reset)
+        except sqlite3.DatabaseError:
+            attach = f"attach ':memory:' as {_OURS}"
+            for sql in (attach, f"create table {_OURS}.{_OURS} (unused)", reset):
+                with suppress(sqlite3.DatabaseError):  # done before, or the class forbids it
+                    execute(sql)
+        if database.in_transaction:
+            ended([database], is_kept=True)
+
+
+def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVICES_LEVEL) -> None:
+    """Commit what a command has left open, or roll it back unless it ``is_kept``. Below
+    SERVICES_LEVEL all is kept. A commit that fails raises, and leaves no transaction open."""
+    is_old = level < SERVICES_LEVEL
+    try:
+        for database in databases if is_kept or is_old else ():
+            database.commit()
+            if not is_old and _is_left_open(database):
+                database.execute("commit")
+    finally:
+        for database in databases:
+            database.rollback()
+            if not is_old and _is_left_open(database):
+                database.execute("rollback")
+
+
+def _is_left_open(database: Connection) -> bool:
+    """With ``autocommit=True``, the methods ``commit`` and ``rollback`` do nothing."""
+    return database.in_transaction and getattr(database, "autocommit", None) is True
+
+
+# --- snapshots ------------------------------------------------------------------------------
+
+
+def load_pages(connection: Connection, image: bytes) -> None:
+    """Replace the main database, and keep the pragmas that ``deserialize`` alone would reset."""
+    connection.commit()
+    with _asking(connection) as ask:
+        before = {name: ask(f"pragma main.{name}") for name in _RESET_BY_LOADING}
+        connection.deserialize(image)
+        ask("pragma writable_schema = reset")  # temporary triggers still point to the old schema
+        for name, rows in before.items():
+            for (value,) in rows:
+                ask(f"pragma main.{name} = {value}")
+
+
+def settings_of(connection: Connection) -> Settings:
+    """All that ``connection`` holds beside the pages of its main database, as far as Python can
+    see it. The result may be compared in any thread."""
+    found: Settings = {
+        f"the option {name}": _outline(getattr(connection, name, None)) for name in _OPTIONS
+    }
+    slots = (name for base in type(connection).__mro__ for name in vars(base).get("__slots__", ()))
+    for name in (*getattr(connection, "__dict__", ()), *slots):
+        found[f"the attribute {name}"] = _outline(getattr(connection, name, None))
+    for each in gc.get_referents(connection):  # an authorizer or progress handler has no getter
+        if isinstance(each, FunctionType | MethodType | partial):
+            found[f"the callback {getattr(each, '__name__', 'partial')}"] = _outline(each)
+    found["the option setlimit"] = [connection.getlimit(category) for category in range(12)]
+    with _asking(connection) as ask:
+        found |= {f"the pragma {name}": ask(f"pragma {name}") for name in _PRAGMAS}
+        found["the pragma case_sensitive_like"] = ask("select 'a' like 'A'")
+        functions = "select name, narg, type, flags from pragma_function_list where not builtin"
+        for name, count, *kind in ask(functions):
+            found[f"the function {name}({', '.join('?' * count) if count >= 0 else '...'})"] = kind
+        found |= {f"the collation {name}": True for _, name in ask("pragma collation_list")}
+        for _, schema, file in ask("pragma database_list"):
+            if schema == "temp":
+                found.update(_contents(ask, schema, "the temporary {} "))
+            elif schema not in ("main", _OURS):
+                held = file or dict(_contents(ask, schema, "{} "))
+                found[f"the attached database {schema}"] = held
+    return found
+
+
+def why_lost(path: str, live: Settings, new: Settings) -> str:
+    """What a restore would lose of the connection at ``path``; "" if nothing. ``live`` are its
+    settings, and ``new`` those of the connection of a new instance."""
+    for what in live | new:
+        if what not in new:
+            return f"{path} has {what}, which a snapshot would lose. Make it in __init__, {_OR}"
+        if what not in live:
+            return f"{path} lacks {what}, which a restore would bring back. Do not remove it"
+        if live[what] != new[what]:
+            return (
+                f"{path} has a change to {what}, which a snapshot would lose. Make that change in "
+                f"__init__, {_OR}"
+            )
+    return ""
+
+
+@contextmanager
+def _asking(connection: Connection) -> Iterator[_Ask]:
+    """A function that runs SQL without the user's factories and methods. It gives no rows for a
+    statement that is refused, as by an authorizer."""
+    import sqlite3
+
+    def ask(sql: str) -> list[Any]:
+        try:
+            return sqlite3.Cursor(connection).execute(sql).fetchall()
+        except sqlite3.DatabaseError:
+            return []
+
+    factory = connection.text_factory
+    connection.text_factory = partial(str, errors="surrogateescape")
+    try:
+        yield ask
+    finally:
+        connection.text_factory = factory
+
+
+def _contents(ask: _Ask, schema: str, title: str) -> Iterator[tuple[str, object]]:
+    """The tables, indexes, views and triggers of a database, with a digest of each table's rows."""
+    schema = _quoted(schema)
+    for kind, name, sql in ask(f"select type, name, sql from {schema}.sqlite_master"):  # noqa: S608
+        rows = []
+        if kind == "table":
+            table = f"{schema}.{_quoted(name)}"
+            columns = ask(f"pragma {schema}.table_info({_quoted(name)})")
+            values = ", ".join(f"+{_quoted(each[1])}" for each in columns)  # + skips converters
+            rows = [ask(f"select {each} from {table}") for each in (values, "rowid")]  # noqa: S608
+        yield title.format(kind) + name, (sql, hashlib.blake2b(repr(rows).encode()).digest())
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _outline(value: object, depth: int = _DEPTH_MAX) -> object:
+    """A copy of ``value`` that is equal for what two calls of ``__init__`` make. Of an object that
+    can only be compared by its identity, such as a lock, that is its type."""
+    if isinstance(value, FunctionType | MethodType):
+        return getattr(value, "__code__", None)
+    if isinstance(value, dict | list | tuple) and depth:
+        items = value.items() if isinstance(value, dict) else value
+        return type(value), [_outline(each, depth - 1) for each in items]
+    if isinstance(value, set):
+        return frozenset(value)
+    if isinstance(value, type):
+        return value.__qualname__
+    is_value = type(value).__eq__ is not object.__eq__ and type(value).__hash__ is not None
+    return value if is_value and not callable(value) else type(value).__qualname__
