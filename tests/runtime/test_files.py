@@ -169,3 +169,5 @@ def test_a_terminal_gets_no_binary_data(tmp_path):
 def test_a_log_line_for_a_terminal_has_no_control_characters():
     record = logging.makeLogRecord({"msg": "a.b.c", "trex_fields": {"name": "x\x1b[2J\n"}})
     assert TextLines().format(record) == r"a.b.c name=x\x1b[2J\n"
+    record.exc_info = ValueError, ValueError("x\x1bc\r"), None
+    assert TextLines().format(record).endswith("\n" + r"ValueError: x\x1bc\r")

@@ -3,6 +3,7 @@
 import builtins
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal, localcontext
 from uuid import UUID
 
@@ -21,6 +22,7 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.service import command, current, query
+from trex_paxos.service.context import with_room
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.outcomes import error_of
 
@@ -182,6 +184,23 @@ def test_every_replica_has_the_same_room_on_its_stack():
     finally:
         sys.setrecursionlimit(limit)
     assert len(counts) == 1 and 980 < counts.pop() < 1000
+
+
+def test_the_other_threads_keep_their_recursion_limit_and_may_set_it():
+    def down(depth):
+        return depth and 1 + down(depth - 1)
+
+    limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(5000)
+    try:
+        with ThreadPoolExecutor(1) as other:
+            assert with_room(lambda: other.submit(down, 3000).result()) == 3000
+            with_room(lambda: other.submit(sys.setrecursionlimit, 7000).result())
+        assert (sys.getrecursionlimit(), down(6000)) == (7000, 6000)
+        with pytest.raises(RecursionError):
+            down(7000)
+    finally:
+        sys.setrecursionlimit(limit)
 
 
 def test_a_command_does_not_see_the_precision_of_its_program():

@@ -63,7 +63,7 @@ async def connect_service(
     group's cluster file, and ``credentials`` one of their folders. Raises ServiceError and
     ConfigError.
 
-    A call raises what the method raised, if that is built in or listed in the class's ``raises``,
+    A call raises what the method raised, if that is built in or covered by the class's ``raises``,
     and else Failed. It raises ``TypeError`` for a bad argument before anything is sent, ResultLost,
     and the errors of a :class:`Client`.
     """
@@ -144,7 +144,7 @@ def _async_proxy(defined: Service, caller: Driver | Router) -> object:
 
         async def call(*args: object, **kwargs: object) -> object:
             try:
-                reply = await send(method.encode_call(args, kwargs))
+                reply = await send(_encoded(method, args, kwargs))
             except OutcomeUnknown as error:
                 _mark(error, method)
                 raise
@@ -175,7 +175,7 @@ def _blocking_proxy(
 
     def remote(method: Method) -> Callable[..., Any]:
         send = "submit" if method.is_command else "query"
-        return lambda *args, **kwargs: run(method, send, method.encode_call(args, kwargs))
+        return lambda *args, **kwargs: run(method, send, _encoded(method, args, kwargs))
 
     def resolve(error: OutcomeUnknown, method: Method, deadline_s: float | None) -> object:
         return run(method, "resolve", error, deadline_s)
@@ -215,6 +215,15 @@ def resolve_call(proxy: object, error: OutcomeUnknown, *, deadline_s: float | No
         raise TypeError("resolve_call takes a proxy, and the OutcomeUnknown of a call through it")
     methods, resolve = found
     return resolve(error, methods[vars(error)["method"]], deadline_s)
+
+
+def _encoded(method: Method, args: tuple[object, ...], kwargs: dict[str, object]) -> bytes:
+    """The call. Its error is marked, because the method could raise one of the same class."""
+    try:
+        return method.encode_call(args, kwargs)
+    except Exception as error:
+        vars(error)["ran"] = False
+        raise
 
 
 def _mark(error: OutcomeUnknown, method: Method) -> None:

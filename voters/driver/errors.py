@@ -14,9 +14,11 @@ if TYPE_CHECKING:
 
 class TrexError(Exception):
     """A request to the cluster failed, or may have failed. ``retry_safe`` is true if it can be
-    repeated without the risk of being applied twice."""
+    repeated without the risk of being applied twice. ``ran`` is whether the method of a service or
+    machine has run: None if that is unknown, or the error is about something else."""
 
     retry_safe: ClassVar[bool] = False
+    ran: ClassVar[bool | None] = None
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle the message and the attributes, whatever arguments a subclass takes."""
@@ -33,6 +35,7 @@ class Unavailable(TrexError):
     """No voter could be reached by the deadline. Nothing was proposed."""
 
     retry_safe = True
+    ran = False
 
 
 class NoQuorum(TrexError):
@@ -40,12 +43,16 @@ class NoQuorum(TrexError):
     surely was not proposed and never will be."""
 
     retry_safe = True
+    ran = False
 
 
 class Rejected(TrexError):
     """The cluster definitely refused the request. ``reason`` is one word from a fixed vocabulary,
     ``detail`` explains it, and ``slot`` is the version at which it was refused (0: not applicable).
+    Only for the subclass :class:`Failed` has a method run.
     """
+
+    ran = False
 
     def __init__(self, reason: str, detail: str = "", slot: int = 0) -> None:
         found = f" (slot {slot})" if slot else ""
@@ -59,6 +66,8 @@ class Failed(Rejected):
     """The state machine raised an exception of class ``detail``, in the command of ``slot`` or in a
     query (``slot`` is 0). ``message`` is the exception's text, if the cluster has reported it.
     ``undone`` is false if the machine keeps what the command changed before it raised."""
+
+    ran = True
 
     def __init__(
         self, reason: str, detail: str = "", slot: int = 0, message: str = "", undone: bool = True
@@ -83,19 +92,27 @@ class ResultLost(TrexError):
     """A method of a service ran, but its result is too large, cannot be encoded, or is not of the
     annotated type. A command was applied, so it is not safe to repeat."""
 
+    ran = True
+
 
 class TooLarge(TrexError):
     """The command has more than COMMAND_BYTES_MAX bytes, or the query more than QUERY_BYTES_MAX.
     Split it. Nothing was proposed."""
+
+    ran = False
 
 
 class Unauthorized(TrexError):
     """The client's certificate was revoked, or does not allow the request. The message names the
     missing permission. Nothing was proposed."""
 
+    ran = False
+
 
 class Compacted(TrexError):
     """The command was applied, but its result was acknowledged before and is no longer kept."""
+
+    ran = True
 
 
 class Fenced(TrexError):

@@ -12,6 +12,7 @@ import os
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Mapping
 from typing import Final
 
@@ -20,6 +21,8 @@ LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
 _OURS: Final = "trex"
 _LATE_WRITES: Final = ("socket.send() raised exception.", "SSL connection is closed")
 """What asyncio and uvloop log about writes to a connection that has just ended."""
+_OF_USERS_CODE: Final = ("voter.machine.raised",)
+"""The events whose exceptions are logged without messages, which may quote a caller's data."""
 _who: Final[dict[str, object]] = {}
 
 
@@ -47,13 +50,37 @@ def event_of(record: logging.LogRecord) -> str:
 
 def spell_out(record: logging.LogRecord) -> bool:
     """A filter for a logger: it appends the fields of an event to the message, as ``key=value``,
-    because the handlers of another program show nothing else. It lets every record pass."""
+    because the handlers of another program show nothing else. It makes the traceback safe to show,
+    and lets every record pass."""
     event, fields = event_of(record), fields_of(record)
     record.trex_event = event
     if fields:
         record.msg = " ".join((event, *(f"{key}=%s" for key in fields)))
         record.args = tuple(_one_line(str(value)) for value in fields.values())
+    if record.exc_info and event in _OF_USERS_CODE:
+        record.exc_text, record.exc_info = _without_messages(record.exc_info[1]), None
+    record.exc_text = _printable(_traceback_of(record))
     return True
+
+
+def _traceback_of(record: logging.LogRecord) -> str:
+    if record.exc_info:
+        return logging.Formatter().formatException(record.exc_info)
+    return record.exc_text or ""
+
+
+def _without_messages(error: BaseException | None) -> str:
+    """The traceback of ``error`` and its causes, with only the class of each."""
+    parts: dict[int, str] = {}
+    while error is not None and id(error) not in parts:
+        frames = "".join(traceback.format_tb(error.__traceback__))
+        parts[id(error)] = f"Traceback (most recent call last):\n{frames}{type(error).__name__}"
+        error = error.__cause__ if error.__suppress_context__ else error.__context__
+    return "\n\nThat led to:\n\n".join(reversed(parts.values()))
+
+
+def _printable(lines: str) -> str:
+    return "\n".join(map(_one_line, lines.split("\n")))
 
 
 def _one_line(text: str) -> str:
@@ -78,8 +105,8 @@ class JsonLines(logging.Formatter):
             **self._who,
             **fields_of(record),
         }
-        if record.exc_info:
-            entry["traceback"] = self.formatException(record.exc_info)
+        if lines := _traceback_of(record):
+            entry["traceback"] = lines
         return json.dumps(entry, default=str)
 
 
@@ -91,8 +118,8 @@ class TextLines(logging.Formatter):
         words = [event_of(record)]
         words += [f"{key}={value}" for key, value in fields_of(record).items()]
         text = " ".join(map(_one_line, words))
-        if record.exc_info:
-            text += "\n" + self.formatException(record.exc_info)
+        if lines := _traceback_of(record):
+            text += "\n" + _printable(lines)
         return text
 
 

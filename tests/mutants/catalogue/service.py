@@ -192,6 +192,14 @@ _ROWS = (
         _DATABASE,
     ),
     (
+        "new-exceptions-below-level-6",
+        "a logged command keeps its result",
+        "outcomes.py",
+        "is_old = level < SERVICES_LEVEL",
+        "is_old = False",
+        "service/test_outcomes.py::test_below_its_level_the_result_is_that_of_the_last_release",
+    ),
+    (
         "exception-by-its-name",
         "a caller gets only the class that was raised",
         "outcomes.py",

@@ -143,12 +143,15 @@ async def test_a_proxy_returns_and_raises_what_the_plain_object_does(here):
         assert await accounts.balance("bob") == -(10**30), "nothing is undone"
 
 
-async def test_any_other_exception_is_failed_with_class_and_message(here):
+async def test_any_other_exception_is_failed_with_class_and_message(here, caplog):
     async with proxy(here) as accounts:
         with pytest.raises(Failed, match=r"UnlistedError in slot \d+: no .*is kept$") as failed:
             await accounts.spoil("raise")
         copy = pickle.loads(pickle.dumps(failed.value))
         assert (copy.detail, copy.message) == ("UnlistedError", "no \x1b[2Jway")
+        assert (copy.ran, Rejected.ran, OutcomeUnknown.ran) == (True, False, None)
+        assert "in spoilt\n" in caplog.text and "\nUnlistedError\n" in caplog.text
+        assert "Jway" not in caplog.text.replace(r'UnlistedError("no \x1b[2Jway")', "its source")
         with pytest.raises(Failed, match=r"UnlistedError in a query: no .*way$"):
             await accounts.spoilt("raise")
 
@@ -168,8 +171,11 @@ async def test_a_result_that_cannot_arrive_is_lost_and_the_command_applied(here,
 async def test_a_bad_argument_is_refused_before_anything_is_sent():
     with some_cluster(1) as cluster:  # no voter runs
         async with connect_service(Accounts, cluster, folder(cluster)) as accounts:
-            with pytest.raises(TypeError, match=r"'amount' of Accounts\.deposit must be int"):
+            with pytest.raises(
+                TypeError, match=r"'amount' of Accounts\.deposit must be int"
+            ) as bad:
                 await accounts.deposit("ann", "5")
+            assert bad.value.ran is False
         with connect_service_blocking(Accounts, cluster, folder(cluster)) as blocking:
             with pytest.raises(TypeError, match=r"'name' of Accounts\.balance must be str"):
                 blocking.balance(None)
