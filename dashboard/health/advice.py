@@ -167,6 +167,7 @@ def _known(view: View, leader: VoterView | None, voter: VoterView, digest: Voter
         voter=voter.voter,
         role="leader" if leads else "follower" if role == "leader" else role,
         ballot=_ballot(voter),
+        differs=rules.differs(digest),
         promised=digest.promised,
         quorum_age_ms=quorum_age_ms,
         hears=hears,

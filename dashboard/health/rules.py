@@ -67,8 +67,8 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     ``has_room``: it has enough free disk space; None if unknown. ``behind`` is the number of slots
     it lacks if that is too many, else 0. ``certificate_left_s`` is None if unknown. ``revoked``:
     its certificate is known to be revoked. ``learns``: it runs, but its disk has no vote.
-    ``knows_eras``: its version supports replacing voters. ``others`` are further causes that the
-    caller has found.
+    ``knows_eras``: its version supports replacing voters. ``differs``: it reports that its results
+    or state differ from another's. ``others`` are further causes that the caller has found.
     """
 
     voter: int
@@ -87,6 +87,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     revoked: bool = False
     learns: bool = False
     knows_eras: bool = False
+    differs: bool = False
     others: tuple[Cause, ...] = ()
 
 
@@ -130,6 +131,8 @@ class Health(msgspec.Struct, frozen=True):
     """Whether the running version supports replacing voters."""
     may_run: bool = False
     """Whether a majority may be running, although too few voters answered this machine."""
+    differs: bool = False
+    """Whether voters differ. A restart may then destroy the only right copy of the state."""
 
     @property
     def majority(self) -> int:
@@ -156,6 +159,8 @@ class Health(msgspec.Struct, frozen=True):
             return NO_MAJORITY
         if not self.may_stop:
             return "Stop none of the voters: writes could fail."
+        if self.differs:
+            return BACK_UP_FIRST
         running = {each.voter for each in self.voters if not each.is_silent}
         if running <= self.may_stop:
             return "Any one voter may be stopped. The leader then hands over first."
@@ -183,7 +188,8 @@ class Health(msgspec.Struct, frozen=True):
 
 def judge(known: Sequence[Known]) -> Health:
     """Judge a cluster. ``known`` must have an entry for every voter."""
-    return _Judge(known).health()
+    differs = any(each.differs for each in known)
+    return msgspec.structs.replace(_Judge(known).health(), differs=differs)
 
 
 class _Judge:
@@ -583,6 +589,10 @@ def _silence_advice(voter: Known) -> str:
     )
 
 
+BACK_UP_FIRST: Final = (
+    "The voters differ, and one may hold the only right copy: restart none before you have a "
+    "backup of each."
+)
 FREE_SPACE: Final = (
     "Free some space on that disk, but delete no file of TRex. What runs there then continues by "
     "itself."
@@ -634,6 +644,7 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
         learns=status.eras is not None
         and not status.eras.now.has(status.voter, status.incarnation),
         knows_eras=status.eras is not None,
+        differs=differs(status),
     )
 
 
@@ -651,6 +662,11 @@ def from_error(voter: int, why: str) -> Known:
 def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Known]:
     """A copy of ``known`` in which the voters in ``revoked`` are marked as revoked."""
     return [msgspec.structs.replace(each, revoked=each.voter in revoked) for each in known]
+
+
+def differs(report: Status | VoterDigest) -> bool:
+    """Whether the voter differs from another in more than the bytes of its snapshots."""
+    return report.divergence is not None and not report.divergence.only_bytes
 
 
 def knows_free_space(report: Status | VoterDigest) -> bool:

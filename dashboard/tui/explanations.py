@@ -113,12 +113,13 @@ def _restart_words(judged: Health, voter: int) -> str:
     """A paragraph on whether it is safe to stop this voter now."""
     if judged.leader == 0:
         return "**Safe to restart?** No: there is no leader now."
-    if judged.voter(voter).may_stop and voter == judged.leader:
+    is_safe = judged.voter(voter).may_stop and not judged.differs
+    if is_safe and voter == judged.leader:
         return (
             "**Safe to restart?** Yes. Hand leadership over first (`trex leader handover`), so "
             "that no write waits for an election."
         )
-    if judged.voter(voter).may_stop:
+    if is_safe:
         return "**Safe to restart?** Yes: a majority of the others is well."
     return f"**Safe to restart?** No. {as_markdown(judged.advice)}"
 

@@ -11,6 +11,7 @@ from tests.dashboard.health.test_status import Cluster
 from trex_paxos.core.wire.messages import Divergence, Fingerprints, ListenerReport
 from trex_paxos.dashboard.health import advice, status_report
 from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG
+from trex_paxos.dashboard.tui.explanations import explain_voter
 
 OUTVOTED = {
     **{voter: {"divergence": Divergence(2048, (5,))} for voter in (1, 2, 3, 4)},
@@ -43,6 +44,9 @@ def test_all_tools_name_the_voter_at_fault_and_no_other(changes, code, check, le
     assert (line.subject, line.level, exit_code) == ("voter 5", level, WRONG)
     assert words in line.words and line.advice in cluster.said
     assert advice.verdict(shown).state == "degraded"
+    warns = code in ("voter_diverged", "voters_differ")
+    assert ("may be stopped" not in cluster.said) == warns
+    assert ("Safe to restart?** No" in explain_voter(shown, 1)) == warns
 
 
 def test_status_and_doctor_give_the_whole_reason_as_harmless_text():
