@@ -95,8 +95,8 @@ MUTANTS = (
         "new-disk-inherits-a-difference",
         "a difference belongs to one disk",
         "trex_core/monitoring/comparison.py",
-        "(each.voter, each.incarnation) == self._me",
-        "each.voter == self._me[0]",
+        "(each.voter, each.incarnation) == self._me:",
+        "each.voter == self._me[0]:",
         "core/monitoring/test_comparison.py::test_a_replaced_disk_ends_its_differences_and_inherits_none",
     ),
     one(
