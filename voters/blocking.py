@@ -131,6 +131,7 @@ def open_voter_blocking(
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
     service: type | None = None,
+    accept_new_results: bool = False,
 ) -> BlockingVoter:
     """As :func:`open_voter`, for programs with threads. It returns once the voter takes part in
     the cluster, without waiting for a leader. The voter's thread calls ``machine``, and makes
@@ -149,5 +150,6 @@ def open_voter_blocking(
             credentials=credentials,
             journal_directory=journal_directory,
             web=web,
+            accept_new_results=accept_new_results,
         )
     )

@@ -114,10 +114,16 @@ class DevCluster(LocalCluster):
             yield
 
     def bring_up(
-        self, service: str | None, *, is_sharded: bool = False, check_state: bool = True
+        self,
+        service: str | None,
+        *,
+        is_sharded: bool = False,
+        check_state: bool = True,
+        accept_new_results: bool = False,
     ) -> None:
         """Start all processes, and wait until they work. Raises :class:`DevFailedError`."""
-        options = ("--service", service) if service else ()
+        options = ["--service", service] if service else []
+        options += ["--accept-new-results"] if accept_new_results else []
         module = "dashboard.dev.voter" if service and check_state else "voters"
         for voter in self.voter_ids:
             self.start(
@@ -207,6 +213,7 @@ def run_dev(
     etcd_port: int,
     *,
     check_state: bool = True,
+    accept_new_results: bool = False,
 ) -> None:
     """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
     :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
@@ -222,7 +229,10 @@ def run_dev(
         stack.callback(cluster.stop)
         stack.enter_context(_showing_warnings())
         cluster.bring_up(
-            service, is_sharded=bool(definition and definition.keys), check_state=check_state
+            service,
+            is_sharded=bool(definition and definition.keys),
+            check_state=check_state,
+            accept_new_results=accept_new_results,
         )
         print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
         cluster.watch(until=lambda: bool(signals))

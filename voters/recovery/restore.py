@@ -40,9 +40,11 @@ from trex_paxos.core.snapshot import (
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
+from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.machine_file import write_machine
+from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.snapshots import Snapshots
 
 
@@ -108,15 +110,26 @@ def check_machine(machine: Machine, recorded: str, judged: str) -> None:
         raise MachineNeeded(f"the data is of {in_words(name)}, not of {in_words(given)}")
 
 
-def replayed(snapshot: Snapshot, values: tuple[bytes, ...], machine: Machine) -> Replica:
-    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it."""
+def replayed(
+    snapshot: Snapshot,
+    values: tuple[bytes, ...],
+    machine: Machine,
+    recorded: ResultFiles | None = None,
+) -> Replica:
+    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it. Raises
+    ``ResultsDifferError`` if their results are not those that were ``recorded``."""
     replica = Replica(machine, snapshot.chain)
+    check = None if recorded is None else ReplayCheck(replica, recorded)
     if snapshot.slot:
         replica.restore(snapshot)
     if values:
         chains = chain_run(snapshot.chain, snapshot.slot + 1, values)
-        for _ in replica.apply(FixedRun(snapshot.slot + 1, snapshot.chain, values, chains)):
-            pass
+        run = FixedRun(snapshot.slot + 1, snapshot.chain, values, chains)
+        for slot, _, delivered in replica.apply(run):
+            if check is not None:
+                check.applied(slot, delivered)
+    if check is not None:
+        check.require_same()
     return replica
 
 

@@ -31,9 +31,11 @@ from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS
 from trex_paxos.runtime.files import write_file
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import check_machine, replayed
+from trex_paxos.voters.server.admin.replay_check import lost_record
 from trex_paxos.voters.server.startup import FENCED_FILE
 from trex_paxos.voters.storage.journal import verify
 from trex_paxos.voters.storage.machine_file import machine_of_log, machine_of_state, read_machine
+from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.segments import JournalError, Survey, records_of, segment_name
 from trex_paxos.voters.storage.snapshots import (
     decode_named,
@@ -61,11 +63,14 @@ def salvage(
     paths: VoterPaths,
     out: Path,
     machine: Machine | None = None,
+    *,
+    accept_new_results: bool = False,
 ) -> Salvaged:
     """Write the seed of a stopped voter to ``out``. ``machine`` is as in ``open_voter``, and may
     be left to the restore. A fenced voter has an outdated copy of its disk, so its seed does not
     count towards a majority. Raises :class:`JournalError` if the voter is running or its journal is
-    missing or damaged, ``OSError``, ``MachineNeeded``, and whatever the state machine raises."""
+    missing or damaged, ``OSError``, ``MachineNeeded``, ``ResultsDifferError`` unless
+    ``accept_new_results``, and whatever the state machine raises."""
     state = first_state(cluster.cluster_id_bytes)
     nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")
     fixed: list[bytes] = []
@@ -95,6 +100,11 @@ def salvage(
                 f"this snapshot is intact and holds all up to slot {snapshot.slot}. Give it to "
                 f"`trex init --seed` as it is. What came later cannot be salvaged here: {error}",
             ) from error
+        recorded = ResultFiles(paths.directory, survey.identity.incarnation)
+    if machine is not None and (lost := lost_record(state, recorded)):
+        state, (run,) = replay(state, lost)
+        fixed += run.values
+        chains.extend(enumerate(run.chains, run.first))
     base = snapshot or nothing
     name = read_machine(paths.directory, survey.identity.incarnation)
     accepted = [value for run in state.accepted for value in run.values]
@@ -107,7 +117,8 @@ def salvage(
         )
     else:
         check_machine(machine, name, judged)
-        pieces, fixed = replayed(base, tuple(fixed), machine).capture().encode(), []
+        replica = replayed(base, tuple(fixed), machine, None if accept_new_results else recorded)
+        pieces, fixed = replica.capture().encode(), []
     tail = SeedTail(
         cluster.cluster_id_bytes,
         cluster.name,

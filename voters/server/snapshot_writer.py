@@ -122,7 +122,9 @@ class SnapshotWriter:
         self._on_done = on_done
         self._on_hashed = on_hashed
         self._captures: deque[tuple[Capture, Waiting]] = deque()
-        self._writing = False
+        self._task: asyncio.Task[None] | None = None
+        self._is_late = False
+        """Whether a stopping voter has given up waiting for the thread."""
         self._may_pause = False
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
@@ -179,10 +181,41 @@ class SnapshotWriter:
         while len(self._captures) > CAPTURES_MAX and not self._captures[0][1]:
             self._captures.popleft()
             self._report.count("snapshot.skipped")
-        if not self._captures or self._writing:
+        if not self._captures or self._task is not None:
             return None
-        self._writing = True
-        return asyncio.get_running_loop().create_task(self._write())
+        self._task = asyncio.get_running_loop().create_task(self._write())
+        return self._task
+
+    async def write_last(self, replica: Replica, until_s: float) -> None:
+        """Write the state of a voter that stops, without pauses. At the time ``until_s`` it gives
+        up, and leaves no file."""
+        self._captures.clear()
+        self._deferred, self._may_pause = None, False
+        if await self._ends(until_s):
+            self.add_now(replica, [lambda *_: None])  # a request is written without pauses
+            self.start()
+        if not await self._ends(until_s):
+            self._is_late = True
+            log(
+                logging.WARNING,
+                "voter.snapshot.late",
+                voter=self._voter,
+                why="The snapshot of the stop was not written in time. The next start replays the "
+                "journal",
+                advice="Before you change a command, write one with `trex snapshot`",
+            )
+
+    async def _ends(self, until_s: float) -> bool:
+        """Wait until nothing is being written. Returns False if that is not so at ``until_s``."""
+        if self._task is not None:
+            await asyncio.wait([self._task], timeout=until_s - time.monotonic())
+        return self._task is None
+
+    async def aclose(self) -> None:
+        """Stop waiting for the thread."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
 
     async def _write(self) -> None:
         try:
@@ -212,7 +245,7 @@ class SnapshotWriter:
                     reply(True, str(capture.slot))
                 self._on_done()
         finally:
-            self._writing = self._may_pause = False  # a voter that stops waits for the thread
+            self._task, self._may_pause = None, False  # a voter that stops waits for the thread
 
     def _save(self, capture: Capture) -> tuple[int, str]:
         """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept, and why
@@ -227,6 +260,8 @@ class SnapshotWriter:
         """Yield ``pieces``, with pauses that leave the GIL to the voter's loop."""
         began_s, paused_for_s = time.thread_time(), SMALL_S
         for piece in pieces:
+            if self._is_late:
+                raise TimeoutError
             yield piece
             worked_s = time.thread_time() - began_s
             if worked_s > paused_for_s + SLICE_S:

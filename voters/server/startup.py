@@ -10,21 +10,23 @@ import logging
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import anyio
+import anyio.lowlevel
 import msgspec
 
 from trex_paxos.core.access import voter_name, why_not_voter
 from trex_paxos.core.addresses import with_port
+from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.paxos.state import Config, State, first_state
+from trex_paxos.core.paxos.state import Config, Record, State, first_state, replay
 from trex_paxos.core.replica import Leveled, name_of
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.runtime.aio.own_task import in_own_task
@@ -36,6 +38,7 @@ from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterP
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import check_sockets
+from trex_paxos.voters.server.admin.replay_check import ReplayCheck, has_user_code, lost_record
 from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.voter import HaltedError, Voter
@@ -46,6 +49,7 @@ from trex_paxos.voters.storage.machine_file import (
     read_machine,
     write_machine,
 )
+from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.segments import JournalError
 from trex_paxos.voters.storage.snapshots import Snapshots
 
@@ -56,11 +60,17 @@ RECOVERY_PAUSE_S: Final = 0.05
 
 
 async def recover(
-    journal: Journal, snapshots: Snapshots, machine: Machine, check: MachineCheck
-) -> tuple[State, Replica, int]:
-    """Load the newest intact snapshot and replay the journal on it. Returns the recovered state,
-    the replica, and the snapshot's slot (0: none). Raises :class:`JournalError`, ``StartError`` if
-    the data belongs to another machine, or whatever the state machine raises."""
+    journal: Journal,
+    snapshots: Snapshots,
+    machine: Machine,
+    check: MachineCheck,
+    *,
+    accept_new_results: bool,
+) -> tuple[State, Replica, ReplayCheck | None, int]:
+    """Load the newest intact snapshot, replay the journal on it, and start the journal. Returns the
+    recovered state, the replica, the check of a user's code, and the snapshot's slot (0: none).
+    Raises :class:`JournalError`, ``StartError`` if the data belongs to another machine or results
+    differ, or whatever the state machine raises."""
     state = first_state(journal.identity.cluster_id)
     replica = Replica(machine, state.chain)
     snapshot, damaged = snapshots.newest()
@@ -78,16 +88,39 @@ async def recover(
             genesis=snapshot.formed,
             eras=snapshot.eras,
         )
+    results = None
+    if has_user_code(machine):
+        directory, incarnation = snapshots.directory.parent, journal.identity.incarnation
+        files = ResultFiles(directory, incarnation, lambda: min(snapshots.slots, default=0))
+        results = ReplayCheck(replica, files)
+
+    def apply(runs: Iterable[FixedRun]) -> None:
+        for run in runs:
+            for slot, _, delivered in replica.apply(run):
+                if results is not None:
+                    results.applied(slot, delivered)
+
     pause_s = time.monotonic() + RECOVERY_PAUSE_S
     for recovered, runs in journal.replay(state):
         state = recovered
-        for run in runs:
-            for _ in replica.apply(run):
-                pass
+        apply(runs)
         if time.monotonic() >= pause_s:
             await asyncio.sleep(0)
             pause_s = time.monotonic() + RECOVERY_PAUSE_S
-    return state, replica, snapshot.slot if snapshot is not None else 0
+    in_journal = state
+    lost: list[Record] = []
+    if results is not None:
+        if record := lost_record(state, results.files):
+            lost.append(record)
+            state, runs = replay(state, record)
+            apply(runs)
+        if accept_new_results:
+            results.accept()
+        results.require_same()
+    journal.start(in_journal)
+    journal.append(lost)
+    journal.submit(state)
+    return state, replica, results, snapshot.slot if snapshot is not None else 0
 
 
 def _machine_of_data(journal: Journal, state: State, snapshot: Snapshot | None) -> str | None:
@@ -214,6 +247,7 @@ async def open_voter(
     journal_directory: Path | str | None = None,
     web: HttpOptions | None = None,
     service: type | None = None,
+    accept_new_results: bool = False,
     _archive: Callable[[ArchiveSetup], ArchiveChild] = ArchiveChild,  # for trex_paxos.testing
 ) -> AsyncIterator[Voter]:
     """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
@@ -232,14 +266,19 @@ async def open_voter(
     named by TREX_CREDENTIALS, or else ``credentials/voter-N`` beside the cluster file. ``web``
     overrides where the cluster file serves metrics and health.
 
+    If a service or ``machine`` replays commands with other results than the first time, the start
+    is refused. With ``accept_new_results`` those results count from now on.
+
     On entry the voter has recovered, is listening and takes part in the cluster, and its archive
     process is starting. On exit a leader first hands over leadership, for up to HAND_OVER_S
-    seconds. Then the journal is closed cleanly. Needs an asyncio event loop.
+    seconds. A service or ``machine`` then gets up to STOP_SNAPSHOT_S seconds for a snapshot, so
+    that nothing is left to replay. A cancelled block does neither. Then the journal is closed
+    cleanly. Needs an asyncio event loop.
 
     Raises ``ConfigError`` (no such voter, or unusable credentials), ``ServiceError`` (the class
-    cannot work), ``StartError`` (a port is in use) or ``JournalError`` (the journal is missing,
-    foreign, in use or damaged). If the voter has to stop itself, the body of the context is
-    cancelled and ``VoterFailedError`` is raised.
+    cannot work), ``StartError`` (a port is in use, or results differ) or ``JournalError`` (the
+    journal is missing, foreign, in use or damaged). If the voter has to stop itself, the body of
+    the context is cancelled and ``VoterFailedError`` is raised.
     """
     if sys.flags.optimize:
         raise StartError("a voter does not run under python -O: its assertions are part of it")
@@ -269,6 +308,7 @@ async def open_voter(
         retain_bytes=limits.retain_bytes,
     )
     voter: Voter | None = None
+    is_clean = False
     scope, sockets = anyio.CancelScope(), ExitStack()
     try:
         check = _machine_check(machine, paths.directory, journal, scope.cancel)
@@ -281,8 +321,10 @@ async def open_voter(
         site = sockets.enter_context(bound(asked, cluster, held.folder))
         await check_sockets(cluster, voter_id)
         snapshots = Snapshots(paths.snapshots)
-        state, replica, snapshot_slot = await recover(journal, snapshots, machine, check)
-        identity = journal.start(state)
+        state, replica, results, snapshot_slot = await recover(
+            journal, snapshots, machine, check, accept_new_results=accept_new_results
+        )
+        identity = journal.identity
         timing = cluster.timing
         config = Config(
             voter=voter_id,
@@ -295,7 +337,7 @@ async def open_voter(
             election_ticks_max=timing.election_ticks_max,
         )
         voter = Voter(
-            cluster, config, state, journal, replica, snapshots, snapshot_slot, held, check
+            cluster, config, state, journal, replica, snapshots, snapshot_slot, held, check, results
         )
         await voter.bind()
         setup = ArchiveSetup(
@@ -322,10 +364,12 @@ async def open_voter(
         with scope:
             yield voter
             await voter.hand_over()
+            await anyio.lowlevel.checkpoint_if_cancelled()
+            is_clean = True
     finally:
         with anyio.CancelScope(shield=True):
             if voter is not None:
-                await voter.aclose()
+                await voter.aclose(is_clean=is_clean)
             else:
                 journal.close()
             sockets.close()

@@ -80,7 +80,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id
-from trex_paxos.voters.config import VoterFailedError
+from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.catchup import VoterCatchup
@@ -93,6 +93,7 @@ from trex_paxos.voters.server.admin.divergence import DivergenceWatch
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.admin.revocations import RevocationFile
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
@@ -125,6 +126,9 @@ PERIOD_S: Final = 1.0
 """Interval of the greetings and periodic checks, in seconds."""
 HAND_OVER_S: Final = 2.0
 """How long a stopping leader waits for its successor, in seconds."""
+STOP_SNAPSHOT_S: Final = 20.0
+"""How long a stopping voter works on its last snapshot, in seconds. With the hand-over, this fits
+into the 30 s that the files of ``deploy/`` allow."""
 NO_QUORUM_TIMEOUTS: Final = 2
 """After this many maximum election timeouts without a leader, a voter refuses commands with "no
 quorum" instead of "not the leader"."""
@@ -148,6 +152,7 @@ class Voter(OwnClients):
         snapshot_slot: int,
         credentials: Credentials,
         machine: MachineCheck,
+        results: ReplayCheck | None,
     ) -> None:
         super().__init__(cluster, credentials.folder, replica.machine)
         self._credentials = credentials
@@ -171,6 +176,8 @@ class Voter(OwnClients):
         self._loop = asyncio.get_running_loop()
         self._journal = journal
         self._snapshots = snapshots
+        self._results = results
+        """None for the built-in machine."""
         self._me = config.voter
         self._timing = cluster.timing
         self._tick_s = cluster.timing.tick_ms / 1000
@@ -315,6 +322,8 @@ class Voter(OwnClients):
         """Start taking part in the cluster, and run ``archive`` alongside. If the voter has to stop
         itself, it sets ``failure`` and calls ``on_failure``."""
         self._on_failure = on_failure
+        if self._results is not None:
+            self._results.files.flush()  # those of the replay
         self._transport.use_pair(archive.pair)
         self._archive = archive
         me, credentials, clients = self._me, self._credentials, self._clients
@@ -333,11 +342,16 @@ class Voter(OwnClients):
         self._schedule()  # the first turn is the event loop's, too
         self._on_tick()
 
-    async def aclose(self) -> None:
-        """Stop the voter: flush replies, close all sockets, and write the journal's stop record."""
+    async def aclose(self, *, is_clean: bool = False) -> None:
+        """Stop the voter: flush replies, close all sockets, and write the journal's stop record.
+        With ``is_clean``, a user's machine also gets a snapshot of all fixed slots."""
+        until_s = time.monotonic() + STOP_SNAPSHOT_S
         self._running = False
         if self._tick_timer is not None:
             self._tick_timer.cancel()
+        saves = is_clean and self._results is not None
+        if saves:
+            await self._apply_rest(until_s)
         if hasattr(self, "_stream"):
             self._stream.close()
         self._applier.close()
@@ -351,6 +365,11 @@ class Voter(OwnClients):
         if hasattr(self, "_transport"):
             await self._transport.aclose()
         self._loop.remove_reader(self._journal.wakeup_fd)
+        if saves and self.failure is None:
+            await self._writer.write_last(self.replica, until_s)
+        await self._writer.aclose()
+        if self._results is not None:
+            self._results.files.close()
         try:
             if self.failure is None:
                 self._journal.append(self._records)
@@ -359,6 +378,14 @@ class Voter(OwnClients):
         except JournalFailedError as error:
             if self.failure is None:
                 self.failure = VoterFailedError(str(error))
+
+    async def _apply_rest(self, until_s: float) -> None:
+        """Apply the fixed slots that a stopping voter has left, until the time ``until_s``."""
+        while self.failure is None and time.monotonic() < until_s:
+            self._guarded(self._apply, while_stopping=True)
+            if not self._applier.runs:
+                return
+            await self._applier.resumed(until_s - time.monotonic())
 
     def _fail(self, why: str, error: BaseException | None = None) -> None:
         """Stop after a fatal error. Nothing more is sent, written or answered."""
@@ -439,15 +466,15 @@ class Voter(OwnClients):
         self._scheduled = False
         self._guarded(self._turn)
 
-    def _guarded(self, work: Callable[[], None]) -> None:
+    def _guarded(self, work: Callable[[], None], *, while_stopping: bool = False) -> None:
         """Call ``work``, and stop the voter if it raises."""
-        if not self._running:
+        if not (self._running or while_stopping):
             return
         try:
             work()
         except InvariantViolation as error:
             self._fail(f"a rule of the protocol was broken: {error}", error)
-        except (JournalFailedError, TooOld, HaltedError) as error:
+        except (JournalFailedError, TooOld, HaltedError, ResultsDifferError) as error:
             self._fail(str(error), error)
         except Exception as error:  # noqa: BLE001 - it is unsafe to continue in an unknown state
             LOG.exception("voter.turn.raised")
@@ -528,8 +555,7 @@ class Voter(OwnClients):
             due := requests.take_snapshot_requests(self.state.fixed)
         ):
             self._writer.add_now(self.replica, due)
-        if writing := self._writer.start():
-            self._tasks.append(writing)
+        self._writer.start()
         self._answer_commits()  # before publishing to the stream
         if self._changes:
             self._note_changes()
@@ -712,7 +738,10 @@ class Voter(OwnClients):
         leading = isinstance(self.state.role, Leader)
         ballot = self.state.role.ballot if isinstance(self.state.role, Leader) else NO_BALLOT
         traced = LOG.isEnabledFor(logging.DEBUG)
+        results = self._results
         for slot, value, delivered in applier.apply():
+            if results is not None and not results.applied(slot, delivered):
+                results.require_same()  # a crash took this slot out of the journal
             if leadership is not None:
                 leadership.applied(slot, value, delivered)
             if traced:
@@ -725,6 +754,8 @@ class Voter(OwnClients):
                 self._divergence.tell(self.state)
                 if not due:
                     self._hasher.start()
+        if results is not None:
+            results.files.flush()  # before any reply
         if had_backlog and not applier.runs:
             self._schedule()  # for the commands that have waited
         if answer:

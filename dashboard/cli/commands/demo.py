@@ -298,6 +298,15 @@ def dev(
             "can bring it back.",
         ),
     ] = True,
+    accept_new_results: Annotated[
+        bool,
+        typer.Option(
+            "--accept-new-results",
+            envvar="TREX_ACCEPT_NEW_RESULTS",
+            help="Start from --dir although logged commands now give other results than the first "
+            "time.",
+        ),
+    ] = False,
 ) -> None:
     """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL, HTTP and etcd's
     API.
@@ -310,6 +319,13 @@ def dev(
     if voters not in (None, *VOTER_COUNTS):
         end(USAGE, f"--voters must be 1, 3, 5 or 7, not {voters}")
     try:
-        run_dev(directory, voters, service, etcd_port, check_state=check_state)
+        run_dev(
+            directory,
+            voters,
+            service,
+            etcd_port,
+            check_state=check_state,
+            accept_new_results=accept_new_results,
+        )
     except DevFailedError as error:
         end(REFUSED, str(error))

@@ -44,6 +44,7 @@ class Applier:
         self._loop = asyncio.get_running_loop()
         self._thread = DaemonExecutor("applier")
         """Not the loop's own pool, which a program that embeds the voter may keep busy."""
+        self._resumed = asyncio.Event()
         self._steps: Iterator[_Applied | Callable[[], None]] | None = None
 
     @property
@@ -86,6 +87,13 @@ class Applier:
             self._steps = None
             self.runs.popleft()
 
+    async def resumed(self, deadline_s: float) -> None:
+        """Wait for the end of the current pause, for at most ``deadline_s`` seconds."""
+        self._resumed.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(deadline_s):
+                await self._resumed.wait()
+
     def _steps_of(self, run: FixedRun) -> Iterator[_Applied | Callable[[], None]]:
         """Each applied slot of ``run``, after the work that a thread should do for it, if any."""
         decoded = tuple(decode_values(run.values))
@@ -97,6 +105,7 @@ class Applier:
 
     def _resume(self, _done: object = None) -> None:
         self.is_paused = False
+        self._resumed.set()
         self._wake()
 
 

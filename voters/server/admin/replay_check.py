@@ -1,0 +1,109 @@
+"""Checking that a command gives the same result when it is applied again after a restart.
+
+Only results that come from a user's code are compared, and without the texts of exceptions.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from typing import Final
+from zlib import crc32
+
+from trex_paxos.core.chain import chain_run
+from trex_paxos.core.machine import METADATA, Machine
+from trex_paxos.core.metadata.calls import describe_request, is_service, without_texts
+from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.paxos.state import FixedRecord, State, contiguous
+from trex_paxos.core.replica import name_of
+from trex_paxos.core.sessions import Delivered
+from trex_paxos.core.wire.messages import OutcomeStatus
+from trex_paxos.voters.config import ResultsDifferError
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.storage.results import ResultFiles
+
+SLOTS_NAMED: Final = 5
+"""Maximum number of slots that a message names for each method."""
+
+
+def has_user_code(machine: Machine) -> bool:
+    """Whether ``machine`` may be edited between two runs. Feature levels keep the results of the
+    built-in one the same."""
+    return name_of(machine) != METADATA
+
+
+def lost_record(state: State, files: ResultFiles) -> FixedRecord | None:
+    """The record of fixed slots that a crash kept out of the journal, if there is one.
+
+    A voter applies slots before its journal marks them as fixed. Only fixed slots are applied,
+    so a result that is recorded with the chain of accepted values proves that they are fixed.
+    """
+    first = state.fixed + 1
+    values = contiguous(state.accepted, first, state.last_accepted)
+    found = None
+    for slot, chain in enumerate(chain_run(state.chain, first, values), first):
+        if files.earlier(slot, chain) is not None:
+            found = FixedRecord(slot, chain)
+    return found
+
+
+class ReplayCheck:
+    """Records the results of ``replica`` in ``files``, and compares them with those of earlier
+    runs."""
+
+    def __init__(self, replica: Replica, files: ResultFiles) -> None:
+        self.files: Final = files
+        self._replica = replica
+        self._is_service = isinstance(replica.machine, MetadataMachine)
+        self._counts: Counter[str] = Counter()
+        """The number of results that differ, by method."""
+        self._slots: dict[str, list[int]] = {}
+        """The first slots of those."""
+
+    def applied(self, slot: int, delivered: Delivered | None) -> bool:
+        """Take the slot that the replica has just applied. Returns False if its result differs."""
+        chain, command = self._replica.chain, self._replica.value.command
+        checksum = self._checksum(slot, command, delivered)
+        self.files.add(slot, chain, checksum)
+        if self.files.earlier(slot, chain) in (None, checksum):
+            return True
+        method = "apply"
+        if self._is_service:
+            kind, name = describe_request(command)
+            method = name if name and kind == "call" else kind
+        self._counts[method] += 1
+        if self._counts[method] <= SLOTS_NAMED:
+            self._slots.setdefault(method, []).append(slot)
+        return False
+
+    def _checksum(self, slot: int, command: bytes, delivered: Delivered | None) -> int:
+        if delivered is None or delivered.slot != slot or delivered.status > OutcomeStatus.FAILED:
+            return 0  # no command has run
+        body = delivered.body
+        if delivered.status:  # the message of the exception follows its class name
+            body = body.partition(b"\n")[0]
+        elif self._is_service:
+            body = without_texts(body) if is_service(command) else b""
+        return crc32(body, delivered.status)
+
+    def require_same(self) -> None:
+        """Raise :class:`ResultsDifferError` if any result has differed."""
+        if self._counts:
+            raise ResultsDifferError(self._differences())
+
+    def accept(self) -> None:
+        """Let the new results replace all earlier ones. Raises ``OSError``."""
+        self.files.forget()
+        if self._counts:
+            log(logging.WARNING, "voter.results.accepted", changed=self._differences())
+        self._counts.clear()
+        self._slots.clear()
+
+    def _differences(self) -> str:
+        parts = []
+        for method, slots in self._slots.items():
+            more = self._counts[method] - len(slots)
+            named = ", ".join(map(str, slots)) + (f" and {more:,} more" if more else "")
+            parts.append(f"`{method}` in slot{'s' if slots[1:] else ''} {named}")
+        return "; ".join(parts)

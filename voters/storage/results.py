@@ -1,0 +1,125 @@
+"""The files in which a voter records a checksum of each slot's result.
+
+The folder ``results`` has one file for every FILE_SLOTS slots, named by the first of them. Each
+slot has 16 bytes at a fixed place, big endian::
+
+    8 the start of the hash chain at the slot, 4 checksum of the result,
+    4 CRC-32 of these 12 bytes, started from the journal's incarnation
+
+The files are never synced. They survive the end of the process, but a power failure may lose or
+tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
+So a failed read or write is only logged.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+from zlib import crc32
+
+from trex_paxos.voters.logs import log
+from trex_paxos.voters.storage.disk import Disk, write_all
+
+RESULTS_FOLDER: Final = "results"
+FILE_SLOTS: Final = 1 << 14
+ENTRY_BYTES: Final = 16
+_CHAIN_BYTES: Final = 8
+
+
+class ResultFiles:
+    """The recorded results of the voter in ``directory``. Files are deleted once all their slots
+    are below ``oldest_snapshot()``. Only :meth:`flush` and :meth:`forget` change the disk."""
+
+    def __init__(
+        self, directory: Path, incarnation: int, oldest_snapshot: Callable[[], int] = int
+    ) -> None:
+        self._folder = directory / RESULTS_FOLDER
+        self._seed = crc32(incarnation.to_bytes(8))
+        self._oldest_snapshot = oldest_snapshot
+        self._disk = Disk()
+        self._has_failed = False
+        self._fd, self._fd_first = -1, -1
+        self._pending = bytearray()
+        self._pending_first = 0
+        self._earlier: dict[int, bytes] = {}
+        """The files as earlier runs left them, by first slot."""
+        try:
+            self._earlier = {first: path.read_bytes() for first, path in self._files()}
+        except OSError as error:
+            self._failed(error)
+
+    def earlier(self, slot: int, chain: bytes) -> int | None:
+        """The checksum that an earlier run recorded for ``slot``; None if it is unknown."""
+        index = slot % FILE_SLOTS
+        data = self._earlier.get(slot - index, b"")
+        if entry := data[index * ENTRY_BYTES : (index + 1) * ENTRY_BYTES]:
+            checksum = int.from_bytes(entry[_CHAIN_BYTES : _CHAIN_BYTES + 4])
+            if entry == self._entry(chain, checksum):
+                return checksum
+        return None
+
+    def add(self, slot: int, chain: bytes, checksum: int) -> None:
+        """Collect an entry. The slots between two calls of :meth:`flush` must be consecutive."""
+        if not self._pending:
+            self._pending_first = slot
+        self._pending += self._entry(chain, checksum)
+
+    def flush(self) -> None:
+        """Hand the collected entries to the kernel."""
+        slot, data = self._pending_first, bytes(self._pending)
+        self._pending.clear()
+        try:
+            while data:
+                index = slot % FILE_SLOTS
+                if slot - index != self._fd_first:
+                    self._open(slot - index)
+                size = (FILE_SLOTS - index) * ENTRY_BYTES
+                write_all(self._disk, self._fd, data[:size], index * ENTRY_BYTES)
+                slot, data = slot - index + FILE_SLOTS, data[size:]
+        except OSError as error:
+            self._failed(error)
+
+    def forget(self) -> None:
+        """Delete what earlier runs recorded, durably. Raises ``OSError``."""
+        if files := self._files():
+            for _, path in files:
+                self._disk.unlink(path)
+            self._disk.sync_directory(self._folder)
+        self._earlier = {}
+
+    def close(self) -> None:
+        """Close the open file. Entries that were not flushed are lost."""
+        fd, self._fd, self._fd_first = self._fd, -1, -1
+        if fd >= 0:
+            try:
+                self._disk.close(fd)
+            except OSError as error:
+                self._failed(error)
+
+    def _entry(self, chain: bytes, checksum: int) -> bytes:
+        body = chain[:_CHAIN_BYTES] + checksum.to_bytes(4)
+        return body + crc32(body, self._seed).to_bytes(4)
+
+    def _files(self) -> list[tuple[int, Path]]:
+        names = self._disk.names(self._folder) if self._folder.is_dir() else []
+        return [(int(name), self._folder / name) for name in names if name.isdecimal()]
+
+    def _open(self, first: int) -> None:
+        self.close()
+        self._folder.mkdir(exist_ok=True)
+        self._fd = os.open(self._folder / f"{first:016d}", os.O_WRONLY | os.O_CREAT, 0o600)
+        self._fd_first = first
+        self._earlier = {start: data for start, data in self._earlier.items() if start >= first}
+        needed = min(first, self._oldest_snapshot())
+        for start, path in self._files():
+            if start + FILE_SLOTS <= needed:
+                self._disk.unlink(path)
+
+    def _failed(self, error: OSError) -> None:
+        if not self._has_failed:
+            self._has_failed = True
+            advice = "The voter goes on, but may not notice a changed command after a crash"
+            log(logging.WARNING, "voter.results.unrecorded", why=str(error), advice=advice)
