@@ -1,0 +1,54 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of what keeps an edited command from rewriting the past."""
+
+from tests.mutants.tree import one
+
+CHECK = "voters/server/admin/replay_check.py"
+FILES = "voters/storage/results.py"
+STARTUP = "voters/server/startup.py"
+VOTER = "voters/server/voter.py"
+LIVE = "voters/server/test_replay.py::test_"
+CRASH = LIVE + "other_results_after_a_crash_are_refused_until_the_old_code_ran"
+
+MUTANTS = (
+    one(
+        "replay-stop-leaves-a-backlog",
+        "the snapshot of a clean stop holds every fixed slot",
+        VOTER,
+        "            await self._apply_rest(until_s)\n",
+        "            pass\n",
+        LIVE + "a_clean_stop_leaves_nothing_to_replay",
+    ),
+    one(
+        "replay-with-other-results-starts",
+        "a replay with other results is refused",
+        STARTUP,
+        "        results.require_same()\n",
+        "",
+        CRASH + "[True]",
+    ),
+    one(
+        "replay-skips-unmarked-slots",
+        "slots that were applied are checked, also if the journal does not mark them as fixed",
+        CHECK,
+        "            found = FixedRecord(slot, chain)\n",
+        "            pass\n",
+        CRASH + "[False]",
+    ),
+    one(
+        "replay-trusts-results-of-another-log",
+        "a recorded result proves only the chain that it was recorded with",
+        FILES,
+        "            if entry == self._entry(chain, checksum):\n",
+        "            if entry == self._entry(entry, checksum):\n",
+        "voters/storage/test_results.py::test_entries_are_read_back_across_files_and_only_for_their_log_and_journal",
+    ),
+    one(
+        "replay-of-salvage-is-not-checked",
+        "a salvage with other results is refused",
+        "voters/recovery/salvage.py",
+        "None if accept_new_results else recorded",
+        "None",
+        LIVE + "a_machine_and_its_salvage_are_checked",
+    ),
+)
