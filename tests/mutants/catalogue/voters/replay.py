@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of what keeps an edited command from rewriting the past."""
 
 from tests.mutants.tree import one
