@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import anyio.from_thread
 import anyio.lowlevel
@@ -60,7 +61,9 @@ class Running:
 
     def stop(self, *voters: int) -> None:
         for voter in voters:
-            self.voters.pop(voter).hand_over = anyio.lowlevel.checkpoint  # it waits for nobody
+            stopped = self.voters.pop(voter)
+            stopped.hand_over = anyio.lowlevel.checkpoint  # it waits for nobody
+            stopped._writer.write_last = AsyncMock()  # and its last slots are in no snapshot
             self._opened.pop(voter).__exit__(None, None, None)
 
     def until(self, voter: int, holds: Callable[[], bool]) -> None:
