@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 import os
+import struct
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -26,7 +27,7 @@ from trex_paxos.voters.storage.disk import Disk, write_all
 RESULTS_FOLDER: Final = "results"
 FILE_SLOTS: Final = 1 << 14
 ENTRY_BYTES: Final = 16
-_CHAIN_BYTES: Final = 8
+_BODY: Final = struct.Struct(">8sI")
 
 
 class ResultFiles:
@@ -50,13 +51,17 @@ class ResultFiles:
             self._earlier = {first: path.read_bytes() for first, path in self._files()}
         except OSError as error:
             self._failed(error)
+        ends = (first + len(data) // ENTRY_BYTES for first, data in self._earlier.items())
+        self.earlier_end: Final = max(ends, default=0)
+        """Earlier runs recorded nothing for this slot or a later one."""
 
     def earlier(self, slot: int, chain: bytes) -> int | None:
         """The checksum that an earlier run recorded for ``slot``; None if it is unknown."""
         index = slot % FILE_SLOTS
         data = self._earlier.get(slot - index, b"")
-        if entry := data[index * ENTRY_BYTES : (index + 1) * ENTRY_BYTES]:
-            checksum = int.from_bytes(entry[_CHAIN_BYTES : _CHAIN_BYTES + 4])
+        entry = data[index * ENTRY_BYTES : (index + 1) * ENTRY_BYTES]
+        if len(entry) == ENTRY_BYTES:
+            checksum: int = _BODY.unpack_from(entry)[1]
             if entry == self._entry(chain, checksum):
                 return checksum
         return None
@@ -100,7 +105,7 @@ class ResultFiles:
                 self._failed(error)
 
     def _entry(self, chain: bytes, checksum: int) -> bytes:
-        body = chain[:_CHAIN_BYTES] + checksum.to_bytes(4)
+        body = _BODY.pack(chain, checksum)
         return body + crc32(body, self._seed).to_bytes(4)
 
     def _files(self) -> list[tuple[int, Path]]:

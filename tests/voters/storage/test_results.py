@@ -32,6 +32,7 @@ def test_entries_are_read_back_across_files_and_only_for_their_log_and_journal(t
     slots = range(FILE_SLOTS - 2, FILE_SLOTS + 2)
     record(tmp_path, slots)
     assert known(tmp_path, range(FILE_SLOTS - 5, FILE_SLOTS + 5)) == list(slots)
+    assert ResultFiles(tmp_path, INCARNATION).earlier_end == slots.stop
     assert known(tmp_path, slots, INCARNATION + 1) == []
     assert ResultFiles(tmp_path, INCARNATION).earlier(FILE_SLOTS, chain(0)) is None
 

@@ -26,6 +26,8 @@ from trex_paxos.voters.storage.results import ResultFiles
 SLOTS_NAMED: Final = 5
 """Maximum number of slots that a message names for each method."""
 
+_FAILED: Final = OutcomeStatus.FAILED
+
 
 def has_user_code(machine: Machine) -> bool:
     """Whether ``machine`` may be edited between two runs. Feature levels keep the results of the
@@ -64,10 +66,22 @@ class ReplayCheck:
     def applied(self, slot: int, delivered: Delivered | None) -> bool:
         """Take the slot that the replica has just applied. Returns False if its result differs."""
         chain, command = self._replica.chain, self._replica.value.command
-        checksum = self._checksum(slot, command, delivered)
-        self.files.add(slot, chain, checksum)
-        if self.files.earlier(slot, chain) in (None, checksum):
+        checksum = 0  # if no command has run
+        if delivered is not None and delivered.slot == slot and delivered.status <= _FAILED:
+            body = delivered.body
+            if delivered.status:  # the message of the exception follows its class name
+                body = body.partition(b"\n")[0]
+            elif self._is_service:
+                body = without_texts(body) if is_service(command) else b""
+            checksum = crc32(body, delivered.status)
+        files = self.files
+        files.add(slot, chain, checksum)
+        if slot >= files.earlier_end or files.earlier(slot, chain) in (None, checksum):
             return True
+        self._differs(slot, command)
+        return False
+
+    def _differs(self, slot: int, command: bytes) -> None:
         method = "apply"
         if self._is_service:
             kind, name = describe_request(command)
@@ -75,17 +89,6 @@ class ReplayCheck:
         self._counts[method] += 1
         if self._counts[method] <= SLOTS_NAMED:
             self._slots.setdefault(method, []).append(slot)
-        return False
-
-    def _checksum(self, slot: int, command: bytes, delivered: Delivered | None) -> int:
-        if delivered is None or delivered.slot != slot or delivered.status > OutcomeStatus.FAILED:
-            return 0  # no command has run
-        body = delivered.body
-        if delivered.status:  # the message of the exception follows its class name
-            body = body.partition(b"\n")[0]
-        elif self._is_service:
-            body = without_texts(body) if is_service(command) else b""
-        return crc32(body, delivered.status)
 
     def require_same(self) -> None:
         """Raise :class:`ResultsDifferError` if any result has differed."""
