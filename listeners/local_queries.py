@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from types import MethodType
 from typing import Any, Final, NoReturn, TypeAlias
 
 from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.definition import Service
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.methods import Method
 
 Target: TypeAlias = Callable[..., Any]
@@ -60,10 +60,10 @@ class LocalQueries:
             names[_TARGET] = target_of(query)
 
 
-def answering(query: Method, instance: object) -> Target:
+def answering(machine: ServiceMachine, query: Method, instance: object) -> Target:
     """A target that runs ``query`` on ``instance``. A mutable result is copied, by the encoding
     that takes it to a client."""
-    bound, codec = MethodType(query.function, instance), query.result
+    bound, codec = machine.bound(query, instance), query.result
     if codec.is_immutable:
         return bound
 
@@ -80,19 +80,20 @@ def answering(query: Method, instance: object) -> Target:
     return copied
 
 
-def routing(query: Method, instance_of: Callable[[int], object]) -> Target:
+def routing(machine: ServiceMachine, query: Method, instance_of: Callable[[int], object]) -> Target:
     """A target that runs ``query`` on the instance of its key's bucket. Without a key, it gives a
     list with the answer of each bucket."""
     key = query.key
     if key is None:
         return lambda *args, **kwargs: [
-            answering(query, instance_of(bucket))(*args, **kwargs) for bucket in range(BUCKETS)
+            answering(machine, query, instance_of(bucket))(*args, **kwargs)
+            for bucket in range(BUCKETS)
         ]
     at = list(query.parameters).index(key)
 
     def routed(*args: Any, **kwargs: Any) -> object:  # noqa: ANN401
         bucket = bucket_of(kwargs[key] if key in kwargs else args[at])
-        return answering(query, instance_of(bucket))(*args, **kwargs)
+        return answering(machine, query, instance_of(bucket))(*args, **kwargs)
 
     return routed
 

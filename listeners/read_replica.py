@@ -78,8 +78,8 @@ class ReadReplica(Listener, Generic[T]):
         if why := self._machine.why_not_reached(query.name, query.level):
             return refusing(partial(LevelNotReached, why))
         if isinstance(self._machine, ShardedMachine):
-            return routing(query, partial(self._served, self._machine))
-        return answering(query, instance)
+            return routing(self._machine, query, partial(self._served, self._machine))
+        return answering(self._machine, query, instance)
 
     def _served(self, machine: ShardedMachine, bucket: int) -> object:
         if not isinstance(found := machine.instance_of(bucket), Moved):

@@ -76,6 +76,10 @@ KNOWN = {
     "trex_core/metadata/commands.py": "metadata.",
     "trex_core/metadata/calls.py": "calls.",
     "src/trex_paxos/service/codec.py": "service.",
+    **{
+        f"src/trex_paxos/service/values/{name}.py": "service."
+        for name in ("containers", "kinds", "models", "objects", "packing", "untyped")
+    },
     "src/trex_paxos/service/methods.py": "service.",
     "src/trex_paxos/service/state.py": "service.",
     "src/trex_paxos/service/sharded.py": "shards.",

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from trex_paxos.core.chain import chain_run
-from trex_paxos.core.metadata.calls import ServiceHead, ServiceRaise, encode_request, joined_state
+from trex_paxos.core.metadata.calls import ServiceRaise, StateHead, encode_request, joined_state
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.encoding import piece_of
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -227,7 +227,7 @@ def test_a_new_life_begins_above_every_slot_that_was_known():
 
 
 METADATA_STATE = b"".join(MetadataMachine().snapshot())
-SERVICE_STATE = b"".join(joined_state(ServiceHead("Bank", 1, 1, 0), [METADATA_STATE], [b"own"]))
+SERVICE_STATE = b"".join(joined_state(StateHead("Bank", 1, 1, 0), [METADATA_STATE], [b"own"]))
 
 
 def holding(state, slot=7):

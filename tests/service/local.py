@@ -1,15 +1,18 @@
 """A service's machine, called directly as a voter and a proxy would call it."""
 
 from trex_paxos.core.metadata.calls import Raised, Returned, decode_call_result
+from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service.outcomes import error_of
 from trex_paxos.service.sharded import machine_for
 
 
 class Local:
-    def __init__(self, cls):
+    def __init__(self, cls, level=1):
         self.machine = machine_for(cls)
         self.slot = self.time_ms = 0
         self.machine.slot_time_ms = lambda: self.time_ms
+        if level > 1:
+            self.apply(encode_command(LevelRaise(level)))
 
     def apply(self, command):
         self.slot += 1

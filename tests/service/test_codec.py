@@ -14,7 +14,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from trex_paxos.service.codec import DEPTH_MAX, Codec, check_depth, decode_untyped
+from trex_paxos.service.codec import Codec
+from trex_paxos.service.values.packing import DEPTH_MAX, check_depth, decode_untyped
 
 BIG = 10**5000
 
@@ -87,6 +88,7 @@ VALUES = [
     (Tagged, Tagged({"b", "a"}, 3)),
     (Account, Account(1, frozenset({8, 0}))),
     (Row | None, Row(frozenset({8, 0}), dt.datetime(2020, 1, 2, tzinfo=dt.UTC))),
+    (Private, Private(1)),
     (Pair, Pair(1, "a")),
     (Typed, {"count": 1}),
 ]
@@ -120,7 +122,7 @@ def test_sets_are_sorted_and_dictionaries_keep_their_order():
 
 @pytest.mark.parametrize(
     "annotation",
-    [Any, dict, list[Any], object, deque[int], defaultdict[str, int], Point | Tagged, Private],
+    [Any, dict, list[Any], object, deque, defaultdict, complex, list[int] | set[int], str | UUID],
 )
 def test_a_type_that_would_not_come_back_is_refused(annotation):
     with pytest.raises(TypeError):

@@ -12,12 +12,12 @@ import pytest
 from tests.service.groups import BUCKET, KEY, NEIGHBOUR, Diaries, LocalGroup
 from tests.service.local import Local
 from trex_paxos.core.metadata import calls
-from trex_paxos.core.metadata.calls import Declined, ServiceCall
+from trex_paxos.core.metadata.calls import Declined, ServiceCall, joined_state, split_state
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError, bucket_of, command, query
-from trex_paxos.service.codec import encode_unsorted
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.machine import ClassTooOld
+from trex_paxos.service.values.packing import encode_unsorted
 
 ID = UUID("12345678-1234-5678-1234-56781234abcd")
 Tint = enum.Enum("Tint", {"RED": "ann"}, type=str)
@@ -234,4 +234,6 @@ class Heaps:
 def test_calls_and_snapshots_without_keys_have_the_bytes_from_before_shards(count, digest):
     local, call = Local(Heaps), service_of(Heaps).methods["fill"].encode_call((count,), {})
     local.apply(call)
-    assert hashlib.blake2b(call + local.snapshot(), digest_size=8).hexdigest() == digest
+    head, metadata, own = split_state(local.snapshot())
+    without_layout = joined_state(msgspec.structs.replace(head, layout=b""), [metadata], [own])
+    assert hashlib.blake2b(call + b"".join(without_layout), digest_size=8).hexdigest() == digest

@@ -4,12 +4,13 @@ import json
 import sqlite3
 from dataclasses import make_dataclass
 
+import msgspec
 import pytest
 
 from tests.service.local import Local
 from tests.service.test_codec import Tagged
 from trex_paxos.core.machine import StateUnwritable, TooOld
-from trex_paxos.core.metadata.calls import split_state
+from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import pieces_in
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
@@ -75,12 +76,8 @@ def test_a_prepared_restore_is_used_only_for_its_own_bytes():
     ("name", "value", "words"),
     [
         ("total", None, "Shelves.total is not of the type int"),
-        (
-            "order",
-            [*range(PIECE_ITEMS), "a"],
-            r"order is not of the type list\[int\] \| None",
-        ),
-        ("rows", {1: object()}, "Shelves.rows cannot be written"),
+        ("order", [*range(PIECE_ITEMS), "a"], r"order\[1000\] is not of the type int: it is a str"),
+        ("rows", {1: Tagged({"\ud800"})}, "Shelves.rows cannot be written"),
         ("cache", {}, "Shelves.cache has no annotation"),
     ],
 )
@@ -196,7 +193,10 @@ def test_a_renamed_field_is_refused_in_a_snapshot_and_in_the_log():
     old, new = version("owner"), version("user")
     call = old.machine.service.methods["add"].encode_call([{"owner": "ann"}], {})
     old.apply(call)
-    with pytest.raises(StateError, match=r"Jobs\.last .* no field 'owner'"):
-        new.machine.restore(old.snapshot())
+    head, metadata, own = split_state(old.snapshot())
+    without_layout = joined_state(msgspec.structs.replace(head, layout=b""), [metadata], [own])
+    for data in (old.snapshot(), b"".join(without_layout)):
+        with pytest.raises(StateError, match=r"Jobs\.last .*no field 'owner'"):
+            new.machine.restore(data)
     with pytest.raises(TooOld, match="no field 'owner'"):
         new.apply(call)

@@ -5,7 +5,7 @@ module needs no class, so any node can tell the two apart. To an older program, 
 and snapshots are metadata of feature level 255, and it stops with ``TooOld``::
 
     request    0xC1 0xFF, then a MessagePack array (tag, fields in order)
-    snapshot   pieces, each a 4-byte big-endian length and its data: [255, 0]; the ServiceHead; the
+    snapshot   pieces, each a 4-byte big-endian length and its data: [255, 0]; the StateHead; the
                pieces of the metadata; an empty piece. The rest is the service's own state.
 """
 
@@ -172,14 +172,21 @@ class Moved(msgspec.Struct, frozen=True, array_like=True, tag=74):
 
 
 class ServiceHead(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot says about its service: its name and level, the highest level of the class
-    that wrote it, and the time of its newest command in milliseconds since 1970."""
+    """What a snapshot or a bucket says about its service: its name and level, the highest level of
+    the class that wrote it, and the time of its newest command in ms since 1970."""
 
     name: str
     level: Number
     level_known: Number
     time_ms: int
     is_sharded: bool = False
+
+
+class StateHead(ServiceHead, frozen=True, array_like=True):
+    """The head of a snapshot. ``layout`` says what the numbers and positions in the state mean
+    (``service.values.layout``). Older programs write none, and ignore it."""
+
+    layout: bytes = b""
 
 
 ShardRequest: TypeAlias = ShardsAsk | ShardsInit | BucketStep | BucketRead | BucketSize
@@ -192,7 +199,7 @@ _MARK: Final = b"\xc1\xff"
 _encoder: Final = msgspec.msgpack.Encoder()
 _request: Final = msgspec.msgpack.Decoder(ServiceRequest)
 _result: Final = msgspec.msgpack.Decoder(CallResult)
-_head: Final = msgspec.msgpack.Decoder(ServiceHead)
+_head: Final = msgspec.msgpack.Decoder(StateHead)
 _STATE_MARK: Final = piece_of(_encoder.encode((_MARK[1], 0)))
 _MOVED: Final = _encoder.encode(Moved(BucketPlace()))[:2]
 _WITH_TEXTS: Final = frozenset(
@@ -272,17 +279,18 @@ def describe_request(data: bytes) -> tuple[str, str | None]:
 
 
 def joined_state(
-    head: ServiceHead, metadata: Iterable[bytes], service: Iterable[bytes]
+    head: StateHead, metadata: Iterable[bytes], service: Iterable[bytes]
 ) -> Iterator[bytes]:
     """The chunks of a snapshot, from the chunks of its two parts."""
     fields = msgspec.structs.astuple(head)
-    yield _STATE_MARK + piece_of(_encoder.encode(fields if head.is_sharded else fields[:4]))
+    count = 6 if head.layout else 4 + head.is_sharded
+    yield _STATE_MARK + piece_of(_encoder.encode(fields[:count]))
     yield from metadata
     yield piece_of()
     yield from service
 
 
-def split_state(data: bytes) -> tuple[ServiceHead | None, bytes, bytes]:
+def split_state(data: bytes) -> tuple[StateHead | None, bytes, bytes]:
     """The inverse of :func:`joined_state`. A state without a service gives (None, ``data``, b"").
     Raises ``StateError``."""
     if not data.startswith(_STATE_MARK):

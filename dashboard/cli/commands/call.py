@@ -257,7 +257,7 @@ def _json_of(data: bytes, *, for_terminal: bool) -> str:
     from decimal import Decimal
 
     from trex_paxos.dashboard.fmt import json_line
-    from trex_paxos.service.codec import decode_untyped
+    from trex_paxos.service.values.packing import decode_untyped, shown_items
 
     written: list[str] = []
     todo: list[str | bytes] = [data]
@@ -265,8 +265,10 @@ def _json_of(data: bytes, *, for_terminal: bool) -> str:
         part = todo.pop()
         if isinstance(part, str):
             written.append(part)
-        elif (found := _container(part)) is not None:
-            brackets, items = found
+        elif isinstance(found := shown_items(part), bytes):
+            todo.append(found)
+        elif found is not None:
+            brackets, items = "{}" if found.is_map else "[]", found.items
             inside: list[str | bytes] = []
             for at, item in enumerate(items):
                 if brackets == "[]" or at % 2:
@@ -282,18 +284,3 @@ def _json_of(data: bytes, *, for_terminal: bool) -> str:
                 value = json.dumps(value)
             written.append(json_line(value, for_terminal=for_terminal))
     return "".join(written)
-
-
-def _container(data: bytes) -> tuple[str, list[bytes]] | None:
-    """The brackets and the encoded items of a MessagePack array, or of a map, whose keys and values
-    alternate. None for any other value."""
-    import msgspec
-
-    first, brackets = data[0], "[]"
-    if first >> 4 == 8 or first in (0xDE, 0xDF):  # a map is an array but for its header
-        start = {0xDE: 3, 0xDF: 5}.get(first, 1)
-        pairs = int.from_bytes(data[1:start]) if start > 1 else first & 15
-        data, brackets = b"\xdd" + (2 * pairs).to_bytes(4) + data[start:], "{}"
-    elif first >> 4 != 9 and first not in (0xDC, 0xDD):
-        return None
-    return brackets, [bytes(each) for each in msgspec.msgpack.decode(data, type=list[msgspec.Raw])]

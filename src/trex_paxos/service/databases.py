@@ -88,6 +88,19 @@ def _is_left_open(database: Connection) -> bool:
 # --- snapshots ------------------------------------------------------------------------------
 
 
+def file_of(connection: Connection) -> str:
+    """The file of the main database; "" if it is in memory."""
+    with _asking(connection) as ask:
+        return "".join(file for _, name, file in ask("pragma database_list") if name == "main")
+
+
+def size_of(connection: Connection) -> int:
+    """The bytes of the main database. Raises if the connection refuses to say."""
+    with _asking(connection) as ask:
+        ((count,),), ((size,),) = ask("pragma page_count"), ask("pragma page_size")
+    return int(count * size)
+
+
 def load_pages(connection: Connection, image: bytes) -> None:
     """Replace the main database, and keep the pragmas that ``deserialize`` alone would reset."""
     connection.commit()

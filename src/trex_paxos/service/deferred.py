@@ -1,30 +1,99 @@
-"""Copy on write for a snapshot: a large collection is encoded by the thread that reads it."""
+"""Copy on write for snapshots: the thread that reads one checks and encodes the state.
+
+Commands wait until that is done, and queries do not. So the snapshot is exactly the state of its
+slot, and the voter's loop goes on meanwhile.
+"""
 
 from __future__ import annotations
 
 import threading
+import weakref
+from collections import deque
 from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final, Generic, TypeVar
+
+_T = TypeVar("_T")
 
 
-class DeferredParts(Iterator[bytes]):
-    """The encoded ``parts`` of a collection. Any thread may read them. Its owner must call
-    :meth:`finish` before the collection can change."""
+class UnreadStates:
+    """What snapshots have yet to encode of the instances of one replica."""
 
-    def __init__(self, parts: Iterator[bytes]) -> None:
-        self._parts = parts
+    def __init__(self) -> None:
+        self._unread: dict[int, list[weakref.ref[_Parts[Any]]]] = {}
+        self._gate: Final = threading.Lock()
+        self._lock: Final = threading.RLock()
+
+    def __bool__(self) -> bool:
+        return bool(self._unread)
+
+    def defer(self, instance: object, parts: Iterator[_T]) -> Iterator[_T]:
+        """The ``parts`` of ``instance``, for any thread to read."""
+        later = _Parts(parts, self)
+        self._unread = {key: refs for key, refs in self._unread.items() if _is_unread(refs)}
+        refs = [each for each in self._unread.get(id(instance), ()) if _is_unread([each])]
+        self._unread[id(instance)] = [*refs, weakref.ref(later)]
+        return later
+
+    def has(self, instance: object) -> bool:
+        """Whether :meth:`finish` has work to do."""
+        return _is_unread(self._unread.get(id(instance), []))
+
+    def finish(self, instance: object) -> None:
+        """Encode the rest of ``instance``, in any thread. After that it may change."""
+        for each in self._unread.get(id(instance), ()):
+            if (later := each()) is not None:
+                while later.advance():
+                    pass
+
+    def release(self, instance: object) -> None:
+        """As :meth:`finish`, in the thread that applies."""
+        self.finish(instance)
+        self._unread.pop(id(instance), None)
+
+    @contextmanager
+    def exclusive(self) -> Iterator[None]:
+        """Encode no part during the block. The gate lets a waiting thread go first."""
+        with self._gate:
+            self._lock.acquire()
+        try:
+            yield
+        finally:
+            self._lock.release()
+
+
+def _is_unread(refs: list[weakref.ref[_Parts[Any]]]) -> bool:
+    return any((later := each()) is not None and later.source is not None for each in refs)
+
+
+class _Parts(Generic[_T]):
+    def __init__(self, source: Iterator[_T], owner: UnreadStates) -> None:
+        self.source: Iterator[_T] | None = source
+        self._owner = owner
+        self._ready: deque[_T] = deque()
         self._error: Exception | None = None
-        self._lock = threading.Lock()
 
-    def __next__(self) -> bytes:
-        with self._lock:
-            if self._error is not None:
-                raise self._error
-            return next(self._parts)
+    def __iter__(self) -> _Parts[_T]:
+        return self
 
-    def finish(self) -> None:
-        """Encode the rest now. An error is left to the reader."""
-        with self._lock:
-            try:
-                self._parts = iter(list(self._parts))
-            except Exception as error:  # noqa: BLE001 - whatever the user's objects raise
-                self._error = error
+    def __next__(self) -> _T:
+        if not self._ready:
+            self.advance()
+        if self._ready:
+            return self._ready.popleft()
+        raise self._error or StopIteration
+
+    def advance(self) -> bool:
+        """Encode one more part, if there is one. An error is left to the reader."""
+        with self._owner.exclusive():
+            if self.source is not None:
+                try:
+                    self._ready.append(next(self.source))
+                except StopIteration:
+                    self.source = None
+                except BaseException as error:  # the snapshot must not end early without it
+                    self.source = None
+                    self._error = error if isinstance(error, Exception) else RuntimeError(error)
+                    if not isinstance(error, Exception):
+                        raise
+            return self.source is not None

@@ -7,16 +7,33 @@ import hashlib
 import importlib
 import inspect
 import sys
+from collections import defaultdict
 from pathlib import Path
-from typing import Any, ClassVar, Final, get_args, get_origin
+from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
 from trex_paxos.service.codec import Codec
-from trex_paxos.service.marks import LEVEL_MAX, MARK, ServiceError
+from trex_paxos.service.databases import Settings, settings_of
+from trex_paxos.service.marks import LEVEL_MAX, MARK, ClassFaults, ServiceError
 from trex_paxos.service.methods import Method, codec_for, hints_of
+from trex_paxos.service.values.kinds import ValueKind
+from trex_paxos.service.values.layout import StateLayout
 
 NAME_CHARS_MAX: Final = 100
 _SETTINGS: Final = ("service_name", "raises", "level_known")
 """The attributes by which a class describes itself. They are no part of its state."""
+
+
+class Pristine(NamedTuple):
+    """What ``__init__`` gives each instance, and a snapshot therefore need not hold."""
+
+    instance: object
+    """The instance that this was learnt from, if one of the factories may be bound to it."""
+    factories: dict[str, Any]
+    """Those of the attributes that are defaultdicts."""
+    with_defaultdicts: dict[str, ValueKind]
+    """The attributes that may hold one."""
+    settings: dict[str, Settings]
+    """Those of the SQLite connections."""
 
 
 class Service:
@@ -24,31 +41,67 @@ class Service:
 
     def __init__(self, cls: type) -> None:
         self.cls: Final[type[Any]] = cls
-        self.name: Final = _name_of(cls)
-        self.methods: Final = _methods_of(cls)
-        self.keys: Final = _keys_of(self.methods)
-        """The key of each method that has one. The class is sharded if there are any."""
-        self.level_known: Final = _level_of(cls, self.methods)
-        self.raises: Final = _raises_of(cls)
-        """The exceptions that callers get as they are, by name, besides the built-in ones."""
+        faults = ClassFaults()
+        marked = _marked_of(cls, faults)
+        with faults.noting():
+            self.name = _name_of(cls)
+        self.methods: Final[dict[str, Method]] = {}
+        for name, each in marked.items():
+            with faults.noting():
+                self.methods[name] = Method(cls, name, each, getattr(each, MARK), faults)
+        with faults.noting():
+            self.keys = _keys_of(self.methods)
+            """The key of each method that has one. The class is sharded if there are any."""
+        with faults.noting():
+            self.level_known = _level_of(cls, self.methods)
+        with faults.noting():
+            self.raises = _raises_of(cls)
+            """The exceptions that callers get as they are, by name, besides the built-in ones."""
         own = [
             name
             for name in ("snapshot", "restore")
-            if name not in self.methods and callable(getattr(cls, name, None))
+            if name not in marked and callable(getattr(cls, name, None))
         ]
         self.has_own_snapshot: Final = own == ["snapshot", "restore"]
-        if own == ["snapshot"] and "restore" not in self.methods:
-            raise ServiceError(
+        if own == ["snapshot"] and "restore" not in marked:
+            faults.append(
                 f"{cls.__name__} has a method snapshot, but no restore. Add restore(self, data), "
                 "or rename snapshot"
             )
-        self.attributes: Final = {} if self.has_own_snapshot else _attributes_of(cls)
-        """The state, sorted by name. A SQLite connection has no codec."""
-        shapes = [(name, codec and codec.shape) for name, codec in self.attributes.items()]
+        with faults.noting():
+            self.attributes = {} if self.has_own_snapshot else _attributes_of(cls, faults)
+            """The state, sorted by name. A SQLite connection has no codec."""
+        if faults:
+            raise ServiceError.of_all(cls.__name__, faults)
+        kinds = {name: it.kind if it else None for name, it in self.attributes.items()}
+        self.layout: Final = StateLayout(kinds)
         self.shape: Final = hashlib.blake2b(
-            repr((self.level_known, shapes)).encode(), digest_size=8
+            b"%d %b" % (self.level_known, self.layout.data), digest_size=8
         ).digest()
         """Equal for versions of the class that write equal states as equal bytes."""
+
+    @functools.cached_property
+    def pristine(self) -> Pristine:
+        """Only a replica asks for this, since it makes an instance. The attributes' kinds learn
+        from that which of their dicts are more than dicts."""
+        attributes = self.attributes.items()
+        is_needed = any(codec is None or codec.kind.has_dicts for _, codec in attributes)
+        instance = self.cls() if is_needed else None
+        values = {name: getattr(instance, name, None) for name in self.attributes}
+        kinds = {name: codec.kind for name, codec in attributes if codec}
+        for name, kind in kinds.items():
+            kind.adopt(values[name])
+        factories = {
+            name: value.default_factory
+            for name, value in values.items()
+            if type(value) is defaultdict
+        }
+        return Pristine(
+            instance if factories else None,
+            factories,
+            {name: kind for name, kind in kinds.items() if kind.has_defaultdicts},
+            {name: settings_of(it) for name, it in values.items() if name not in kinds and it},
+        )
 
 
 def service_of(cls: object) -> Service:
@@ -99,29 +152,29 @@ def _level_of(cls: type, methods: dict[str, Method]) -> int:
     stated = getattr(cls, "level_known", 1)
     if type(stated) is not int or not 1 <= stated <= LEVEL_MAX:
         raise ServiceError(f"{cls.__name__}.level_known must be a number from 1 to {LEVEL_MAX}")
-    return max(stated, *(method.level for method in methods.values()))
+    return max([stated, *(method.level for method in methods.values())])
 
 
-def _methods_of(cls: type) -> dict[str, Method]:
+def _marked_of(cls: type, faults: ClassFaults) -> dict[str, Any]:
     methods = {}
     for base in reversed(cls.__mro__):
         for name, member in vars(base).items():
             inner = getattr(member, "__func__", None) or getattr(member, "fget", None)
             if hasattr(inner, MARK):
-                raise ServiceError(f"{cls.__name__}.{name} must be a plain method of an instance")
-            if hasattr(member, MARK):
+                faults.append(f"{cls.__name__}.{name} must be a plain method of an instance")
+            elif hasattr(member, MARK):
                 methods[name] = member
             elif name in methods:
-                raise ServiceError(
+                faults.append(
                     f"{base.__name__}.{name} replaces a marked method. Mark it with @command or "
                     "@query too"
                 )
-    if not methods:
-        raise ServiceError(
+    if not methods and not faults:
+        faults.append(
             f"{cls.__name__} has no method to call. Mark some with @command and @query from "
             "trex_paxos.service"
         )
-    return {name: Method(cls, name, each, getattr(each, MARK)) for name, each in methods.items()}
+    return methods
 
 
 def _keys_of(methods: dict[str, Method]) -> dict[str, str]:
@@ -146,7 +199,7 @@ def _raises_of(cls: type) -> dict[str, type[Exception]]:
     return named
 
 
-def _attributes_of(cls: type) -> dict[str, Codec | None]:
+def _attributes_of(cls: type, faults: ClassFaults) -> dict[str, Codec | None]:
     attributes: dict[str, Codec | None] = {}
     connection = getattr(sys.modules.get("sqlite3"), "Connection", None)
     for name, hint in sorted(hints_of(cls.__name__, cls, {}).items()):
@@ -155,5 +208,6 @@ def _attributes_of(cls: type) -> dict[str, Codec | None]:
         kind = get_args(hint)[0] if get_origin(hint) is Final else hint
         is_database = inspect.isclass(kind) and connection and issubclass(kind, connection)
         what = f"the attribute {cls.__name__}.{name}"
-        attributes[name] = None if is_database else codec_for(what, kind)
+        with faults.noting():
+            attributes[name] = None if is_database else codec_for(what, kind)
     return attributes

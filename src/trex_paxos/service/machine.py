@@ -5,9 +5,14 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from contextvars import Context
+from functools import partial
+from types import MethodType
 from typing import Any, Final
 from zlib import crc32
+
+from msgspec.structs import astuple
 
 from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import (
@@ -24,6 +29,7 @@ from trex_paxos.core.metadata.calls import (
     ServiceRaise,
     ServiceRequest,
     ShardRequest,
+    StateHead,
     decode_request,
     encode_call_result,
     encode_request,
@@ -35,12 +41,14 @@ from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import state
-from trex_paxos.service.codec import encode_unsorted
 from trex_paxos.service.context import MOMENT, CommandMoment, with_room
 from trex_paxos.service.databases import begun, ended
+from trex_paxos.service.deferred import UnreadStates
 from trex_paxos.service.definition import service_of
+from trex_paxos.service.instances import as_query, new_instance
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import is_listed, raised_of
+from trex_paxos.service.values.packing import encode_unsorted
 
 VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
 """Largest encoded result of a method, in bytes."""
@@ -79,12 +87,13 @@ class ServiceMachine(MetadataMachine):
         names += [SHARDS] if self.service.keys else []
         self.interface: Final = frozenset(crc32(name.encode()) for name in names)
         """Hashes of the commands, arguments and fields that the class knows, for other voters."""
-        self.instance: Any = state.new_instance(self.service)
+        self.instance: Any = new_instance(self.service)
         """The user's object. A restore replaces it."""
         self.service_level = 1
         self.after_command: Callable[[Method, int, object], None] | None = None
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
+        self._unread: Final = UnreadStates()
         self._databases = [name for name, codec in self.service.attributes.items() if not codec]
         self._loaded: tuple[bytes, ServiceHead, bytes, Any] | None = None
 
@@ -101,7 +110,10 @@ class ServiceMachine(MetadataMachine):
                 return "the request has fields or an encoding that this voter does not know"
             if not isinstance(call, ServiceCall):
                 return self._why_not_proposed(call)
-            self._method(call, is_command=True).decode_call(call)
+            method = self._method(call, is_command=True)
+            method.decode_call(call)
+            if self.level < SERVICES_LEVEL:  # the level may rise before the call is applied
+                method.decode_call(call, is_below_6=True)
         except (CommandError, TypeError) as error:
             return str(error)
         return ""
@@ -151,11 +163,14 @@ class ServiceMachine(MetadataMachine):
             return encode_call_result(Declined("this is no command of the service's level"))
         try:
             method = self._method(request, is_command=True)
-            args, kwargs = method.decode_call(request)
+            is_below_6 = self.level < SERVICES_LEVEL
+            args, kwargs = method.decode_call(request, is_logged=True, is_below_6=is_below_6)
         except TypeError as error:  # the leader's class took it, so to go on would be to differ
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
         if isinstance(instance := self._instance_for(request), Moved):
             return encode_call_result(instance)
+        if self._unread:
+            self._unread.release(instance)
         self._time_ms = max(self._time_ms, self.slot_time_ms())
         context = Context()  # without the program's variables, such as the precision of decimals
         context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
@@ -172,8 +187,20 @@ class ServiceMachine(MetadataMachine):
             ) from error
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """As for the metadata. A service's command has none."""
-        return None if is_service(command) else super().preparation(slot, command)
+        """As for the metadata. Before a call, a thread encodes what snapshots still need."""
+        if not is_service(command):
+            return super().preparation(slot, command)
+        if self._unread:
+            with suppress(CommandError, TypeError):  # apply deals with it
+                call = decode_request(command)
+                instance = isinstance(call, ServiceCall) and self._instance_for(call)
+                if self._unread.has(instance):
+                    return partial(self._unread.finish, instance)
+        return None
+
+    def bound(self, query: Method, instance: object) -> Callable[..., Any]:
+        """The plain method ``query`` of ``instance``, as a replica runs it."""
+        return as_query(self.service, instance, self._unread, MethodType(query.function, instance))
 
     def query(self, query: bytes) -> bytes:
         """Answer a query of the service or of the metadata; total."""
@@ -186,7 +213,8 @@ class ServiceMachine(MetadataMachine):
 
     def snapshot(self) -> Iterator[bytes]:
         """Encode the current state. Reading the chunks may raise ``StateUnwritable``."""
-        return joined_state(self._head(), super().snapshot(), self._captured())
+        head = StateHead(*astuple(self._head()), layout=self.service.layout.data)
+        return joined_state(head, super().snapshot(), self._captured())
 
     def prepare_restore(self, data: bytes | None) -> None:
         """As for the metadata."""
@@ -222,7 +250,7 @@ class ServiceMachine(MetadataMachine):
         return Declined(self._not_sharded())
 
     def _captured(self) -> Iterator[bytes]:
-        return state.captured(self.service, self.instance)
+        return self._capture_of(self.instance)
 
     def _state_from(self, data: bytes, *, is_newer: bool) -> Any:  # noqa: ANN401
         return state.decoded(self.service, data, is_newer=is_newer)
@@ -231,6 +259,9 @@ class ServiceMachine(MetadataMachine):
         return state.restored(self.service, loaded)
 
     # --- helpers ----------------------------------------------------------------------------
+
+    def _capture_of(self, instance: object) -> Iterator[bytes]:
+        return state.captured(self.service, instance, partial(self._unread.defer, instance))
 
     def _not_sharded(self) -> str:
         return f"the class {self.service.name} of these voters has no keys, so it is not sharded"
@@ -252,6 +283,7 @@ class ServiceMachine(MetadataMachine):
             )
         self._check_level(head.level)
         is_newer = head.level_known > self.service.level_known
+        state.check_layout(self.service, head.layout, is_newer=is_newer)
         return data, head, metadata, self._state_from(own, is_newer=is_newer)
 
     def _check_level(self, level: int) -> None:
@@ -306,7 +338,10 @@ class ServiceMachine(MetadataMachine):
                 begun([getattr(instance, name) for name in databases])
             is_kept = False
             try:
-                value = method.function(instance, *args, **kwargs)
+                if method.is_command or not self.service.pristine.with_defaultdicts:
+                    value = method.function(instance, *args, **kwargs)
+                else:
+                    value = self.bound(method, instance)(*args, **kwargs)
                 is_kept = True
             finally:
                 if databases:  # a failed commit is the command's error
@@ -319,7 +354,8 @@ class ServiceMachine(MetadataMachine):
                 self.on_error(method.name, slot, error)
             return raised_of(error, self.service, level=self.level)
         try:
-            data = method.result.encode(value)
+            is_old = method.is_command and self.level < SERVICES_LEVEL
+            data = (method.result.encode_below_6 if is_old else method.result.encode)(value)
         except Exception as error:
             if _is_of_this_host(error, method):
                 raise

@@ -6,7 +6,8 @@ class. So the blocking proxy has the type of an instance, and the async proxy th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from types import FunctionType
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, TypeVar, overload
 
@@ -20,6 +21,25 @@ _R_co = TypeVar("_R_co", covariant=True)
 
 class ServiceError(TypeError):
     """A class cannot be replicated. The message names the attribute or method, and the remedy."""
+
+    @classmethod
+    def of_all(cls, title: str, faults: list[str]) -> ServiceError:
+        """One error for all the faults of the class ``title``."""
+        if len(faults) == 1:
+            return cls(faults[0])
+        return cls("\n- ".join([f"{title} has {len(faults)} faults:", *faults]))
+
+
+class ClassFaults(list[str]):
+    """The faults that have been found in a class so far."""
+
+    @contextmanager
+    def noting(self) -> Iterator[None]:
+        """Take a :class:`ServiceError` of the block as one more fault, and go on."""
+        try:
+            yield
+        except ServiceError as error:
+            self.append(str(error))
 
 
 class MethodMark(NamedTuple):

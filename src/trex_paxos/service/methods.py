@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from typing import Any, Final, get_type_hints
-
-import msgspec
-from msgspec import inspect as types
+from typing import Annotated, Any, Final, get_args, get_origin, get_type_hints
+from uuid import UUID
 
 from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_request
 from trex_paxos.service.buckets import bucket_of
-from trex_paxos.service.codec import Codec, check_depth, decode_untyped, keys_in
-from trex_paxos.service.marks import MethodMark, ServiceError
+from trex_paxos.service.codec import Codec
+from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
+from trex_paxos.service.values.packing import check_depth, decode_untyped, keys_in
 
 _Parameter: Final = inspect.Parameter
-_KEY_TYPES: Final = (types.StrType, types.BytesType, types.IntType, types.UUIDType)
+_KEY_TYPES: Final = (str, bytes, int, UUID)
 
 
 def codec_for(what: str, annotation: object) -> Codec:
     """The codec of ``what``, an attribute or argument. Raises :class:`ServiceError`."""
     try:
         return Codec(annotation)
-    except (TypeError, NameError) as error:
+    except (TypeError, NameError, RecursionError) as error:
         raise ServiceError(f"{what} has a type that cannot be replicated: {error}") from error
 
 
@@ -40,11 +38,16 @@ def hints_of(what: str, annotated: object, names: dict[str, Any]) -> dict[str, A
 
 
 class Method:
-    """The method ``name`` of the class ``owner``. Raises :class:`ServiceError` if it cannot be
-    called through a cluster."""
+    """The method ``name`` of the class ``owner``. If it cannot be called through a cluster, it
+    adds to ``faults``, or raises :class:`ServiceError`."""
 
     def __init__(
-        self, owner: type, name: str, function: Callable[..., Any], mark: MethodMark
+        self,
+        owner: type,
+        name: str,
+        function: Callable[..., Any],
+        mark: MethodMark,
+        faults: ClassFaults,
     ) -> None:
         self.name: Final = name
         self.function: Final = function
@@ -60,7 +63,10 @@ class Method:
         self._signature = inspect.Signature(parameters)
         inner = {key: each for key, each in vars(owner).items() if isinstance(each, type)}
         hints = hints_of(self.title, function, inner)
-        self.parameters: Final = {each.name: self._codec(each, hints) for each in parameters}
+        self.parameters: Final[dict[str, Codec]] = {}
+        for parameter in parameters:
+            with faults.noting():
+                self.parameters[parameter.name] = self._codec(parameter, hints)
         if "return" not in hints:
             raise ServiceError(
                 f"{self.title} has no annotation for its result. Add one, such as `-> None`"
@@ -77,9 +83,8 @@ class Method:
             raise ServiceError(
                 f"the key of {self.title} is {key!r}. It must name an argument without a default"
             )
-        codec = self.parameters[key]
-        kind = types.type_info(codec.annotation)
-        if not isinstance(kind.type if isinstance(kind, types.Metadata) else kind, _KEY_TYPES):
+        codec = self.parameters.get(key)  # its fault is known, if it has none
+        if codec and _plain(codec.kind.wire) not in _KEY_TYPES:
             raise ServiceError(
                 f"the key {key!r} of {self.title} is {codec.name}. A key is a str, bytes, int "
                 "or UUID"
@@ -133,7 +138,8 @@ class Method:
                 if not codec.is_flat:
                     check_depth(value)
                 arguments[name] = data = codec.encode(value)
-                decoded = _decoded(codec, data)
+                codec.check_keys(data)
+                decoded = codec.decode(data)
                 if name == self.key:
                     bucket = bucket_of(decoded)
             except Exception as error:
@@ -145,19 +151,25 @@ class Method:
         values = {}
         for name, text in self._bound(texts, named):
             try:
-                values[name] = _parsed(text, self.parameters[name])
+                values[name] = self.parameters[name].parse(text)
             except Exception as error:
                 raise self._bad(name, error) from error
         return self.encode_call(*self._split(values))
 
-    def decode_call(self, call: ServiceCall) -> tuple[list[Any], dict[str, Any]]:
-        """The arguments of ``call``, by position and by name. Raises ``TypeError``."""
+    def decode_call(
+        self, call: ServiceCall, *, is_logged: bool = False, is_below_6: bool = False
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """The arguments of ``call``, by position and by name. Raises ``TypeError``. A call that
+        ``is_logged`` has been accepted, so no newer limit applies to it."""
         values = {}
         for name, data in call.arguments.items():
             if (codec := self.parameters.get(name)) is None:
                 raise TypeError(f"{self.title} has no argument {name[:100]!r}")
             try:
-                values[name] = value = _decoded(codec, data)
+                if not is_logged:
+                    codec.check_keys(data)
+                decode = codec.decode_below_6 if is_below_6 else codec.decode
+                values[name] = value = decode(data, is_whole=True)
                 if not codec.is_flat:
                     check_depth(value)
             except MemoryError:
@@ -198,27 +210,5 @@ class Method:
         return TypeError(f"the argument {name!r} of {self.title} must be {expected}: {error}")
 
 
-def _decoded(codec: Codec, data: bytes) -> Any:  # noqa: ANN401 - a value of the annotation
-    value = codec.decode(data)
-    if codec.fields and codec.encode(value) != data:
-        codec.check_nothing_dropped(decode_untyped(data), value)
-    return value
-
-
-def _parsed(text: str, codec: Codec) -> object:
-    """The value that a word of a command line stands for. It is the text itself where the type is
-    written as text (also a date, UUID, decimal or enum), and else JSON."""
-    annotation = codec.annotation
-    if annotation in (bytes, bytes | None):
-        return text.encode()
-    with suppress(msgspec.ValidationError):
-        return msgspec.convert(text, annotation)
-    try:
-        value = msgspec.json.decode(text, type=annotation)
-    except msgspec.ValidationError:
-        raise
-    except msgspec.DecodeError:  # such as True or nan
-        return msgspec.convert(text, annotation, strict=False)
-    if codec.fields:
-        codec.check_nothing_dropped(msgspec.json.decode(text), value)
-    return value
+def _plain(annotation: object) -> object:
+    return get_args(annotation)[0] if get_origin(annotation) is Annotated else annotation

@@ -23,8 +23,9 @@ import msgspec
 
 from trex_paxos.core.machine import RESULT_BYTES_MAX, message_of
 from trex_paxos.core.metadata.calls import SERVICES_LEVEL, Raised
-from trex_paxos.service.codec import Codec, decode_untyped, encode_unsorted
+from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import Service
+from trex_paxos.service.values.packing import decode_untyped, encode_unsorted
 
 ARGUMENTS_BYTES_MAX: Final = RESULT_BYTES_MAX // 2
 """An exception with larger arguments arrives with its message as the only argument."""

@@ -14,17 +14,16 @@ from __future__ import annotations
 
 import threading
 import time
-import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from trex_paxos.core.machine import StateUnwritable, message_of
 from trex_paxos.core.metadata.calls import (
+    SERVICES_LEVEL,
     Bucket,
     BucketPart,
     BucketPlace,
@@ -57,11 +56,11 @@ from trex_paxos.service.buckets import (
     founded,
     place_after,
 )
-from trex_paxos.service.codec import encode_unsorted
 from trex_paxos.service.context import with_room
-from trex_paxos.service.deferred import DeferredParts
 from trex_paxos.service.definition import service_of
+from trex_paxos.service.instances import check_separate, new_instance
 from trex_paxos.service.machine import ClassTooOld, ServiceMachine
+from trex_paxos.service.values.packing import encode_unsorted
 
 SLICE_S: Final = 0.01
 """The time for which one query encodes a frozen bucket, in seconds."""
@@ -101,29 +100,13 @@ class Holdings:
         self.arriving = arriving
         self.exports: dict[int, _Export] = {}
         """A cache, which is not replicated."""
-        self.deferred: dict[int, list[weakref.ref[DeferredParts]]] = {}
-        """What snapshots have yet to encode of each bucket. A pause for that comes only if the
-        bucket is used meanwhile, so never for one that is moving."""
-
-    def defer(self, bucket: int, parts: Iterator[bytes]) -> DeferredParts:
-        """Leave ``parts`` of ``bucket`` to the reader of a snapshot."""
-        later = DeferredParts(parts)
-        unread = [each for each in self.deferred.get(bucket, ()) if each() is not None]
-        self.deferred[bucket] = [*unread, weakref.ref(later)]
-        return later
-
-    def for_use(self, bucket: int) -> object:
-        """The instance of ``bucket``, which may now be changed."""
-        for each in self.deferred.pop(bucket, ()):
-            if (later := each()) is not None:
-                later.finish()
-        return self.instances[bucket]
 
 
 class _Trial(NamedTuple):
-    """What came of loading ``data``: the parts, their digest, and the source's highest level."""
+    """What came of loading ``data``: the parts, their digest, the source's highest level, and this
+    group's feature level."""
 
-    data: tuple[tuple[bytes, ...], bytes, int]
+    data: tuple[tuple[bytes, ...], bytes, int, int]
     result: state.Loaded | Declined
 
 
@@ -174,7 +157,7 @@ class ShardedMachine(ServiceMachine):
 
     def __init__(self, cls: type) -> None:
         super().__init__(cls)
-        state.check_separate(self.service, self.instance, state.new_instance(self.service))
+        check_separate(self.service, self.instance, new_instance(self.service))
         self.instance: Holdings = Holdings(GroupTable(), {}, {})
         self._trial: _Trial | None = None
         """A cache of the newest trial, which a thread may fill."""
@@ -182,7 +165,7 @@ class ShardedMachine(ServiceMachine):
     def instance_of(self, bucket: int) -> object:
         """The instance of ``bucket``, or :class:`Moved` if this group does not serve it."""
         place = self.instance.table.places[bucket]
-        return self.instance.for_use(bucket) if place.status == "serving" else Moved(place)
+        return self.instance.instances[bucket] if place.status == "serving" else Moved(place)
 
     def _instance_for(self, call: ServiceCall) -> object:
         if call.bucket is None:
@@ -331,7 +314,7 @@ class ShardedMachine(ServiceMachine):
 
     def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> state.Loaded | Declined:
         """As :meth:`_tried`, from the cache if it is there."""
-        trial, data = self._trial, (parts, part.digest, part.source.level_known)
+        trial, data = self._trial, (parts, part.digest, part.source.level_known, self.level)
         if trial is None or trial.data != data:
             trial = self._trial = _Trial(data, self._tried(parts, part))
         return trial.result
@@ -345,7 +328,8 @@ class ShardedMachine(ServiceMachine):
             return _WRONG_DIGEST
         spare, is_newer = service.cls(), part.source.level_known > service.level_known
         try:
-            loaded = state.decoded(service, b"".join(parts), is_newer=is_newer)
+            whole, is_below_6 = b"".join(parts), self.level < SERVICES_LEVEL
+            loaded = state.decoded(service, whole, is_newer=is_newer, is_below_6=is_below_6)
             with_room(state.filled, service, spare, loaded)
         except MemoryError:
             raise
@@ -386,7 +370,7 @@ class ShardedMachine(ServiceMachine):
         if (place.status, place.epoch) != ("frozen", request.epoch):
             return Moved(place)
         if (export := held.exports.get(bucket)) is None:
-            chunks = state.captured(self.service, held.instances[bucket], is_frozen=True)
+            chunks = state.of_bucket(self.service, held.instances[bucket], self.level)
             export = held.exports[bucket] = _Export(chunks)
         try:
             if not export.advance():
@@ -401,13 +385,10 @@ class ShardedMachine(ServiceMachine):
     # --- snapshots --------------------------------------------------------------------------
 
     def _captured(self) -> Iterator[bytes]:
-        held, capture = self.instance, partial(state.captured, self.service)
+        held = self.instance
         arriving = sorted(held.arriving.items())
         head = encode_unsorted((held.table, {at: each[:3] for at, each in arriving}))
-        sources = [
-            (_STATE, at, capture(held.instances[at], defer=partial(held.defer, at)))
-            for at in sorted(held.instances)
-        ]
+        sources = [(_STATE, at, self._capture_of(it)) for at, it in sorted(held.instances.items())]
         sources += [(_PART, at, iter(each.parts)) for at, each in arriving]
 
         def chunks() -> Iterator[bytes]:

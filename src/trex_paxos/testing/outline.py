@@ -20,7 +20,8 @@ from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
-from trex_paxos.service.codec import Codec, field_names
+from trex_paxos.service.codec import Codec
+from trex_paxos.service.values.packing import field_names
 
 SHOWN_CHARS: Final = 100
 _SHARED: Final = "shared"

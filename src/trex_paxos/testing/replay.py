@@ -33,9 +33,9 @@ from trex_paxos.core.metadata.calls import (
 )
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
-from trex_paxos.service.codec import decode_untyped
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.values.packing import decode_untyped
 from trex_paxos.testing.class_source import ClassSource, load_class
 from trex_paxos.testing.outline import (
     Leaf,

@@ -10,7 +10,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 
 CALL = calls.ServiceCall("push", 2, {"item": b"\x01"})
-HEAD = calls.ServiceHead("Stack", 1, 2, 3)
+HEAD = calls.StateHead("Stack", 1, 2, 3)
 PUT = encode_command(ConfigPut("k", "v"))
 
 
@@ -20,8 +20,10 @@ def test_the_bytes_of_a_call_never_change():
 
 def test_the_head_of_a_snapshot_says_only_of_a_sharded_class_whether_it_is():
     assert next(calls.joined_state(HEAD, [], [])).endswith(b"\0\x0a\x94\xa5Stack\x01\x02\x03")
-    sharded = calls.ServiceHead("Stack", 1, 2, 3, is_sharded=True)
+    sharded = calls.StateHead("Stack", 1, 2, 3, is_sharded=True)
     assert calls.split_state(b"".join(calls.joined_state(sharded, [], [])))[0] == sharded
+    with_layout = calls.StateHead("Stack", 1, 2, 3, layout=b"x")
+    assert calls.split_state(b"".join(calls.joined_state(with_layout, [], [])))[0] == with_layout
 
 
 @pytest.mark.parametrize(

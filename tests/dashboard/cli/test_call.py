@@ -21,8 +21,8 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.cli.commands import call
 from trex_paxos.dashboard.cli.commands.voters import tables_of
 from trex_paxos.service import query
-from trex_paxos.service.codec import encode_unsorted
 from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.voters.server import voter
 
 

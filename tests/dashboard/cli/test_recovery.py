@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.dashboard.cli.test_cli import Ran
-from trex_paxos.core.metadata.calls import ServiceHead, joined_state
+from trex_paxos.core.metadata.calls import StateHead, joined_state
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.encoding import piece_of
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -27,7 +27,7 @@ STATE = b"".join(MetadataMachine().snapshot()) + piece_of(b"no rows")
 
 
 def service_state(metadata):
-    return b"".join(joined_state(ServiceHead("Accounts", 1, 1, 0), [metadata], [b"own"]))
+    return b"".join(joined_state(StateHead("Accounts", 1, 1, 0), [metadata], [b"own"]))
 
 
 SERVICE_STATE = service_state(b"".join(MetadataMachine().snapshot()))

@@ -10,7 +10,8 @@ _EQUAL = _STATE + "equal_states_give_equal_bytes_and_come_back_whole"
 _DATABASES = "service/test_databases.py::test_"
 _ROLLED_BACK = _DATABASES + "a_command_that_raises_loses_only_what_it_has_not_committed"
 _DATABASE = _STATE + "a_database_is_committed_after_every_command_and_restored_into_its_connection"
-_UNLOADABLE = _STATE + "a_state_that_would_not_load_fails_in_the_writer_with_its_attribute"
+_FAITHFUL = "service/test_faithful.py::test_"
+_LOST = _FAITHFUL + "a_snapshot_that_would_be_another_state_names_the_path"
 
 _RENAMED = _STATE + "a_renamed_field_is_refused_in_a_snapshot_and_in_the_log"
 
@@ -27,8 +28,8 @@ _ROWS = (
         "field-of-a-call-is-dropped",
         "a renamed field loses no data",
         "methods.py",
-        "if codec.fields and codec.encode(value) != data:",
-        "if False:",
+        "decode(data, is_whole=True)",
+        "decode(data)",
         _RENAMED,
     ),
     (
@@ -154,26 +155,114 @@ _ROWS = (
     (
         "sets-stay-unsorted",
         "equal states give equal bytes",
-        "state.py",
-        "codec.encode(value) if codec.has_sets else part",
-        "part",
+        "values/containers.py",
+        "map(_sorted, _regrouped(packed, column))",
+        "map(tuple, _regrouped(packed, column))",
         _EQUAL,
     ),
     (
         "large-sets-are-sorted-in-parts",
         "equal states give equal bytes, also in several pieces",
         "state.py",
-        " and (runs or len(value) == PIECE_ITEMS):",
-        " and False:",
+        "packed if cls in (set, frozenset) else encode_unsorted(packed)",
+        "encode_unsorted(packed)",
         _EQUAL,
     ),
     (
         "snapshot-is-not-checked",
         "a snapshot is decoded before the journal is cut",
         "state.py",
-        "_sorted(codec, encoded) if codec",
-        "encoded if codec",
-        _UNLOADABLE,
+        "value = codec.decode(data)",
+        "value = None",
+        _LOST,
+    ),
+    (
+        "types-are-not-checked",
+        "a snapshot counts only if each value comes back as its class",
+        "values/kinds.py",
+        "if not set(map(type, column)).issubset(self.classes):",
+        "if False:",
+        _LOST,
+    ),
+    (
+        "sharing-is-not-checked",
+        "a snapshot counts only if no object stands in two places",
+        "values/kinds.py",
+        "if len(self._ids) < expected:",
+        "if False:",
+        _LOST,
+    ),
+    (
+        "other-attributes-are-dropped",
+        "an attribute that is no field is kept, or named",
+        "values/objects.py",
+        "if self._have_only_fields(column):",
+        "if True:",
+        _LOST,
+    ),
+    (
+        "factory-is-not-checked",
+        "a defaultdict comes back with its factory",
+        "values/containers.py",
+        "if not same_factory(factory, self.factory):",
+        "if False:",
+        _LOST,
+    ),
+    (
+        "connection-is-not-checked",
+        "a snapshot counts only if a connection holds nothing more than its pages",
+        "state.py",
+        "    if why:\n        raise StateUnwritable(why)\n",
+        "",
+        _FAITHFUL + "what_a_command_has_put_into_a_connection_is_named",
+    ),
+    (
+        "query-adds-keys",
+        "a query leaves the state as it is",
+        "instances.py",
+        "    if not kinds:\n",
+        "    if True:\n",
+        _FAITHFUL + "a_dict_comes_back_as_what_init_made_it_and_a_query_adds_no_key",
+    ),
+    (
+        "command-overtakes-snapshot",
+        "a snapshot is the state of its slot",
+        "machine.py",
+        "self._unread.release(instance)",
+        "pass",
+        _STATE + "a_snapshot_is_of_the_moment_of_the_call",
+    ),
+    (
+        "hooks-end-below-level-6",
+        "a logged call keeps its result",
+        "machine.py",
+        "is_below_6 = self.level < SERVICES_LEVEL",
+        "is_below_6 = False",
+        _FAITHFUL + "below_level_6_a_call_runs_its_hooks_as_it_did",
+    ),
+    (
+        "layout-is-not-checked",
+        "a class that would read a snapshot otherwise is refused",
+        "machine.py",
+        "        state.check_layout(self.service, head.layout, is_newer=is_newer)\n",
+        "",
+        "service/test_versions.py::test_a_class_that_would_read_a_snapshot_otherwise_is_refused",
+    ),
+    (
+        "bucket-layout-is-not-checked",
+        "a class that would read a bucket otherwise does not take it",
+        "state.py",
+        "check_layout(service, part, is_newer=is_newer)",
+        "pass",
+        "service/test_versions.py::test_a_bucket_moves_only_to_a_class_that_reads_it_alike",
+    ),
+    (
+        "equal-hashes-reach-the-voter",
+        "no argument stops a voter by its hashes",
+        "methods.py",
+        "if not is_logged:",
+        "if False:",
+        _FAITHFUL + "keys_with_equal_hashes_are_refused_before_they_are_decoded",
     ),
     (
         "attribute-is-dropped",

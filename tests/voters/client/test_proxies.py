@@ -157,7 +157,8 @@ async def test_any_other_exception_is_failed_with_class_and_message(here, caplog
 
 
 @pytest.mark.parametrize(
-    ("how", "why"), [("large", "the limit is"), ("object", "be encoded"), ("number", "is not str")]
+    ("how", "why"),
+    [("large", "the limit is"), ("object", "be encoded"), ("number", "is not of the type str")],
 )
 async def test_a_result_that_cannot_arrive_is_lost_and_the_command_applied(here, how, why):
     async with proxy(here) as accounts:

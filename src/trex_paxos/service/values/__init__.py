@@ -1,0 +1,1 @@
+"""The types of a service's values: how each is checked, written and built again."""

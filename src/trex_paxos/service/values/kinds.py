@@ -1,0 +1,284 @@
+"""What all types have in common, and the types of single values.
+
+A :class:`ValueKind` stands for one part of an annotation. It *packs* values into their *wire* form,
+which msgspec writes and reads, and *unpacks* them again. A wire form has no class of the user's but
+enums, so msgspec runs no hook. Packing checks that each value would come back as it is.
+
+Both work on *columns*: all the values that stand at one place of the annotation, such as the field
+``cents`` of all payments. So the loops run in C, with ``map`` and ``attrgetter``.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import enum
+import reprlib
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.service.values.packing import FoldedTime, decode_as, encode_unsorted
+
+Column: TypeAlias = list[Any]
+
+_TIMES: Final = frozenset((dt.datetime, dt.time))
+_ALIKE: Final = (list, tuple, set, frozenset, bytes, bytearray)
+"""Easily taken for each other."""
+
+
+class Unfaithful(ValueError):  # noqa: N818 - reports a fault in the user's values
+    """The value at index ``at`` of a column would not come back as it is. ``path`` leads from it to
+    the part that is at fault. Each container and object on the way out moves both to itself."""
+
+    def __init__(self, at: int, fault: str, path: str = "", *, shared: object = None) -> None:
+        self.at, self.fault, self.path = at, fault, path
+        self.shared: Final = shared
+        """The object, if its fault is that it stands in two places."""
+
+    def __str__(self) -> str:
+        return f"{'$' + self.path if self.path else 'it'} {self.fault}"
+
+    def move(self, at: int, step: str) -> None:
+        """The value is the part ``step`` of the one at index ``at`` of an outer column."""
+        self.at, self.path = at, step + self.path
+
+
+class Walk:
+    """One pass over a value. For a state, it remembers each object that can change, to find those
+    that stand in two places."""
+
+    def __init__(self, *, is_state: bool) -> None:
+        self.is_state: Final = is_state
+        self._ids: set[int] = set()
+        self._columns: list[Column] = []
+        """They keep the objects alive, so that no id is used again."""
+
+    def note(self, column: Column) -> None:
+        """Raise :class:`Unfaithful` if one of these objects has been noted before."""
+        if not self.is_state:
+            return
+        expected = len(self._ids) + len(column)
+        self._ids.update(map(id, column))
+        if len(self._ids) < expected:
+            ids = {id(each) for earlier in self._columns for each in earlier}
+            for at, each in enumerate(column):
+                if id(each) in ids:
+                    raise Unfaithful(at, "stands in two places", shared=each)
+                ids.add(id(each))
+        self._columns.append(column)
+
+
+class StoredForm(msgspec.Struct, frozen=True, array_like=True):
+    """What the bytes of one type mean: see ``layout``. ``parts`` are kinds, or their numbers."""
+
+    sort: str
+    name: str = ""
+    parts: dict[str, Any] = {}
+    members: dict[str, Any] = {}
+
+
+class ValueKind(ABC):
+    """One part of an annotation."""
+
+    name: str
+    classes: tuple[type, ...]
+    """The classes that its values have, exactly."""
+    wire: Any
+    """The annotation of the wire form."""
+    wire_classes: tuple[type, ...] = ()
+    """The classes of the wire form once it is decoded, unless it is a single value."""
+    parts: Sequence[ValueKind] = ()
+    is_mutable = False
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether a decoded wire form is the value itself."""
+        return False
+
+    @abstractmethod
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """The wire forms of ``column``, or the same list. Raises :class:`Unfaithful`."""
+
+    @abstractmethod
+    def unpack(self, column: Column) -> Column:
+        """The values for decoded wire forms. Raises ``ValueError``."""
+
+    @abstractmethod
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """The value that something of another type stands for, such as a dict for a dataclass. New
+        objects are made by their classes, with all hooks. Raises if there is no such value."""
+
+    @abstractmethod
+    def forms(self) -> list[StoredForm]:
+        """The forms that a value may have."""
+
+    def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:  # noqa: ARG002
+        """Each part, with what the values in ``column`` have there."""
+        return ()
+
+    def adopt(self, sample: Any) -> None:  # noqa: ANN401
+        """Learn from a value that the user's code has made which dicts are more than dicts."""
+        if type(sample) in self.classes:
+            for part, values in self.inner([sample]):
+                if part.has_dicts:
+                    part.adopt(next(iter(values), None))
+
+    def within(self) -> list[ValueKind]:
+        """This kind and each one inside it, once."""
+        found: list[ValueKind] = [self]
+        for kind in found:  # the list grows meanwhile
+            found += [part for part in dict.fromkeys(kind.parts) if part not in found]
+        return found
+
+    @cached_property
+    def has_dicts(self) -> bool:
+        """Whether a value may hold a dictionary."""
+        return any(issubclass(cls, dict) for kind in self.within() for cls in kind.classes)
+
+    @cached_property
+    def has_defaultdicts(self) -> bool:
+        """Whether a value may hold a ``defaultdict``. Ask only after :meth:`adopt`."""
+        return any(defaultdict in kind.classes for kind in self.within())
+
+    def check(self, column: Column, walk: Walk) -> None:
+        """Raise :class:`Unfaithful` for a value of another class, or in a second place."""
+        if not set(map(type, column)).issubset(self.classes):
+            at = next(at for at, each in enumerate(column) if type(each) not in self.classes)
+            raise self.misfit(at, column[at])
+        if self.is_mutable:
+            walk.note(column)
+
+    def misfit(self, at: int, value: object) -> Unfaithful:
+        """The fault of a value whose class is none of :attr:`classes`."""
+        found = "None" if value is None else with_article(type(value))
+        bases = [cls for cls in self.classes if isinstance(value, cls)]
+        alike = [cls for cls in self.classes if cls in _ALIKE and isinstance(value, _ALIKE)]
+        if isinstance(value, bool) or not bases + alike:
+            fault = f"is not of the type {self.name}: it is {found}"
+        else:
+            fault = f"is {found}, and would come back as {with_article((bases + alike)[0])}"
+        return Unfaithful(at, f"{fault}. Convert it, or name its class in the annotation")
+
+
+def with_article(cls: type) -> str:
+    """The name of a class with its article."""
+    return f"{'an' if cls.__name__[0] in 'AEIOaeio' else 'a'} {cls.__name__}"
+
+
+def shown(key: object) -> str:
+    """A key, short enough for a path."""
+    try:
+        return reprlib.repr(key)
+    except ValueError:  # an int with too many digits
+        return "..."
+
+
+class ScalarKind(ValueKind):
+    """Values that hold no others, and that msgspec knows: numbers, texts, times and enums."""
+
+    def __init__(self, annotation: Any, classes: Iterable[type], name: str) -> None:  # noqa: ANN401
+        self.wire, self.name = annotation, name
+        self.classes = tuple(dict.fromkeys(classes))
+        self.is_mutable = bytearray in self.classes or memoryview in self.classes
+        self.as_is: Final = frozenset(self.classes) - _TIMES - {bytearray}
+        """The classes of which each value is its own wire form."""
+
+    @property
+    def is_plain(self) -> bool:
+        """Always."""
+        return True
+
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """An int in a float is written as a float, so that it has the bytes of a restored one."""
+        if self.as_is.issuperset(map(type, column)):
+            return column
+        packed = column.copy()
+        for at, value in enumerate(column):
+            cls = type(value)
+            if cls in self.as_is:
+                continue
+            if cls in self.classes:
+                if cls is bytearray:
+                    _at(at, walk.note, [value])
+                elif value.fold and (cls is dt.time or value.tzinfo is None):
+                    packed[at] = FoldedTime(value)
+            elif cls is int and float in self.classes and _is_float(value):
+                packed[at] = float(value)
+            else:
+                raise self.misfit(at, value)
+        return packed
+
+    def unpack(self, column: Column) -> Column:
+        """The same list."""
+        return column
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """What msgspec makes of it."""
+        if type(loose) in self.classes:
+            return loose
+        if is_json:
+            return msgspec.convert(loose, self.wire)
+        return decode_as(self._decoder, encode_unsorted(loose))
+
+    @cached_property
+    def _decoder(self) -> msgspec.msgpack.Decoder[Any]:
+        return msgspec.msgpack.Decoder(self.wire)
+
+    def forms(self) -> list[StoredForm]:
+        """One for each class. That of an enum has its members."""
+        return [
+            _enum_form(cls)
+            if issubclass(cls, enum.Enum)
+            else StoredForm(cls.__name__, cls.__name__)
+            for cls in self.classes
+        ]
+
+
+def _enum_form(cls: type[enum.Enum]) -> StoredForm:
+    members = {name: each.value for name, each in cls.__members__.items()}
+    is_text = any(isinstance(value, str) for value in members.values())
+    return StoredForm("enum of str" if is_text else "enum of int", cls.__name__, members=members)
+
+
+def _is_float(value: int) -> bool:
+    with suppress(OverflowError):
+        return float(value) == value
+    return False
+
+
+def _at(at: int, work: Callable[[Column], object], column: Column) -> None:
+    try:
+        work(column)
+    except Unfaithful as fault:
+        fault.move(at, "")
+        raise
+
+
+class TextKind(ValueKind):
+    """Values that their class makes from a text: paths, URLs and addresses."""
+
+    def __init__(self, cls: type, text_of: Callable[[Any], str] = str) -> None:
+        self.name, self.classes, self._text_of = cls.__name__, (cls,), text_of
+        self.wire, self.wire_classes = str, (str,)
+
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """Their texts."""
+        self.check(column, walk)
+        return list(map(self._text_of, column))
+
+    def unpack(self, column: Column) -> Column:
+        """The values of texts."""
+        return list(map(self.classes[0], column))
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401, ARG002
+        """The value of a text."""
+        return self.unpack([loose])[0] if type(loose) is str else loose
+
+    def forms(self) -> list[StoredForm]:
+        """By the name of the class."""
+        return [StoredForm(self.name, self.name)]

@@ -1,0 +1,120 @@
+"""The kinds of pydantic's models and dataclasses. pydantic itself is never imported."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from functools import lru_cache
+from itertools import repeat
+from operator import is_
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET
+
+from trex_paxos.service.values.kinds import Column, Walk
+from trex_paxos.service.values.objects import FieldSpec, ObjectKind
+from trex_paxos.service.values.packing import CONTENT, encode_unsorted
+from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
+
+_of_model: Final = msgspec.msgpack.Decoder(
+    tuple[list[str], dict[str, bytes], dict[str, bytes], dict[str, bytes]]
+)
+"""What a model holds beside its fields: the fields that were not set, and its extra, private and
+other attributes."""
+
+
+def pydantic_kind(cls: type[Any]) -> ObjectKind:
+    """The incomplete kind of a model or dataclass of pydantic."""
+
+    def default_of(info: Any) -> Callable[[Any], object] | None:  # noqa: ANN401
+        def default(new: object) -> object:
+            before = getattr(new, "__dict__", {})
+            return info.get_default(call_default_factory=True, validated_data=before)
+
+        return None if info.is_required() else default
+
+    is_model = hasattr(cls, "model_rebuild")
+    if is_model:
+        cls.model_rebuild()  # its annotations may name classes that were defined after it
+    is_root = getattr(cls, "__pydantic_root_model__", False)
+    fields = [
+        FieldSpec(name, info.annotation, CONTENT if is_root else name, None, default_of(info))
+        for name, info in cls.__pydantic_fields__.items()
+    ]
+    if is_model:
+        return ModelKind(cls, fields, is_frozen=cls.model_config.get("frozen", False))
+    return ValidatedKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)
+
+
+class ValidatedKind(ObjectKind):
+    """One of pydantic's dataclasses."""
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """By pydantic's validation."""
+        if not isinstance(loose, self.cls):
+            validator = self.cls.__pydantic_validator__
+            if is_json:
+                loose = validator.validate_json(msgspec.json.encode(loose))
+            else:
+                loose = validator.validate_python(loose)
+        return super().made(loose, is_json=False)
+
+
+class ModelKind(ValidatedKind):
+    """One of pydantic's models. It also holds which fields were set, extra fields, and private
+    attributes."""
+
+    def _have_only_fields(self, column: Column) -> bool:  # noqa: ARG002
+        return False
+
+    def _hidden_of(self, value: Any, walk: Walk) -> object:  # noqa: ANN401
+        unset = self._names - value.__pydantic_fields_set__
+        extra, private = value.__pydantic_extra__, value.__pydantic_private__
+        if not extra and not private and self._names.issuperset(vars(value)):
+            return _only_unset(unset)
+        private = dict(sorted((private or {}).items()))
+        parts = (encode_attributes(each or {}, walk) for each in (extra, private))
+        hidden = sorted(unset), *parts, self._encoded_others(value, walk)
+        return encode_unsorted(hidden) if any(hidden) else UNSET
+
+    def unpack(self, column: Column) -> Column:
+        """From shadows. A field that is missing counts as not set."""
+        models = super().unpack(column)
+        for field, getter in zip(self.fields, self._getters, strict=True):
+            if any(map(is_, map(getter, column), repeat(UNSET))):
+                for model, value in zip(models, map(getter, column), strict=True):
+                    if value is UNSET:
+                        model.__pydantic_fields_set__.discard(field.name)
+        return models
+
+    def _needs_more(self, hidden: Column) -> bool:  # noqa: ARG002
+        return True
+
+    def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
+        cls, fields_set = self.cls, set(self._names)
+        extra: dict[str, object] = {}
+        private = {
+            name: each.default_factory() if each.default_factory else copy.deepcopy(each.default)
+            for name, each in cls.__private_attributes__.items()
+            if each.default_factory or type(each.default).__name__ != "PydanticUndefinedType"
+        }
+        if hidden:
+            unset, *parts = _of_model.decode(hidden)
+            extra, written, others = (decode_attributes(each) if each else {} for each in parts)
+            fields_set = fields_set.difference(unset).union(extra)
+            private |= written
+            self._add_others(new, others)
+        self.assign(new, "__pydantic_fields_set__", fields_set)
+        if not cls.__pydantic_root_model__:
+            is_open = cls.model_config.get("extra") == "allow"
+            self.assign(new, "__pydantic_extra__", extra if is_open else None)
+        if cls.__private_attributes__ or not cls.__pydantic_root_model__:
+            self.assign(
+                new, "__pydantic_private__", private if cls.__private_attributes__ else None
+            )
+
+
+@lru_cache(maxsize=1024)
+def _only_unset(unset: frozenset[str]) -> object:
+    return encode_unsorted((sorted(unset), {}, {}, {})) if unset else UNSET

@@ -1,0 +1,329 @@
+"""The kinds of objects with fields: dataclasses, attrs classes, msgspec structs and named tuples.
+
+The wire form of an object is its *shadow*: a struct with the same fields, and without hooks. All
+fields are always written, so equal objects have equal bytes. An object is built again without its
+``__init__``. What it holds beside its fields is written under the key ``HIDDEN``.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from itertools import repeat
+from operator import attrgetter, is_
+from types import MemberDescriptorType
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec import UNSET
+
+from trex_paxos.service.values.kinds import (
+    Column,
+    StoredForm,
+    Unfaithful,
+    ValueKind,
+    Walk,
+    shown,
+)
+from trex_paxos.service.values.packing import HIDDEN, encode_unsorted, field_names
+from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
+
+_CACHED_HASH: Final = "_attrs_cached_hash"
+_NOT_STATE: Final = frozenset(("__orig_class__", _CACHED_HASH))
+_others: Final = msgspec.msgpack.Decoder(dict[str, bytes])
+
+
+class FieldSpec(NamedTuple):
+    """A field as its class declares it. ``key`` is its name on the wire, and ``argument`` its name
+    in ``__init__``, if it has one. ``default`` gets the object with the fields before this one."""
+
+    name: str
+    annotation: Any
+    key: str
+    argument: str | None
+    default: Callable[[Any], object] | None
+
+
+class ObjectKind(ValueKind):
+    """A dataclass or an attrs class, and the base of the other kinds of objects. Call
+    :meth:`complete` before use: a field may hold the class itself."""
+
+    assign: Callable[[Any, str, Any], None] = staticmethod(object.__setattr__)
+
+    def __init__(
+        self,
+        cls: type,
+        fields: Sequence[FieldSpec],
+        *,
+        is_frozen: bool,
+        **options: Any,  # noqa: ANN401
+    ) -> None:
+        self.cls: Final[type[Any]] = cls
+        self.name, self.classes, self.fields = cls.__name__, (cls,), fields
+        self.is_mutable = not is_frozen or cls.__eq__ is object.__eq__  # type: ignore[comparison-overlap]
+        self.is_array: Final[bool] = options.get("array_like", False)
+        self.tag = options.get("tag")
+        self._names = frozenset(field.name for field in fields)
+        members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
+        self._caches = {name: it for name, it in members.items() if isinstance(it, cached_property)}
+        slots = {name for name, each in members.items() if isinstance(each, MemberDescriptorType)}
+        self._slots = {name for name in slots - self._names - _NOT_STATE if name[:2] != "__"}
+        self._has_dict = bool(cls.__dictoffset__)
+        hashing = getattr(cls.__hash__, "__code__", None)
+        self._caches_hash = hashing is not None and _CACHED_HASH in hashing.co_names
+        is_open = (self._has_dict or self._slots) and not options.get("forbid_unknown_fields")
+        hook = members.get("__post_init__") or members.get("__attrs_post_init__")
+        self._hook = hook if is_open and not self.is_array else None
+        """It may set attributes that are no fields."""
+        keys = {f"f{at}": field.key for at, field in enumerate(fields)}
+        self._getters = list(map(attrgetter, keys))
+        keys |= {} if self.is_array else {"hidden": HIDDEN}
+        places = [(name, bytes, UNSET) for name in keys]
+        self.wire = msgspec.defstruct(self.name, places, rename=keys, eq=False, gc=False, **options)
+        self.wire_classes = (self.wire,)
+
+    def complete(self, parts: Sequence[ValueKind]) -> None:
+        """Take the kinds of the fields. msgspec reads the shadow's annotations at its first use."""
+        self.parts = parts
+        self.wire.__annotations__.update({f"f{at}": part.wire for at, part in enumerate(parts)})
+
+    def adopt_defaults(self) -> None:
+        """Let each dict learn from its field's default whether it is more than a dict."""
+        for field, part in zip(self.fields, self.parts, strict=True):
+            if field.default and any(issubclass(cls, dict) for cls in part.classes):
+                with suppress(Exception):  # it needs the object
+                    part.adopt(field.default(None))
+
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """As shadows."""
+        self.check(column, walk)
+        if not column:
+            return column
+        packed = []
+        for field, part in zip(self.fields, self.parts, strict=True):
+            try:
+                packed.append(part.pack(_values_of(field.name, column), walk))
+            except Unfaithful as fault:
+                fault.move(fault.at, f".{field.name}")
+                raise
+        if self._have_only_fields(column):
+            hidden: Iterable[object] = repeat(b"" if self._hook else UNSET, len(column))
+        else:
+            hidden = [self._hidden_at(at, each, walk) for at, each in enumerate(column)]
+        if self.is_array:
+            return list(map(self.wire, *packed)) if packed else [self.wire() for _ in column]
+        return list(map(self.wire, *packed, hidden))
+
+    def unpack(self, column: Column) -> Column:
+        """From shadows. A field that is missing gets its default."""
+        if not column:
+            return column
+        objects = self._blanks(len(column))
+        for field, values in zip(self.fields, self._unpacked_fields(column, objects), strict=True):
+            deque(map(self.assign, objects, repeat(field.name), values), 0)
+        if not self.is_array:
+            hidden = list(map(attrgetter("hidden"), column))
+            if self._needs_more(hidden):
+                deque(map(self._add_hidden, objects, hidden), 0)
+        return objects
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """From a mapping, or from an object of another class with the same fields."""
+        pairs = list(zip(self.fields, self.parts, strict=True))
+        if type(loose) is self.cls:
+            values = [part.made(getattr(loose, it.name), is_json=False) for it, part in pairs]
+            return self._copy_with(loose, values)
+        given = self._given(loose)
+        if unknown := given.keys() - {field.key for field in self.fields}:
+            raise ValueError(f"there is no field {shown(min(unknown, key=str))}")
+        made = {
+            at: part.made(given[it.key], is_json=is_json)
+            for at, (it, part) in enumerate(pairs)
+            if it.key in given
+        }
+        arguments = {name: made.pop(at) for at in list(made) if (name := self.fields[at].argument)}
+        new = self.cls(**arguments)
+        for at, value in made.items():
+            self.assign(new, self.fields[at].name, value)
+        return new
+
+    def forms(self) -> list[StoredForm]:
+        """By its tag, and by whether its fields have names or positions."""
+        sort = "array" if self.is_array else "object"
+        parts = {f".{it.key}": part for it, part in zip(self.fields, self.parts, strict=True)}
+        return [StoredForm(sort if self.tag is None else f"{sort} {self.tag}", self.name, parts)]
+
+    def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
+        """The fields."""
+        return [
+            (part, map(getattr, column, repeat(field.name), repeat(None)))
+            for field, part in zip(self.fields, self.parts, strict=True)
+        ]
+
+    def has_varying_default(self, key: str) -> bool:
+        """Whether the default of a field differs from one use to the next, as a new UUID does."""
+        for field, part in zip(self.fields, self.parts, strict=True):
+            if field.key == key and field.default:
+                with suppress(Exception):  # it needs the object, or it does not fit
+                    one = encode_unsorted(part.pack([field.default(None)], Walk(is_state=False)))
+                    two = encode_unsorted(part.pack([field.default(None)], Walk(is_state=False)))
+                    return one != two
+        return False
+
+    # --- what other kinds of objects do otherwise -------------------------------------------
+
+    def _blanks(self, count: int) -> Column:
+        blanks = list(map(object.__new__, repeat(self.cls, count)))
+        if self._caches_hash:
+            deque(map(self.assign, blanks, repeat(_CACHED_HASH), repeat(None)), 0)
+        return blanks
+
+    def _copy_with(self, original: object, values: Sequence[object]) -> object:
+        new = copy.copy(original)
+        for field, value in zip(self.fields, values, strict=True):
+            self.assign(new, field.name, value)
+        return new
+
+    def _have_only_fields(self, column: Column) -> bool:
+        if self._slots:
+            return False
+        return not self._has_dict or self._names.issuperset(set().union(*map(vars, column)))
+
+    def _hidden_of(self, value: object, walk: Walk) -> object:
+        others = self._encoded_others(value, walk)
+        if others and self.is_array:
+            fault = "is no field, so it would be lost. Make it one"
+            raise Unfaithful(0, fault, f".{min(others)}")
+        return encode_unsorted(others) if others else b"" if self._hook else UNSET
+
+    def _needs_more(self, hidden: Column) -> bool:
+        return not set(hidden) <= ({b""} if self._hook else {b"", UNSET})
+
+    def _add_hidden(self, new: object, hidden: Any) -> None:  # noqa: ANN401
+        if hidden:
+            self._add_others(new, decode_attributes(_others.decode(hidden)))
+        elif hidden is UNSET and self._hook:
+            self._add_others(new, self._others_by_hook(new, self._hook))
+
+    # --- helpers ----------------------------------------------------------------------------
+
+    def _unpacked_fields(self, column: Column, objects: Column) -> Iterable[Column]:
+        """The values of each field. A default is made only when its field's turn has come."""
+        for field, part, getter in zip(self.fields, self.parts, self._getters, strict=True):
+            values = list(map(getter, column))
+            if not any(map(is_, values, repeat(UNSET))):
+                yield part.unpack(values)
+                continue
+            if field.default is None:
+                raise ValueError(f"{self.name} lacks its field {field.key!r}, which has no default")
+            given = iter(part.unpack([each for each in values if each is not UNSET]))
+            pairs = zip(objects, values, strict=True)
+            yield [field.default(new) if each is UNSET else next(given) for new, each in pairs]
+
+    def _given(self, loose: Any) -> Mapping[Any, Any]:  # noqa: ANN401
+        """What something of another class has for the fields, by key."""
+        is_row = self.is_array and self.tag is None and type(loose) in (list, tuple)
+        if is_row and len(loose) <= len(self.fields):
+            return dict(zip((field.key for field in self.fields), loose, strict=False))
+        if isinstance(loose, self.cls) or not (isinstance(loose, Mapping) or field_names(loose)):
+            raise self.misfit(0, loose)
+        if not isinstance(loose, Mapping):
+            return {name: getattr(loose, name) for name in field_names(loose)}
+        if self.tag is None:
+            return loose
+        tag_field = self.wire.__struct_config__.tag_field
+        if loose.get(tag_field, self.tag) != self.tag:
+            raise ValueError(f"the tag {shown(loose[tag_field])} is unknown")
+        return {key: value for key, value in loose.items() if key != tag_field}
+
+    def _hidden_at(self, at: int, value: object, walk: Walk) -> object:
+        try:
+            return self._hidden_of(value, walk)
+        except Unfaithful as fault:
+            fault.move(at, "")
+            raise
+
+    def _others_of(self, value: object) -> dict[str, object]:
+        """The attributes that are no fields."""
+        found = dict(getattr(value, "__dict__", ()))
+        for name in self._slots:
+            with suppress(AttributeError):  # not by getattr, which may fill a cache of attrs
+                found[name] = object.__getattribute__(value, name)
+        return {name: found[name] for name in sorted(found.keys() - self._names - _NOT_STATE)}
+
+    def _encoded_others(self, value: object, walk: Walk) -> dict[str, bytes]:
+        others = self._others_of(value)
+        for name in self._caches.keys() & others:  # a query may have filled it, at one replica
+            cached = others.pop(name)
+            if walk.is_state and self.is_mutable and cached != self._caches[name].func(value):
+                fault = "is a cached_property that is out of date, and would come back with "
+                raise Unfaithful(0, fault + "another value. Make it a property", f".{name}")
+        return encode_attributes(others, walk)
+
+    def _add_others(self, new: object, others: Mapping[str, object]) -> None:
+        for name, value in others.items():
+            if name in self._slots:
+                self.assign(new, name, value)
+            elif self._has_dict and name not in self._names:
+                vars(new)[name] = value
+
+    def _others_by_hook(self, new: object, hook: Callable[[object], object]) -> dict[str, object]:
+        """An older program or class wrote the fields alone, and left the other attributes to the
+        hook. It runs on a copy, so that it cannot change a field."""
+        spare = copy.copy(new) if self._has_flat_fields else copy.deepcopy(new)
+        try:
+            hook(spare)
+        except MemoryError:
+            raise
+        except Exception:  # noqa: BLE001, S110 - it may refuse what a command has made of a field
+            pass
+        return self._others_of(spare)
+
+    @cached_property
+    def _has_flat_fields(self) -> bool:
+        return not any(kind.is_mutable for part in self.parts for kind in part.within())
+
+
+def _values_of(name: str, column: Column) -> Column:
+    try:
+        return list(map(attrgetter(name), column))
+    except AttributeError:
+        at = next(at for at, each in enumerate(column) if not hasattr(each, name))
+        raise Unfaithful(at, "has no value. Give the field a default") from None
+
+
+class StructKind(ObjectKind):
+    """A msgspec struct. Making one runs its hook, so a subclass without that makes the first."""
+
+    assign = staticmethod(msgspec.structs.force_setattr)
+
+    def _blanks(self, count: int) -> Column:
+        return list(map(self.cls.__copy__, repeat(self._blank, count)))
+
+    @cached_property
+    def _blank(self) -> Any:  # noqa: ANN401 - of the user's class
+        maker: Any = self.cls
+        if hasattr(maker, "__post_init__"):
+            maker = type(maker)(self.name, (maker,), {"__post_init__": lambda _: None})
+        blank = maker(**{field.name: [] for field in self.fields})  # lists, for the GC
+        self.assign(blank, "__class__", self.cls)
+        return blank
+
+
+class NamedTupleKind(ObjectKind):
+    """A named tuple."""
+
+    def unpack(self, column: Column) -> Column:
+        """From shadows."""
+        if not column or not self.fields:
+            return [tuple.__new__(self.cls) for _ in column]
+        rows = zip(*self._unpacked_fields(column, column), strict=True)
+        return list(map(tuple.__new__, repeat(self.cls), rows))
+
+    def _copy_with(self, original: object, values: Sequence[object]) -> object:
+        new = tuple.__new__(self.cls, values)
+        self._add_others(new, self._others_of(original))
+        return new

@@ -1,0 +1,256 @@
+"""MessagePack as services write it, without regard to annotations.
+
+msgspec does the work. This module adds what it lacks. Sets can be written sorted while dictionaries
+keep their order. Extension 1 is an integer beyond 64 bits (big endian, signed). Extension 2 is a
+date and time, or a time, whose ``fold`` is 1 (ISO 8601).
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import datetime as dt
+import enum
+from collections import deque
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+DEPTH_MAX: Final = 32
+"""How deep the containers and objects in an argument may be nested."""
+HIDDEN: Final = "\x7f+"
+"""The key under which an object has what it holds beside its fields."""
+CONTENT: Final = "\x7f="
+"""The key under which a wrapper, such as a deque, has the value that a reader wants to see."""
+
+_BIG_CODE, _FOLDED_CODE = 1, 2
+_SMALL: Final = range(-(1 << 63), 1 << 64)
+_SHORT_MAP, _SHORT_ARRAY, _LONG_ARRAYS = 0x8, 0x9, (0xDC, 0xDD)
+_LONG_MAPS: Final = {0xDE: 3, 0xDF: 5}
+"""MessagePack's first bytes, and the lengths of these headers."""
+
+
+class _BigInteger(int):
+    """An integer that msgspec passes to the encoder's hook."""
+
+    __slots__ = ()
+
+
+class FoldedTime:
+    """A local time that comes for the second time, because the clocks were put back."""
+
+    def __init__(self, value: dt.datetime | dt.time) -> None:
+        self.text: Final = value.isoformat()
+
+
+def _extension(value: object) -> msgspec.msgpack.Ext:
+    if type(value) is FoldedTime:
+        return msgspec.msgpack.Ext(_FOLDED_CODE, value.text.encode())
+    if type(value) is not _BigInteger:
+        raise TypeError(f"a value of the type {type(value).__name__} cannot be encoded")
+    data = value.to_bytes(value.bit_length() // 8 + 1, signed=True)
+    return msgspec.msgpack.Ext(_BIG_CODE, data)
+
+
+def _extended(code: int, data: memoryview) -> int | dt.datetime | dt.time:
+    if code == _BIG_CODE:
+        return int.from_bytes(data, signed=True)
+    if code != _FOLDED_CODE:
+        raise ValueError(f"extension {code} is unknown")
+    text = bytes(data).decode()
+    return (dt.datetime if "T" in text else dt.time).fromisoformat(text).replace(fold=1)
+
+
+_encoder: Final = msgspec.msgpack.Encoder(enc_hook=_extension)
+_untyped: Final = msgspec.msgpack.Decoder(ext_hook=_extended)
+_array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_HIDDEN_KEY, _CONTENT_KEY = map(_encoder.encode, (HIDDEN, CONTENT))
+
+
+def encode_unsorted(value: object) -> bytes:
+    """Encode a value at msgspec's full speed. Sets may come in any order."""
+    try:
+        return _encoder.encode(value)
+    except OverflowError:
+        return encode_sorted(value)
+
+
+def encode_sorted(value: object) -> bytes:
+    """Encode a value with its sets sorted."""
+    return _encoder.encode(_plain(value))
+
+
+def decode_as(
+    decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, *, has_folds: bool = True
+) -> Any:  # noqa: ANN401 - a value of the decoder's type
+    """Decode a value, and check its type. msgspec cannot do that if it holds an extension."""
+    try:
+        return decoder.decode(data)
+    except msgspec.ValidationError:
+        codes = _extensions_in(data)
+        if not codes:
+            raise
+    if _FOLDED_CODE in codes and not has_folds:
+        raise ValueError("a time with fold=1 needs feature level 6: run `trex upgrade raise`")
+    return msgspec.convert(decode_untyped(data), decoder.type, builtin_types=(bytes,))
+
+
+def _extensions_in(data: bytes | memoryview) -> set[int]:
+    codes: set[int] = set()
+    _decoded_by(msgspec.msgpack.Decoder(ext_hook=lambda code, _: codes.add(code)), data)
+    return codes
+
+
+def decode_untyped(data: bytes | memoryview) -> object:
+    """Decode a value without its annotation: objects become dictionaries, and sets lists."""
+    return _decoded_by(_untyped, data)
+
+
+def _decoded_by(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview) -> object:
+    try:
+        return decoder.decode(data)
+    except msgspec.DecodeError:  # a key may be an object, which a dict cannot stand for
+        msgspec.msgpack.decode(data, type=msgspec.Raw)  # raises if the data is damaged
+    return _with_any_keys(decoder, bytes(data))
+
+
+class _AnyKey(dict[object, object]):
+    """An object that is decoded without its class, and may be the key of a dictionary."""
+
+    __hash__ = object.__hash__  # type: ignore[assignment]
+
+
+def _with_any_keys(decoder: msgspec.msgpack.Decoder[Any], data: bytes) -> object:
+    if (found := split(data)) is None:
+        return decoder.decode(data)
+    values = (_with_any_keys(decoder, each) for each in found.items)
+    return _AnyKey(zip(values, values, strict=True)) if found.is_map else tuple(values)
+
+
+class EncodedItems(NamedTuple):
+    """The items of an array, or the keys and values of a map in turn."""
+
+    is_map: bool
+    items: list[bytes]
+
+
+def split(data: bytes) -> EncodedItems | None:
+    """Take an encoded array or map apart. None for any other value."""
+    first = data[0] if data else 0
+    is_map = first >> 4 == _SHORT_MAP or first in _LONG_MAPS
+    if is_map:  # it is an array but for its header
+        end = _LONG_MAPS.get(first, 1)
+        count = int.from_bytes(data[1:end]) if end > 1 else first & 0xF
+        if count > len(data):
+            raise ValueError("the data is cut off")
+        data = bytes(_LONG_ARRAYS[1:]) + (2 * count).to_bytes(4) + data[end:]
+    elif first >> 4 != _SHORT_ARRAY and first not in _LONG_ARRAYS:
+        return None
+    return EncodedItems(is_map, list(map(bytes, _array.decode(data))))
+
+
+def shown_items(data: bytes) -> EncodedItems | bytes | None:
+    """As :func:`split`, without what is ``HIDDEN``. Of a wrapper it is the encoded ``CONTENT``."""
+    if (found := split(data)) is None or not found.is_map:
+        return found
+    items: list[bytes] = []
+    for key, value in zip(found.items[::2], found.items[1::2], strict=True):
+        if key == _CONTENT_KEY:
+            return value
+        if key != _HIDDEN_KEY:
+            items += key, value
+    return EncodedItems(is_map=True, items=items)
+
+
+def keys_in(untyped: object) -> set[str]:
+    """The keys, at any depth, that could be the names of fields."""
+    found: set[str] = set()
+    values = [untyped]
+    for value in values:  # the list grows meanwhile
+        if isinstance(value, dict):
+            found.update(key for key in value if isinstance(key, str) and key.isidentifier())
+        values += _items(value) or ()
+    return found
+
+
+def check_depth(value: object) -> None:
+    """Raise ``ValueError`` if ``value`` is nested more than DEPTH_MAX deep."""
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        inner = [items for items in map(_items, level) if items is not None]
+        if not inner:
+            return
+        level = list({id(item): item for items in inner for item in items}.values())
+    raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
+
+
+class Ranked(NamedTuple):
+    """An element of a set. Any two can be compared by ``rank``."""
+
+    rank: tuple[Any, ...]
+    value: object
+
+
+def ranked(values: Iterable[Any]) -> list[Ranked]:
+    """The elements of a set, in the order and the form in which they are written."""
+    return sorted((Ranked(_rank(each), each) for each in map(_plain, values)), key=_first)
+
+
+def _first(each: Ranked) -> tuple[Any, ...]:
+    return each.rank
+
+
+def _rank(plain: object) -> tuple[Any, ...]:
+    if isinstance(plain, int | float) and plain == plain:
+        return 0, plain
+    if isinstance(plain, str):
+        return 1, plain
+    if isinstance(plain, tuple):
+        return 2, tuple(map(_rank, plain))
+    return 3, plain if isinstance(plain, bytes) else _encoder.encode(plain)
+
+
+def _plain(value: object) -> object:
+    """A copy of ``value`` in which sets are sorted tuples, and large integers are marked."""
+    if value is None or isinstance(value, str | float | enum.Enum):
+        return value
+    if isinstance(value, int):
+        return value if _SMALL.start <= value < _SMALL.stop else _BigInteger(value)
+    if isinstance(value, set | frozenset):
+        return tuple([each.value for each in ranked(value)])
+    if isinstance(value, list | tuple):
+        return tuple([_plain(each) for each in value])
+    if isinstance(value, dict):
+        return {_plain(key): _plain(each) for key, each in value.items()}
+    if names := field_names(value):
+        assign = (
+            msgspec.structs.force_setattr
+            if isinstance(value, msgspec.Struct)
+            else object.__setattr__
+        )
+        value = copy.copy(value)
+        for name in names:
+            assign(value, name, _plain(getattr(value, name)))  # type: ignore[arg-type]
+    return value
+
+
+def field_names(value: object) -> tuple[str, ...]:
+    """The fields of a struct, a dataclass, an attrs object or a model; none for other values."""
+    if isinstance(value, msgspec.Struct):
+        return value.__struct_fields__
+    if dataclasses.is_dataclass(value):
+        return tuple(field.name for field in dataclasses.fields(value))
+    if hasattr(value, "__pydantic_fields_set__"):
+        return tuple(getattr(type(value), "model_fields", ()))
+    return tuple(field.name for field in getattr(value, "__attrs_attrs__", ()))
+
+
+def _items(value: object) -> Any:  # noqa: ANN401 - an iterable, or None for a value that holds none
+    if isinstance(value, str | int | float):
+        return None
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        return value
+    if isinstance(value, dict):
+        return (*value, *value.values())
+    return [getattr(value, name, None) for name in field_names(value)] or None

@@ -1,0 +1,159 @@
+"""The kinds of unions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET
+
+from trex_paxos.service.values.kinds import (
+    Column,
+    ScalarKind,
+    StoredForm,
+    Unfaithful,
+    ValueKind,
+    Walk,
+)
+from trex_paxos.service.values.objects import ObjectKind
+
+
+class UnionKind(ValueKind):
+    """A union. Its members differ in their classes, and in those of their wire forms."""
+
+    def __init__(self, members: Sequence[ValueKind], wire: Any, name: str) -> None:  # noqa: ANN401
+        self.parts, self.wire, self.name = members, wire, name
+        self._scalar = next((each for each in members if isinstance(each, ScalarKind)), None)
+
+    @property
+    def classes(self) -> tuple[type, ...]:  # type: ignore[override]
+        """Those of all members."""
+        return tuple(cls for member in self.parts for cls in member.classes)
+
+    @property
+    def is_plain(self) -> bool:
+        """If all members are."""
+        return all(member.is_plain for member in self.parts)
+
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """Each value by its member."""
+        members = {cls: member for member in self.parts for cls in member.classes}
+        if float in members:
+            members.setdefault(int, members[float])
+        chosen = list(map(members.get, map(type, column)))
+        if None in chosen:
+            at = chosen.index(None)
+            raise self.misfit(at, column[at])
+        return _by_member(column, chosen, lambda member, values: member.pack(values, walk))
+
+    def unpack(self, column: Column) -> Column:
+        """Each value by its member."""
+        members = {cls: member for member in self.parts for cls in member.wire_classes}
+        chosen = [members.get(cls, self._scalar) for cls in map(type, column)]
+        return _by_member(column, chosen, lambda member, values: member.unpack(values))
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """By the member of its class, or else by the first that takes it."""
+        fitting = [member for member in self.parts if isinstance(loose, member.classes)]
+        members = fitting or sorted(self.parts, key=lambda each: each is not self._scalar)
+        return _made_by_first(members, loose, is_json=is_json)
+
+    def forms(self) -> list[StoredForm]:
+        """Those of all members."""
+        return [form for member in self.parts for form in member.forms()]
+
+    def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
+        """Each member, with all the values."""
+        return [(member, column) for member in self.parts]
+
+    def adopt(self, sample: Any) -> None:  # noqa: ANN401
+        """Let each member try."""
+        for member in self.parts:
+            member.adopt(sample)
+
+
+class ClassUnionKind(ValueKind):
+    """A union of several classes that have no tags. The first is written as it would be alone, so a
+    new version may add classes after it. Each other one is wrapped: ``{"as_Transfer": {...}}``."""
+
+    def __init__(self, members: Sequence[ObjectKind]) -> None:
+        self.parts = members
+        self._first: Final = members[0]
+        self.name = " | ".join(each.name for each in members)
+        self.classes = tuple(each.cls for each in members)
+        self.keys: Final = {each: f"as_{each.name}" for each in members[1:]}
+        if len({each.name for each in members}) < len(members):
+            raise TypeError(f"two classes in {self.name} have the same name")
+        places = [(key, each.wire, UNSET) for each, key in self.keys.items()]
+        self.wire = msgspec.defstruct(self.name, places, bases=(self._first.wire,))
+        self.wire_classes = (self.wire,)
+
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """Each value by its class."""
+
+        def packed(member: ObjectKind, values: Column) -> Column:
+            shadows, key = member.pack(values, walk), self.keys.get(member)
+            return [self.wire(**{key: each}) for each in shadows] if key else shadows
+
+        self.check(column, walk)
+        members = dict(zip(self.classes, self.parts, strict=True))
+        return _by_member(column, [members[type(each)] for each in column], packed)
+
+    def unpack(self, column: Column) -> Column:
+        """Each value by its key."""
+        chosen, shadows = [self._first] * len(column), column.copy()
+        for member, key in self.keys.items():
+            for at, inner in enumerate(map(attrgetter(key), column)):
+                if inner is not UNSET:
+                    chosen[at], shadows[at] = member, inner
+        return _by_member(shadows, chosen, lambda member, values: member.unpack(values))
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """By its class or its key, or else by the first class that takes it."""
+        for member, key in self.keys.items():
+            if isinstance(loose, Mapping) and loose.keys() == {key}:
+                return member.made(loose[key], is_json=is_json)
+        if isinstance(loose, self.classes) and type(loose) not in self.classes:
+            raise self.misfit(0, loose)
+        fitting = [each for each in self.parts if type(loose) in each.classes]
+        return _made_by_first(fitting or self.parts, loose, is_json=is_json)
+
+    def forms(self) -> list[StoredForm]:
+        """That of the first class, whose name now matters, and one for each key."""
+        (first,) = self._first.forms()
+        others = (
+            StoredForm(key, each.name, each.forms()[0].parts) for each, key in self.keys.items()
+        )
+        return [StoredForm(first.sort, first.name, first.parts, {"is_named": True}), *others]
+
+    def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
+        """Each class, with all the values."""
+        return [(member, column) for member in self.parts]
+
+
+def _by_member(column: Column, chosen: list[Any], work: Callable[[Any, Column], Column]) -> Column:
+    """``column``, with each value replaced by what ``work`` gives for the member chosen for it."""
+    members = dict.fromkeys(chosen)
+    if len(members) == 1:
+        return work(chosen[0], column)
+    done = column.copy()
+    for member in members:
+        places = [at for at, each in enumerate(chosen) if each is member]
+        try:
+            values = work(member, [column[at] for at in places])
+        except Unfaithful as fault:
+            fault.move(places[fault.at], "")
+            raise
+        for at, value in zip(places, values, strict=True):
+            done[at] = value
+    return done
+
+
+def _made_by_first(members: Sequence[ValueKind], loose: object, *, is_json: bool) -> object:
+    for member in members[:-1]:
+        with suppress(ValueError, TypeError):
+            return member.made(loose, is_json=is_json)
+    return members[-1].made(loose, is_json=is_json)
