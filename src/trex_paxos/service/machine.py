@@ -12,7 +12,7 @@ from types import MethodType
 from typing import Any, Final
 from zlib import crc32
 
-from msgspec.structs import astuple
+from msgspec.structs import asdict
 
 from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, service_machine
 from trex_paxos.core.metadata.calls import (
@@ -213,7 +213,7 @@ class ServiceMachine(MetadataMachine):
 
     def snapshot(self) -> Iterator[bytes]:
         """Encode the current state. Reading the chunks may raise ``StateUnwritable``."""
-        head = StateHead(*astuple(self._head()), layout=self.service.layout.data)
+        head = StateHead(**asdict(self._head()), layout=self.service.layout.data)
         return joined_state(head, super().snapshot(), self._captured())
 
     def prepare_restore(self, data: bytes | None) -> None:
