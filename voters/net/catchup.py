@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.machine import METADATA
 from trex_paxos.core.paxos.state import CatchupFailed, Event, Learn
 from trex_paxos.core.snapshot import Snapshot, SnapshotError
 from trex_paxos.core.wire.frames import FrameError, Identity, decode_catchup
@@ -109,7 +110,10 @@ class VoterCatchup:
     async def _request(self, voter: int, first: int) -> None:
         try:
             link = await self._connect(voter)
-            answer = await _ask(link, CatchupRequest(f"voter {self._identity.sender}", first))
+            # A user's code may have been edited, so a new disk begins with the newest snapshot.
+            state = first == 1 and self._seats.machine.name != METADATA
+            name = f"voter {self._identity.sender}"
+            answer = await _ask(link, CatchupRequest(name, first, state=state))
             match answer:
                 case CatchupEntries():
                     if answer.values:

@@ -18,7 +18,7 @@ from trex_paxos.voters.config import StartError, VoterFailedError
 from trex_paxos.voters.recovery.salvage import salvage
 from trex_paxos.voters.server import voter as server
 from trex_paxos.voters.server.sliced import applier
-from trex_paxos.voters.server.startup import directories, open_voter
+from trex_paxos.voters.server.startup import directories, format_voter, open_voter
 from trex_paxos.voters.storage.results import RESULTS_FOLDER
 from trex_paxos.voters.storage.snapshots import Snapshots
 
@@ -190,6 +190,21 @@ async def test_a_slot_that_the_journal_lost_is_checked_when_it_comes_again(tmp_p
                 await here.start(3)
                 await here.running[3].until(lambda: False, SOON_S)
             await here.crash(3)
+
+
+async def test_a_new_disk_does_not_run_the_calls_from_before_a_bug_fix(tmp_path):
+    async with running(tmp_path, 3) as here:
+        await here.deposit(700)
+        await here.until(lambda: all(here.total(voter) == 700 for voter in (1, 2, 3)))
+        here.edit(500)
+        for voter in (1, 2, 3):
+            await here.stop(voter)
+        shutil.rmtree(here.path(3))
+        format_voter(here.cluster, 3, here.path(3))
+        await here.start()
+        await here.deposit(1)
+        await here.until(lambda: here.total(3))
+        assert here.total(3) in (700, 701)
 
 
 async def test_a_machine_and_its_salvage_are_checked(tmp_path):

@@ -11,6 +11,14 @@ CRASH = LIVE + "other_results_after_a_crash_are_refused_until_the_old_code_ran"
 
 MUTANTS = (
     one(
+        "replay-new-disk-runs-old-calls",
+        "a new disk begins with the newest snapshot of a user's code",
+        "voters/net/catchup.py",
+        "state = first == 1 and",
+        "state = False and",
+        LIVE + "a_new_disk_does_not_run_the_calls_from_before_a_bug_fix",
+    ),
+    one(
         "replay-stop-leaves-a-backlog",
         "the snapshot of a clean stop holds every fixed slot",
         VOTER,
