@@ -11,6 +11,8 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 FIRST, SECOND = RELEASES = ("f5d6e4b", "e69f46a")
+WITH_SERVICES = "f08f2ac"
+"""A release that runs services, and knows feature levels up to 5."""
 
 
 def check_out(commit: str, folder: Path) -> Path:

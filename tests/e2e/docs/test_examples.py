@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+import runpy
 import shutil
 import sqlite3
 import sys
@@ -13,6 +15,7 @@ import pytest
 
 from tests.readme import blocks, run_block
 from tests.service.local import Local
+from trex_paxos.testing import open_cluster_blocking
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
@@ -46,6 +49,28 @@ def test_both_versions_of_the_user_service_do_the_same_until_the_level_is_raised
     new.apply(new.machine.service_level_command(2))
     new("add", "Bob@x", "Bob")
     assert new.restored()("emails") == ["Ann@x", "ann@x", "bob@x"]
+
+
+@pytest.mark.slow
+def test_the_booking_app_answers_as_its_readme_shows(monkeypatch):
+    from fastapi.testclient import TestClient
+
+    monkeypatch.syspath_prepend(EXAMPLES / "booking")
+    (console,) = blocks("console", EXAMPLES / "booking" / "README.md")
+    shown = re.findall(r"8000(\S+) --json '(.*)'\n(.*)", console)
+    app = runpy.run_path(str(EXAMPLES / "booking" / "app.py"))
+    with open_cluster_blocking(service=app["Hotel"]) as cluster:
+        monkeypatch.setenv("TREX_CONFIG", str(cluster.config_path))
+        monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
+        with TestClient(app["app"]) as web:
+            for (path, body, answer), code in zip(shown, (201, 409), strict=True):
+                got = web.post(path, json=json.loads(body))
+                assert got.status_code == code
+                assert got.json() | {"made": ""} == json.loads(answer) | {"made": ""}
+            assert [each["number"] for each in web.get("/nights/2030-05-01").json()] == [1]
+            assert web.delete("/bookings/1").json()["status"] == "cancelled"
+            assert web.get("/nights/2030-05-01").json() == []
+            assert web.get("/bookings/2").status_code == 404
 
 
 @pytest.mark.slow

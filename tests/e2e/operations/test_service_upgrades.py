@@ -1,0 +1,236 @@
+"""A service keeps what it has acknowledged through crashes, and new versions of its class and of
+TRex. Its voters are processes."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+import sys
+from contextlib import asynccontextmanager
+from datetime import date, timedelta
+from importlib import import_module
+
+import anyio
+import pytest
+
+from tests.e2e.harness import Ledger
+from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S
+from tests.releases import ROOT, WITH_SERVICES, check_out, environment_of
+from trex_paxos import connect_service
+from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS
+from trex_paxos.dashboard.local import LOGS_FOLDER, LocalCluster
+from trex_paxos.voters.driver.driver import open_driver
+from trex_paxos.voters.storage.snapshots import snapshot_name
+
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+BOOKING = ROOT / "examples" / "booking"
+SHOP = """
+from dataclasses import dataclass
+from trex_paxos.service import command, query
+
+@dataclass
+class Item:
+    name: str
+    {field}
+
+    def __post_init__(self) -> None:
+        self.label = self.name.upper()
+
+class Shop:
+    level_known = {level}
+    items: list[Item]
+
+    def __init__(self) -> None:
+        self.items = []
+
+    @command
+    def add(self, item: Item) -> str:
+        self.items.append(item)
+        return self.items[0].label + item.label
+
+    @query
+    def labels(self) -> list[str]:
+        return [item.label for item in self.items]
+"""
+
+
+class Voters:
+    """The three voters of ``cluster``, whose classes are in ``folder``."""
+
+    def __init__(self, cluster, driver, folder):
+        self.cluster, self.driver, self.folder = cluster, driver, folder
+
+    async def start(self, service, *voters, release=None):
+        """Start these voters, or all, in ``release`` or today's code. One that runs is stopped."""
+        path = ":".join([*(release or {}).values(), str(self.folder)])
+        voters = voters or self.cluster.voter_ids
+        for voter in voters:
+            if (child := self.cluster.children.get(f"voter-{voter}")) and child.running:
+                assert await anyio.to_thread.run_sync(child.terminate, DEADLINE_S) == 0
+        for voter in voters:
+            words = ("trex_paxos.voters", "run", "--id", str(voter), "--service", service)
+            self.cluster.start(f"voter-{voter}", *words, extra={"PYTHONPATH": path})
+        for child in map(self.cluster.voter, voters):
+            await anyio.to_thread.run_sync(child.wait_for_line, r"voter\.ready", DEADLINE_S)
+
+    def connect(self, cls):
+        return connect_service(cls, self.cluster.config_path, deadline_s=DEADLINE_S)
+
+    async def trex(self, *words):
+        command = (sys.executable, "-m", "trex_paxos.dashboard.cli", *map(str, words))
+        options = ("--config", str(self.cluster.config_path), "--deadline", str(DEADLINE_S))
+        ran = await anyio.run_process([*command, *options], check=False)
+        assert ran.returncode == 0, (ran.stdout, ran.stderr)
+
+    async def snapshots(self):
+        """The different snapshots that the voters write at one slot."""
+        ids = self.cluster.voter_ids
+        with anyio.fail_after(DEADLINE_S):
+            while len(slots := {await self.driver.snapshot_now(voter) for voter in ids}) > 1:
+                pass
+        name = snapshot_name(*slots)
+        return {(self.cluster.directory / f"voter-{n}/snapshots" / name).read_bytes() for n in ids}
+
+    async def answers(self, ask):
+        """What ``ask()`` returns while each voter leads."""
+        found = []
+        for voter in self.cluster.voter_ids:
+            if (await self.driver.find_leader()).voter != voter:
+                await self.driver.hand_over(voter)
+            found.append(await ask())
+        return found
+
+    def alarms(self):
+        """The errors that any voter has logged so far."""
+        logs = (self.cluster.directory / LOGS_FOLDER).iterdir()
+        pattern = r'.*(?:"level": "ERROR"|divergence\.found|Traceback).*'
+        return [line for log in logs for line in re.findall(pattern, log.read_text())]
+
+
+@asynccontextmanager
+async def three_voters(tmp_path, folder):
+    with LocalCluster(tmp_path / "cluster", voters=3) as cluster:
+        async with open_driver(cluster.config_path, deadline_s=DEADLINE_S) as driver:
+            yield Voters(cluster, driver, folder)
+
+
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory):
+    return environment_of(check_out(WITH_SERVICES, tmp_path_factory.mktemp("release")))
+
+
+@pytest.fixture(scope="module")
+def shops(tmp_path_factory):
+    """A folder with two versions of a class."""
+    folder = tmp_path_factory.mktemp("shops")
+    (folder / "shop_1.py").write_text(SHOP.format(field="", level=1))
+    (folder / "shop_2.py").write_text(SHOP.format(field="price: int = 0", level=2))
+    return folder
+
+
+async def test_no_booking_is_lost_in_a_crash_a_backup_and_an_upgrade(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(BOOKING)
+    first, second = import_module("hotel"), import_module("hotel_2")
+    ledger, acknowledged = Ledger(), {}
+    nights = [date(2030, 5, 1) + timedelta(days) for days in range(16)]
+    is_enough = False
+
+    async def guest(hotel, night):
+        for room in itertools.takewhile(lambda _: not is_enough, itertools.count(1)):
+            booking = await hotel.book(first.Stay(guest="Ann@example.org", room=room, night=night))
+            if room % 3 == 0:
+                booking = await hotel.cancel(booking.number)
+            elif room % 10 == 1:
+                with pytest.raises(first.RoomTakenError):
+                    await hotel.book(first.Stay(guest="bob@example.org", room=room, night=night))
+            acknowledged[booking.number] = booking.model_dump()
+            ledger.note(str(booking.number), "", 0)
+            await anyio.sleep(0.02)  # a guest's pace, which leaves a core to a voter that starts
+
+    async def confirmed():
+        found = [each for night in nights for each in await hotel.on(night)]
+        return {each.number: each.model_dump() for each in found}
+
+    async with three_voters(tmp_path, BOOKING) as voters:
+        await voters.start("hotel:Hotel")
+        async with voters.connect(first.Hotel) as hotel:
+            async with asyncio.TaskGroup() as guests:
+                for night in nights:
+                    guests.create_task(guest(hotel, night))
+                await ledger.more(50, DEADLINE_S)
+                leader = (await voters.driver.find_leader()).voter
+                voters.cluster.voter(leader).kill()
+                await ledger.more(50, DEADLINE_S)
+                await voters.start("hotel:Hotel", leader)
+                await voters.trex("snapshot", "save", tmp_path / "backup")
+                for voter in (1, 2, 3):
+                    await voters.start("hotel_2:Hotel", voter)
+                    # The two versions must also compare a whole span of results.
+                    await ledger.more(CHAIN_CHECK_SLOTS if voter == 1 else 50, DEADLINE_S)
+                await voters.trex("upgrade", "raise")
+                await ledger.more(50, DEADLINE_S)
+                is_enough = True
+            kept = {n: each for n, each in acknowledged.items() if each["status"] == "confirmed"}
+            assert await voters.answers(confirmed) == [kept] * 3
+        async with voters.connect(second.Hotel) as hotel:
+            cancelled = sorted(acknowledged.keys() - kept)
+            found = await asyncio.gather(*map(hotel.booking, cancelled))
+            dumps = [each.model_dump(exclude={"fee"}) for each in found]
+            assert dumps == [acknowledged[number] for number in cancelled]
+            assert (found[0].fee, found[-1].fee) == (0, second.CANCELLATION_FEE)
+        assert len(await voters.snapshots()) == 1
+        assert voters.alarms() == []
+
+
+async def test_data_of_the_last_release_opens_and_a_mixed_cluster_agrees(
+    tmp_path, earlier, shops, monkeypatch
+):
+    monkeypatch.syspath_prepend(shops)
+    module, labels = import_module("shop_1"), []
+
+    async def add(count):
+        names = [f"item {len(labels) + number}" for number in range(count)]
+        labels.extend(map(str.upper, names))
+        results = await asyncio.gather(*(shop.add(module.Item(name)) for name in names))
+        assert results == [labels[0] + label for label in labels[-count:]]
+
+    async with three_voters(tmp_path, shops) as voters:
+        await voters.start("shop_1:Shop", release=earlier)
+        async with voters.connect(module.Shop) as shop:
+            await add(1)
+            await voters.snapshots()
+            await add(10)  # these are only in the journals
+            for voter in (1, 2):
+                await voters.start("shop_1:Shop", voter)
+                await voters.answers(lambda: add(CHAIN_CHECK_SLOTS // 3 + 1))
+                one, two, three = await voters.answers(shop.labels)
+                assert one == two == three and sorted(one) == sorted(labels)
+                await voters.snapshots()
+            await voters.start("shop_1:Shop", 3)
+            await voters.driver.raise_level()
+            await add(10)
+            await voters.start("shop_1:Shop")
+            assert list(map(sorted, await voters.answers(shop.labels))) == [sorted(labels)] * 3
+        assert len(await voters.snapshots()) == 1
+        assert voters.alarms() == []
+
+
+async def test_short_and_long_forms_of_an_object_are_equal_after_the_upgrade(
+    tmp_path, earlier, shops, monkeypatch
+):
+    monkeypatch.syspath_prepend(shops)
+    module = import_module("shop_1")
+    async with three_voters(tmp_path, shops) as voters:
+        await voters.start("shop_1:Shop", release=earlier)
+        async with voters.connect(module.Shop) as shop:
+            await voters.answers(lambda: shop.add(module.Item("hat")))
+        await voters.driver.snapshot_now(3)
+        await voters.start("shop_2:Shop", release=earlier)
+        assert len(await voters.snapshots()) == 2, "voter 3 has restored its items, without a price"
+        for voter in (1, 2, 3):
+            await voters.start("shop_2:Shop", voter)
+        assert len(await voters.snapshots()) == 1
+        with anyio.fail_after(DEADLINE_S):
+            while any([(await voters.driver.status(n)).divergence for n in (1, 2, 3)]):
+                await anyio.sleep(0.1)
