@@ -185,7 +185,6 @@ SOURCES = {
 class Faulty:
     db: sqlite3.Connection
     text: str
-    counts: dict[str, int]
     prices: dict[str, list[float]]
     when: datetime | None
     users: dict[str, User | None]
@@ -193,7 +192,7 @@ class Faulty:
     def __init__(self) -> None:
         self.db = sqlite3.connect(":memory:")
         self.db.execute("CREATE TABLE log(what TEXT, at DEFAULT CURRENT_TIMESTAMP)")
-        self.text, self.counts, self.prices, self.when, self.users = "", {}, {}, None, {}
+        self.text, self.prices, self.when, self.users = "", {}, None, {}
 
     @command
     def store(self, source: str) -> None:
@@ -209,12 +208,12 @@ class Faulty:
 
     @command
     def change_types(self) -> None:
-        self.counts = defaultdict(int)
         self.prices["tea"] = [1.5, 1]
         self.when = datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=2)))
-        self.users["ann"] = self.users["bob"] = User(30)
+
+    @command
+    def add_admin(self) -> None:
         self.users["eve"] = Admin(40)
-        self.text = Colour.RED
 
     @command
     def lose_age(self) -> None:

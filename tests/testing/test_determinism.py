@@ -115,11 +115,7 @@ def test_each_value_that_a_restore_changes_is_named():
     assert found.splitlines()[1:] == [
         f"  Faulty.{line}"
         for line in (
-            "counts is defaultdict(), and restored dict(). Store exactly the annotated type: dict, not defaultdict",
             "prices['tea'][1] is 1, and restored 1.0. Store exactly the annotated type: float, not int",
-            "text is Colour.RED, and restored 'red'. Store exactly the annotated type: str, not Colour",
-            "users['bob'] is the same object as users['ann'], and restored User(age, roles). One shared object comes back as two. Store a copy, or a key",
-            "users['eve'] is Admin(age, roles), and restored User(age, roles). Store exactly the annotated type: User, not Admin",
             "when is 2030-01-01T00:00:00+02:00 UTC+02:00, and restored 2029-12-31T22:00:00+00:00 UTC. A snapshot keeps no time zone but UTC. Store it with astimezone(UTC)",
         )
     ]  # fmt: skip
@@ -129,15 +125,33 @@ def test_each_value_that_a_restore_changes_is_named():
 @pytest.mark.parametrize(
     ("cls", "call", "what"),
     [
-        (Faulty, "lose_age", "Faulty.users['bob'].age is None, which does not fit its annotation int"),
+        (Faulty, "lose_age", "Faulty.users['bob'].age is not of the type int: it is None"),
         (Faulty, "remember_too", "Faulty.asked has no annotation"),
-        (StartsWrong, "nothing", "After __init__, no snapshot can be made:\n  StartsWrong.count is None"),
+        (Faulty, "add_admin", "add_admin(), no snapshot can be made:\n  Faulty.users['eve'] is an Admin"),
         (Forgets, ("count", "ann"), "Forgets.counts is defaultdict('ann'), and restored defaultdict()"),
     ],
-    ids=["None", "no annotation", "__init__", "own restore"],
+    ids=["None", "no annotation", "subclass", "own restore"],
 )  # fmt: skip
 def test_what_a_snapshot_cannot_hold_is_named(cls, call, what):
     assert what in finding(cls, [call])
+
+
+@slow
+def test_a_class_that_begins_with_a_wrong_state_is_refused():
+    with pytest.raises(
+        ServiceError, match=r"after __init__, StartsWrong\.count is not of the type"
+    ):
+        check_deterministic(StartsWrong, ["nothing"], deadline_s=200)
+
+
+@slow
+def test_models_collections_and_hooks_pass_and_a_fault_within_them_is_named():
+    from tests.testing.library import Library, Loan
+
+    loans = [("lend", Loan(reader=name), f"/{name}") for name in ("ann", "bob", "ann", "cy")]
+    check_deterministic(Library, [*loans, ("count", "dee"), ("renew",), *loans], deadline_s=200)
+    found = finding(Library, [loans[0], ("stamp",)])
+    assert "Library.loans['ann'][0].at is" in found and "reads the clock" in found
 
 
 @slow

@@ -10,21 +10,19 @@ import enum
 import sqlite3
 import sys
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cache
 from os.path import commonprefix
-from types import NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+from pathlib import PurePath
+from types import NoneType, SimpleNamespace
+from typing import Final, NamedTuple
 from uuid import UUID
 
-from trex_paxos.service.codec import Codec
 from trex_paxos.service.values.packing import field_names
 
 SHOWN_CHARS: Final = 100
-_SHARED: Final = "shared"
 _SCALARS: Final = (
     *(NoneType, bool, int, float, str, bytes, bytearray, memoryview),
     *(datetime, date, time, timedelta, Decimal, UUID),
@@ -58,7 +56,7 @@ def outline_of(attributes: Mapping[str, object]) -> dict[str, Leaf]:
     while left:
         path, value = left.pop()
         if id(value) in seen:
-            outline[path] = Leaf(_SHARED, f"the same object as {seen[id(value)][0]}")
+            outline[path] = Leaf("", f"the same object as {seen[id(value)][0]}")
             continue
         kind, inner = type(value).__name__, _inner(value)
         if isinstance(value, bytearray | set) or (inner is not None and not _is_frozen(value)):
@@ -84,6 +82,8 @@ def text_of(value: object) -> str:
         else:
             text = repr(bytes(value) if isinstance(value, memoryview) else value)
         return text if kind in _SCALARS else f"{name}({text})"
+    if isinstance(value, PurePath) or kind.__module__ == "ipaddress":
+        return repr(value)
     if isinstance(value, set | frozenset):
         return f"{name}({', '.join(sorted(map(text_of, value)))})"
     if isinstance(value, tuple):
@@ -118,55 +118,12 @@ def differing(one: Mapping[str, Leaf], other: Mapping[str, Leaf]) -> list[str]:
 
 
 def remedy(live: Leaf, restored: Leaf) -> str:
-    """What to do about a value that a restore changes."""
-    if live.kind == _SHARED:
-        return "One shared object comes back as two. Store a copy, or a key"
+    """What to do about a value that a snapshot accepts, but a restore changes."""
     if live.kind != restored.kind:
         return f"Store exactly the annotated type: {restored.kind}, not {live.kind}"
     if live.kind == "datetime":
         return "A snapshot keeps no time zone but UTC. Store it with astimezone(UTC)"
     return "Store exactly the annotated types, and nothing besides"
-
-
-def misfit(path: str, value: Any, annotation: Any) -> str:  # noqa: ANN401 - any of the user's
-    """Where within ``value`` a snapshot fails, and why; "" if it does not."""
-    try:
-        codec = _codec(annotation)
-    except TypeError:
-        return ""
-    with suppress(Exception):
-        codec.decode(codec.encode(value))
-        return ""
-    with suppress(Exception):  # of an annotation that is not understood, the outer path is named
-        for step, each, hint in _annotated(value, annotation):
-            if found := misfit(path + step, each, hint):
-                return found
-    shown = outline_of({path: value})[path].text
-    return f"{path} is {clipped(shown)}, which does not fit its annotation {codec.name}"
-
-
-_codec: Final = cache(Codec)
-
-
-def _annotated(value: Any, annotation: Any) -> Iterator[tuple[str, object, object]]:  # noqa: ANN401
-    """The values within ``value``, each with its step of the path and its annotation."""
-    origin, hints = get_origin(annotation) or annotation, get_args(annotation)
-    if origin in (Union, UnionType, Annotated):
-        for hint in hints[:1] if origin is Annotated else hints:
-            yield from _annotated(value, hint)
-    elif isinstance(value, dict) and hasattr(origin, "__required_keys__"):
-        yield from (
-            (f"[{k!r}]", value[k], h) for k, h in get_type_hints(origin).items() if k in value
-        )
-    elif isinstance(origin, type) and isinstance(value, origin):
-        if isinstance(value, dict):
-            yield from ((f"[{text_of(key)}]", each, hints[1]) for key, each in value.items())
-        elif names := field_names(value) or getattr(value, "_fields", ()):
-            named = get_type_hints(origin)
-            yield from ((f".{name}", getattr(value, name), named[name]) for name in names)
-        elif isinstance(value, list | tuple):
-            alike = origin is not tuple or hints[-1] is ...
-            yield from ((f"[{n}]", each, hints[0 if alike else n]) for n, each in enumerate(value))
 
 
 def _inner(value: object) -> dict[str, object] | None:
@@ -214,4 +171,10 @@ def _is_frozen(value: object) -> bool:
     """Whether it does no harm that the object is shared."""
     config = getattr(value, "__struct_config__", getattr(value, "__dataclass_params__", None))
     is_frozen_attrs = type(value).__setattr__.__name__ == "_frozen_setattrs"
-    return isinstance(value, tuple) or is_frozen_attrs or getattr(config, "frozen", False)
+    is_frozen_model = getattr(type(value), "model_config", {}).get("frozen", False)
+    return (
+        isinstance(value, tuple)
+        or is_frozen_attrs
+        or is_frozen_model
+        or getattr(config, "frozen", False)
+    )

@@ -42,7 +42,6 @@ from trex_paxos.testing.outline import (
     attributes_of,
     contrast,
     differing,
-    misfit,
     outline_of,
     remedy,
 )
@@ -97,9 +96,10 @@ class _Replayer:
         self._spare: ServiceMachine | None = None
 
     def start(self) -> ReplayStep:
-        """Run ``__init__``, and raise the service to the highest level that it knows."""
+        """Run ``__init__``, and raise TRex and the service to the highest levels that they know."""
         with self._surroundings.watching() as used:
             self._machine = self._new_machine()
+        self._machine.apply(1, self._machine.level_command(self._machine.level_known))
         self._machine.apply(1, self._machine.service_level_command(self._service.level_known))
         return self._step("", used, is_command=True)
 
@@ -124,12 +124,7 @@ class _Replayer:
         return self._step(_text_of_result(data), used, is_command=is_command)
 
     def _new_machine(self) -> ServiceMachine:
-        try:
-            machine = ServiceMachine(self._service.cls)
-        except ServiceError as error:
-            if isinstance(error.__cause__, StateUnwritable):
-                raise self._unwritable(self._service.cls(), error.__cause__) from error
-            raise
+        machine = ServiceMachine(self._service.cls)
         machine.slot_time_ms = lambda: self._time_ms
         return machine
 
@@ -165,7 +160,7 @@ class _Replayer:
             used.update(more | used)
             return b"".join(chunks)
         except StateUnwritable as error:
-            raise self._unwritable(self._machine.instance, error) from error
+            raise _Finding(f"no snapshot can be made:\n  {error}") from error
 
     def _restore(self) -> None:
         self._spare, self._machine = self._machine, self._new_machine()
@@ -198,15 +193,6 @@ class _Replayer:
             f"the query has changed {what}. Only one replica runs a query, so it must not change "
             "the state. Mark the method with @command, or leave the state as it is"
         )
-
-    def _unwritable(self, instance: object, error: StateUnwritable) -> _Finding:
-        faults = [
-            misfit(self._title(name), getattr(instance, name), codec.annotation)
-            for name, codec in self._service.attributes.items()
-            if codec and hasattr(instance, name)
-        ]
-        found = list(filter(None, faults)) or [str(error)]
-        return _Finding("\n  ".join(["no snapshot can be made:", *found[:FAULTS_MAX]]))
 
     def _title(self, path: str) -> str:
         return f"{self._service.cls.__name__}.{path}"

@@ -11,11 +11,12 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.readme import blocks, run_block
 from tests.service.local import Local
-from trex_paxos.testing import open_cluster_blocking
+from trex_paxos.testing import open_cluster
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
@@ -52,25 +53,25 @@ def test_both_versions_of_the_user_service_do_the_same_until_the_level_is_raised
 
 
 @pytest.mark.slow
-def test_the_booking_app_answers_as_its_readme_shows(monkeypatch):
-    from fastapi.testclient import TestClient
-
+@pytest.mark.anyio
+async def test_the_booking_app_answers_as_its_readme_shows(monkeypatch):
     monkeypatch.syspath_prepend(EXAMPLES / "booking")
     (console,) = blocks("console", EXAMPLES / "booking" / "README.md")
     shown = re.findall(r"8000(\S+) --json '(.*)'\n(.*)", console)
     app = runpy.run_path(str(EXAMPLES / "booking" / "app.py"))
-    with open_cluster_blocking(service=app["Hotel"]) as cluster:
+    async with open_cluster(service=app["Hotel"]) as cluster:
         monkeypatch.setenv("TREX_CONFIG", str(cluster.config_path))
         monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
-        with TestClient(app["app"]) as web:
+        web = httpx.AsyncClient(transport=httpx.ASGITransport(app["app"]), base_url="http://app")
+        async with app["lifespan"](app["app"]), web:
             for (path, body, answer), code in zip(shown, (201, 409), strict=True):
-                got = web.post(path, json=json.loads(body))
+                got = await web.post(path, json=json.loads(body))
                 assert got.status_code == code
                 assert got.json() | {"made": ""} == json.loads(answer) | {"made": ""}
-            assert [each["number"] for each in web.get("/nights/2030-05-01").json()] == [1]
-            assert web.delete("/bookings/1").json()["status"] == "cancelled"
-            assert web.get("/nights/2030-05-01").json() == []
-            assert web.get("/bookings/2").status_code == 404
+            assert [each["number"] for each in (await web.get("/nights/2030-05-01")).json()] == [1]
+            assert (await web.delete("/bookings/1")).json()["status"] == "cancelled"
+            assert (await web.get("/nights/2030-05-01")).json() == []
+            assert (await web.get("/bookings/2")).status_code == 404
 
 
 @pytest.mark.slow

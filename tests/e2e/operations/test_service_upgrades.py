@@ -230,6 +230,8 @@ async def test_short_and_long_forms_of_an_object_are_equal_after_the_upgrade(
         assert len(await voters.snapshots()) == 2, "voter 3 has restored its items, without a price"
         for voter in (1, 2, 3):
             await voters.start("shop_2:Shop", voter)
+        async with voters.connect(module.Shop) as shop:
+            await shop.add(module.Item("cap"))  # else the old snapshots are still the newest
         assert len(await voters.snapshots()) == 1
         with anyio.fail_after(DEADLINE_S):
             while any([(await voters.driver.status(n)).divergence for n in (1, 2, 3)]):
