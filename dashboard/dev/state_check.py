@@ -19,6 +19,8 @@ SMALL_BYTES: Final = 16_000
 """The size up to which a state, or a bucket, is checked after each command."""
 SMALL_DATABASE_BYTES: Final = 256_000
 """The same for a class with a SQLite database, where an empty table takes 4,096 bytes."""
+CHECKS_MAX: Final = 200
+"""All checks together read at most this many times that size, so many calls do not take long."""
 
 
 class StateCheck:
@@ -29,10 +31,11 @@ class StateCheck:
         self._report = report
         has_database = None in self._service.attributes.values()
         self._small_bytes = SMALL_DATABASE_BYTES if has_database else SMALL_BYTES
+        self._bytes_left = CHECKS_MAX * self._small_bytes
         self._slot = 0
         self._has_reported = False
-        self._large: dict[int, tuple[object, int]] = {}
-        """The instances that are no longer checked, by id, each with the slot at which it grew."""
+        self._unchecked: dict[int, tuple[object, int]] = {}
+        """The instances that are no longer checked, by id, each with its last checked slot."""
 
     def machine(self) -> ServiceMachine:
         """A new replica that is checked."""
@@ -40,21 +43,25 @@ class StateCheck:
         machine.after_command = self._after_command
         return machine
 
-    def check_large(self) -> None:
-        """Check the states that have become too large for a check after each command."""
-        for instance, slot in self._large.values():
-            self._check(instance, f"A command after slot {slot}, when the state became large,")
-        self._large.clear()
+    def check_rest(self) -> None:
+        """Check the states that are no longer checked after each command."""
+        for instance, slot in self._unchecked.values():
+            self._check(
+                instance, f"A command after slot {slot}, when the check after each command ended,"
+            )
+        self._unchecked.clear()
 
     def _after_command(self, method: Method, slot: int, instance: object) -> None:
-        if self._has_reported or id(instance) in self._large:
+        if self._has_reported or id(instance) in self._unchecked:
             return
-        if slot > self._slot:  # else another replica was first
+        if is_first := slot > self._slot:  # else another replica has checked it
             self._slot = slot
             self._check(instance, f"{method.title}, in slot {slot},")
         with suppress(Exception):  # whatever the user's objects raise
-            if state.estimated_bytes(self._service, instance) > self._small_bytes:
-                self._large[id(instance)] = instance, slot
+            size = state.estimated_bytes(self._service, instance)
+            self._bytes_left -= size if is_first else 0
+            if size > min(self._small_bytes, self._bytes_left):
+                self._unchecked[id(instance)] = instance, slot
 
     def _check(self, instance: object, who: str) -> None:
         if not self._has_reported and (why := state.why_not_restorable(self._service, instance)):

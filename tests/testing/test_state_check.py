@@ -120,6 +120,16 @@ def test_each_slot_is_checked_once_and_a_large_state_only_at_the_end(monkeypatch
             cluster.close()
 
 
+def test_many_calls_on_a_small_state_end_the_check_too(monkeypatch):
+    monkeypatch.setattr("trex_paxos.dashboard.dev.state_check.CHECKS_MAX", 2)
+    with open_cluster_blocking(service=Stock) as cluster:
+        stock = cluster.service(deadline_s=SOON_S)
+        for count in (1, 2, 3, 4, None):
+            stock.put("x" * (SMALL_BYTES // 2), count)
+        with pytest.raises(NotRestorable, match=r"^A command after slot"):
+            cluster.close()
+
+
 def places_of(groups):
     return [each.config_path for each in groups], [each.credentials() for each in groups]
 

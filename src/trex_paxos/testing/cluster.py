@@ -321,7 +321,7 @@ class InProcessCluster:
     async def _finish_check(self) -> None:
         __tracebackhide__ = True
         if self._check is not None:
-            self._check.check_large()
+            self._check.check_rest()
         self._raise_fault()
 
     # --- beginning and end ------------------------------------------------------------------
