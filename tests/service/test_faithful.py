@@ -11,6 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import attrs
 import msgspec
@@ -123,6 +124,15 @@ class Box(Generic[T]):
         return len(self.items)
 
 
+@dataclass(frozen=True)
+class Crate:
+    items: list[int]
+
+    @cached_property
+    def size(self):
+        return len(self.items)
+
+
 class Tree(TypedDict):
     name: str
     below: "NotRequired[deque[Tree]]"
@@ -171,6 +181,8 @@ KEPT = [
     (pydantic.RootModel[list[int]], lambda: pydantic.RootModel[list[int]]([1])),
     (Show, lambda: Show("a")),
     (list[Payment | Transfer], lambda: [Transfer(1, "a"), Payment(2)]),
+    (Payment | pydantic.RootModel[list[int]], lambda: pydantic.RootModel[list[int]]([1])),
+    (list[Pair | Payment], lambda: [Pair(Price(1)), Payment(2)]),
     (Box[Price], lambda: Box([Price(1)])),
     (Tree, lambda: {"below": deque([{"name": "b"}], 2), "name": "a"}),
     (dict[frozenset[int], Pair], lambda: {frozenset((1, 2)): Pair(Price(1))}),
@@ -250,6 +262,10 @@ def with_attribute(value, **attributes):
     return value
 
 
+class Badge(pydantic.BaseModel, frozen=True):
+    _uses: int = 0
+
+
 SHARED = [1]
 LOST = [
     (
@@ -278,6 +294,11 @@ LOST = [
         defaultdict(lambda: 5),
         "held would come back with another default_factory",
     ),
+    (Crate, with_attribute(Crate([1]), size=2), r"held\.size is a cached_property"),
+    (list[Badge], [Badge()] * 2, r"held\[1\] is the same object as"),
+    (Counter[str], {}, "held is a dict, and would come back as a Counter"),
+    (dt.time, dt.time(tzinfo=ZoneInfo("Europe/Berlin")), "held has a zone that would be lost"),
+    (dt.time, dt.time(tzinfo=dt.timezone(dt.timedelta(seconds=61))), "held has a zone"),
     (Tree, {"name": "a", "age": 1}, "there is no field 'age'"),
     (Literal["a"], "b", "held is not of the type"),
     (

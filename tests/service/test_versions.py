@@ -90,6 +90,12 @@ def test_a_class_may_grow(old, value, new, shown):
     assert repr(upgraded(old, value, new).machine.instance.held) == shown
 
 
+def test_a_logged_call_may_lack_the_new_last_field_of_an_array():
+    before, after = holding(row("payer") | None), holding(row("payer", "note") | None)
+    after.apply(before.machine.service.methods["put"].encode_call([["a"]], {}))
+    assert after.machine.instance.held == ("a", "")
+
+
 def test_equal_states_have_equal_bytes_whichever_version_a_replica_began_with():
     new = job(("tries", int, 0))
     restored, live = upgraded(job(), {"name": "a"}, new), holding(new | None)

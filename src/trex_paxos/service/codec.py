@@ -20,6 +20,7 @@ from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import (
     decode_as,
     decode_untyped,
+    encode_again,
     encode_sorted,
     encode_unsorted,
     keys_in,
@@ -77,7 +78,7 @@ class Codec:
         """Decode a value, and check its type. If it must be ``is_whole``, a field that its class
         lacks is an error, too."""
         wire = decode_as(self._decoder, data)
-        if is_whole and self.fields and encode_unsorted(wire) != data:
+        if is_whole and self.fields and encode_again(wire) != data:
             self._check_nothing_dropped(decode_untyped(data), wire)
         return wire if self.is_flat else self.kind.unpack([wire])[0]
 
@@ -133,7 +134,7 @@ class Codec:
     def _check_nothing_dropped(self, given: object, value: object) -> None:
         """Raise ``ValueError`` if ``given``, the untyped form from which ``value`` was decoded, has
         a field that its class lacks. msgspec would ignore it."""
-        kept = keys_in(decode_untyped(encode_unsorted(value)))
+        kept = keys_in(decode_untyped(encode_again(value)))
         if dropped := keys_in(given).difference(kept, self.fields):
             raise ValueError(f"there is no field {min(dropped)[:100]!r}")
 

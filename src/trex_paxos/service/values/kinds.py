@@ -157,7 +157,9 @@ class ValueKind(ABC):
         """The fault of a value whose class is none of :attr:`classes`."""
         found = "None" if value is None else with_article(type(value))
         bases = [cls for cls in self.classes if isinstance(value, cls)]
+        alike: list[type]
         alike = [cls for cls in self.classes if cls in _ALIKE and isinstance(value, _ALIKE)]
+        alike += [cls for cls in self.classes if issubclass(cls, dict) and isinstance(value, dict)]
         if isinstance(value, bool) or not bases + alike:
             fault = f"is not of the type {self.name}: it is {found}"
         else:
@@ -205,6 +207,9 @@ class ScalarKind(ValueKind):
             if cls in self.classes:
                 if cls is bytearray:
                     _at(at, walk.note, [value])
+                elif cls is dt.time and not _has_plain_zone(value):
+                    fault = "has a zone that would be lost. Use an offset of whole minutes, or none"
+                    raise Unfaithful(at, fault)
                 elif value.fold and (cls is dt.time or value.tzinfo is None):
                     packed[at] = FoldedTime(value)
             elif cls is int and float in self.classes and _is_float(value):
@@ -249,6 +254,11 @@ def _is_float(value: int) -> bool:
     with suppress(OverflowError):
         return float(value) == value
     return False
+
+
+def _has_plain_zone(time: dt.time) -> bool:
+    offset = time.utcoffset()  # None for a zone with summer time, which needs a date
+    return time.tzinfo is None if offset is None else not offset % dt.timedelta(minutes=1)
 
 
 def _at(at: int, work: Callable[[Column], object], column: Column) -> None:

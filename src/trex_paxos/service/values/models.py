@@ -43,7 +43,8 @@ def pydantic_kind(cls: type[Any]) -> ObjectKind:
         for name, info in cls.__pydantic_fields__.items()
     ]
     if is_model:
-        return ModelKind(cls, fields, is_frozen=cls.model_config.get("frozen", False))
+        is_frozen = cls.model_config.get("frozen", False)  # its private attributes can still change
+        return ModelKind(cls, fields, is_frozen=is_frozen and not cls.__private_attributes__)
     return ValidatedKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)
 
 

@@ -8,14 +8,14 @@ fields are always written, so equal objects have equal bytes. An object is built
 from __future__ import annotations
 
 import copy
-from collections import deque
+from collections import deque, namedtuple
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import repeat
 from operator import attrgetter, is_
 from types import MemberDescriptorType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET
@@ -89,6 +89,17 @@ class ObjectKind(ValueKind):
         """Take the kinds of the fields. msgspec reads the shadow's annotations at its first use."""
         self.parts = parts
         self.wire.__annotations__.update({f"f{at}": part.wire for at, part in enumerate(parts)})
+
+    @cached_property
+    def row(self) -> type:
+        """Another wire form for an array. msgspec refuses a union of structs of which only some
+        are arrays."""
+        names = ["tag"] * (self.tag is not None) + list(self.wire.__struct_fields__)
+        row: type = namedtuple("Row", names, defaults=[UNSET] * len(self.fields))  # type: ignore[misc]  # noqa: PYI024
+        row.__annotations__ = self.wire.__annotations__  # the same dict: it may be incomplete
+        row.__annotations__["tag"] = Literal[self.tag]
+        self.wire_classes += (row,)
+        return row
 
     def adopt_defaults(self) -> None:
         """Let each dict learn from its field's default whether it is more than a dict."""
@@ -258,7 +269,8 @@ class ObjectKind(ValueKind):
         others = self._others_of(value)
         for name in self._caches.keys() & others:  # a query may have filled it, at one replica
             cached = others.pop(name)
-            if walk.is_state and self.is_mutable and cached != self._caches[name].func(value):
+            may_change = self.is_mutable or not self._has_flat_fields
+            if walk.is_state and may_change and cached != self._caches[name].func(value):
                 fault = "is a cached_property that is out of date, and would come back with "
                 raise Unfaithful(0, fault + "another value. Make it a property", f".{name}")
         return encode_attributes(others, walk)

@@ -63,6 +63,9 @@ def _extended(code: int, data: memoryview) -> int | dt.datetime | dt.time:
 
 
 _encoder: Final = msgspec.msgpack.Encoder(enc_hook=_extension)
+_filling: Final = msgspec.msgpack.Encoder(
+    enc_hook=lambda value: None if value is msgspec.UNSET else _extension(value)
+)
 _untyped: Final = msgspec.msgpack.Decoder(ext_hook=_extended)
 _array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _HIDDEN_KEY, _CONTENT_KEY = map(_encoder.encode, (HIDDEN, CONTENT))
@@ -74,6 +77,14 @@ def encode_unsorted(value: object) -> bytes:
         return _encoder.encode(value)
     except OverflowError:
         return encode_sorted(value)
+
+
+def encode_again(decoded: object) -> bytes:
+    """As :func:`encode_unsorted`, for a decoded wire form. An array may lack its last fields."""
+    try:
+        return _filling.encode(decoded)
+    except OverflowError:
+        return _filling.encode(_plain(decoded))
 
 
 def encode_sorted(value: object) -> bytes:

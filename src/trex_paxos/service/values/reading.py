@@ -199,7 +199,10 @@ def _is_union(kind: ValueKind) -> bool:
 
 def _any_wire(kinds: list[ValueKind]) -> object:
     union: Any = Union
-    return union[tuple(each.wire for each in kinds)]
+    arrays = [each for each in kinds if isinstance(each, ObjectKind) and each.is_array]
+    wires = [each.wire for each in kinds if each not in arrays]
+    has_maps = any(isinstance(each, type(msgspec.Struct)) for each in wires)
+    return union[(*wires, *(each.row if has_maps else each.wire for each in arrays))]
 
 
 def _merged(scalars: list[ValueKind], name: str) -> ValueKind:

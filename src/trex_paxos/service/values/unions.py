@@ -87,15 +87,18 @@ class ClassUnionKind(ValueKind):
         self.keys: Final = {each: f"as_{each.name}" for each in members[1:]}
         if len({each.name for each in members}) < len(members):
             raise TypeError(f"two classes in {self.name} have the same name")
-        places = [(key, each.wire, UNSET) for each, key in self.keys.items()]
-        self.wire = msgspec.defstruct(self.name, places, bases=(self._first.wire,))
+        self._places: Final = {each: f"as{at}" for at, each in enumerate(self.keys)}
+        """Their names in the wire form. A key is no identifier if its model is generic."""
+        places = [(name, each.wire, UNSET) for each, name in self._places.items()]
+        keys = {name: self.keys[each] for each, name in self._places.items()}
+        self.wire = msgspec.defstruct(self.name, places, bases=(self._first.wire,), rename=keys)
         self.wire_classes = (self.wire,)
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """Each value by its class."""
 
         def packed(member: ObjectKind, values: Column) -> Column:
-            shadows, key = member.pack(values, walk), self.keys.get(member)
+            shadows, key = member.pack(values, walk), self._places.get(member)
             return [self.wire(**{key: each}) for each in shadows] if key else shadows
 
         self.check(column, walk)
@@ -105,7 +108,7 @@ class ClassUnionKind(ValueKind):
     def unpack(self, column: Column) -> Column:
         """Each value by its key."""
         chosen, shadows = [self._first] * len(column), column.copy()
-        for member, key in self.keys.items():
+        for member, key in self._places.items():
             for at, inner in enumerate(map(attrgetter(key), column)):
                 if inner is not UNSET:
                     chosen[at], shadows[at] = member, inner
