@@ -1,0 +1,143 @@
+"""For random classes and calls, a restored replica is the live one, or TRex says otherwise."""
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+from hypothesis import HealthCheck, Phase, given, note, settings
+from hypothesis import strategies as st
+
+from tests.service.local import Local
+from tests.service.oracle import seen
+from tests.service.programs import Program
+from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.metadata.calls import Returned
+from trex_paxos.core.metadata.state import StateError
+from trex_paxos.service import ServiceError, state
+
+HARMLESS = ("member_added", "field_added", "reordered")
+"""The edits that a new version must be allowed."""
+
+
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch):
+    monkeypatch.setattr(state, "PIECE_ITEMS", 3)
+
+
+def use(program, module, local):
+    """Give each attribute a value: as an argument, or made by a command."""
+    for at, shape in enumerate(program.shapes):
+        code = shape.value()
+        note(f"a{at} = {code}")
+        if shape.first or program.chance.random() < (0.8 if program.odd else 0.4):
+            local("run", f"self.a{at} = {code}")
+            continue
+        value = eval(code, vars(module))
+        if program.was_odd:  # it may be converted or refused
+            with suppress(TypeError):
+                local(f"put{at}", value)
+            continue
+        hooks = len(module.HOOKS)
+        result = local(f"put{at}", value)
+        assert seen(result) == seen(getattr(local.machine.instance, f"a{at}")) == seen(value)
+        assert len(module.HOOKS) == hooks
+
+
+def check_restore(seed, odd):
+    program = Program(seed, odd=odd)
+    note(program.source)
+    module = program.module()
+    live = Local(module.Shop, level=6)
+    for _ in range(4):
+        program.was_odd = False
+        module.SHARED.clear()
+        use(program, module, live)
+        hooks = len(module.HOOKS)
+        try:
+            back = live.restored()
+        except StateUnwritable:
+            if program.was_odd:
+                continue
+            raise
+        assert len(module.HOOKS) == hooks
+        if not program.was_odd:
+            live("peek")
+        assert seen(back.machine.instance) == seen(live.machine.instance)
+        assert back.snapshot() == live.snapshot()
+        for _ in range(2):
+            number = program.chance.randrange(100)
+            assert back("poke", number) == live("poke", number)
+        assert back.snapshot() == live.snapshot()
+
+
+def check_versions(seed):
+    """The live replica is one of the new version that has run all commands itself."""
+    old, chance = Program(seed), Random(seed)
+    if not old.places:
+        return
+    sort = chance.choice(sorted(set(old.places)))
+    edit = chance.choice([at for at, each in enumerate(old.places) if each == sort])
+    new = Program(seed, edit=edit)
+    code = "\n".join(f"self.a{at} = {shape.value()}" for at, shape in enumerate(old.shapes))
+    note(f"{old.source}\n# {new.edited}:\n{new.source}\n{code}")
+    module = old.module()
+    before = Local(module.Shop, level=6)
+    before("run", code)
+    snapshot, put = before.snapshot(), before.machine.service.methods["put0"]
+    logged = None if old.shapes[0].first else put.encode_call([before.machine.instance.a0], {})
+    try:
+        cls = new.module().Shop
+        live, back = Local(cls, level=6), Local(cls, level=6)
+        back.machine.restore(snapshot)
+    except (StateError, ServiceError):
+        if new.edited in HARMLESS:
+            raise
+        return
+    assert isinstance(live.result("run", code), Returned)
+    assert seen(back.machine.instance) == seen(live.machine.instance)
+    if new.edited in HARMLESS:
+        assert back.snapshot() == live.snapshot()
+        if logged:  # the old version's call, in the log after the snapshot
+            back.apply(logged)
+            assert seen(back.machine.instance) == seen(live.machine.instance)
+
+
+def for_seeds(check, count, *args):
+    """The quick runs are always the same, and each long one tries other programs."""
+
+    @settings(
+        max_examples=count,
+        derandomize=count < 1000,
+        database=None,
+        deadline=None,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(st.integers(0, 1 << 32))
+    def run(seed):
+        check(seed, *args)
+
+    run()
+
+
+def sizes(quick):
+    long = pytest.param(20_000, marks=[pytest.mark.long, pytest.mark.computes], id="long")
+    return pytest.mark.parametrize("count", [pytest.param(quick, id="quick"), long])
+
+
+@pytest.mark.slow
+@sizes(60)
+def test_what_is_supported_comes_back_without_an_alarm_or_a_hook(count):
+    for_seeds(check_restore, count, 0.0)
+
+
+@pytest.mark.slow
+@sizes(200)
+def test_any_state_comes_back_the_same_or_raises_the_alarm(count):
+    for_seeds(check_restore, count, 0.08)
+
+
+@pytest.mark.slow
+@sizes(130)
+def test_a_new_version_reads_the_same_state_or_is_refused(count):
+    for_seeds(check_versions, count)
