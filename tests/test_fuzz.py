@@ -80,6 +80,7 @@ KNOWN = {
         f"src/trex_paxos/service/values/{name}.py": "service."
         for name in ("containers", "kinds", "models", "objects", "packing", "untyped")
     },
+    "src/trex_paxos/service/meaning.py": None,  # what its own voter wrote
     "src/trex_paxos/service/methods.py": "service.",
     "src/trex_paxos/service/state.py": "service.",
     "src/trex_paxos/service/sharded.py": "shards.",

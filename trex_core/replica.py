@@ -62,7 +62,8 @@ def _comparable(command: bytes, result: bytes) -> bytes:
 
 def _hashes_of(machine: Machine) -> OwnHashes:
     if name_of(machine).startswith(SERVICE_PREFIX):
-        return OwnHashes(name_of(machine), getattr(machine, "shape", ""), _comparable)
+        name = name_of(machine) + getattr(machine, "result_fields", "")
+        return OwnHashes(name, getattr(machine, "shape", ""), _comparable)
     return OwnHashes(name_of(machine))
 
 

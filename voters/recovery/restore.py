@@ -127,8 +127,9 @@ def replayed(
         run = FixedRun(snapshot.slot + 1, snapshot.chain, values, chains)
         for slot, _, delivered in replica.apply(run):
             if check is not None:
-                check.applied(slot, delivered)
+                check.replayed(slot, delivered)
     if check is not None:
+        check.check_meaning(is_from_start=not snapshot.slot)
         check.require_same()
     return replica
 

@@ -98,7 +98,7 @@ async def recover(
         for run in runs:
             for slot, _, delivered in replica.apply(run):
                 if results is not None:
-                    results.applied(slot, delivered)
+                    results.replayed(slot, delivered)
 
     pause_s = time.monotonic() + RECOVERY_PAUSE_S
     for recovered, runs in journal.replay(state):
@@ -114,9 +114,11 @@ async def recover(
             lost.append(record)
             state, runs = replay(state, record)
             apply(runs)
+        results.check_meaning(is_from_start=snapshot is None)
         if accept_new_results:
             results.accept()
         results.require_same()
+        results.record_meaning()
     journal.start(in_journal)
     journal.append(lost)
     journal.submit(state)

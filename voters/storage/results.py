@@ -9,6 +9,8 @@ slot has 16 bytes at a fixed place, big endian::
 The files are never synced. They survive the end of the process, but a power failure may lose or
 tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
 So a failed read or write is only logged.
+
+The file ``meaning`` describes the class of the last run (``service.meaning``).
 """
 
 from __future__ import annotations
@@ -23,8 +25,10 @@ from zlib import crc32
 
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
+from trex_paxos.voters.storage.snapshots import write_whole
 
 RESULTS_FOLDER: Final = "results"
+MEANING_FILE: Final = "meaning"
 FILE_SLOTS: Final = 1 << 14
 ENTRY_BYTES: Final = 16
 _BODY: Final = struct.Struct(">8sI")
@@ -32,7 +36,7 @@ _BODY: Final = struct.Struct(">8sI")
 
 class ResultFiles:
     """The recorded results of the voter in ``directory``. Files are deleted once all their slots
-    are below ``oldest_snapshot()``. Only :meth:`flush` and :meth:`forget` change the disk."""
+    are below ``oldest_snapshot()``. Making one changes no file."""
 
     def __init__(
         self, directory: Path, incarnation: int, oldest_snapshot: Callable[[], int] = int
@@ -84,6 +88,22 @@ class ResultFiles:
                 size = (FILE_SLOTS - index) * ENTRY_BYTES
                 write_all(self._disk, self._fd, data[:size], index * ENTRY_BYTES)
                 slot, data = slot - index + FILE_SLOTS, data[size:]
+        except OSError as error:
+            self._failed(error)
+
+    def meaning(self) -> bytes:
+        """What :meth:`keep_meaning` has written; empty if that is unknown."""
+        try:
+            return (self._folder / MEANING_FILE).read_bytes()
+        except OSError:
+            return b""
+
+    def keep_meaning(self, data: bytes) -> None:
+        """Write the file durably, if its content is new."""
+        try:
+            if data != self.meaning():
+                self._folder.mkdir(exist_ok=True)
+                write_whole(self._folder / MEANING_FILE, [data])
         except OSError as error:
             self._failed(error)
 

@@ -82,7 +82,9 @@ class ServiceMachine(MetadataMachine):
         self.service: Final = service_of(cls)
         self.name = service_machine(self.service.name)
         self.shape: Final = self.service.shape
-        commands = (each for each in self.service.methods.values() if each.is_command)
+        commands = [each for each in self.service.methods.values() if each.is_command]
+        self.result_fields: Final = " ".join(sorted({*map(_fields_in_result, commands)} - {""}))
+        """Versions of the class that differ in this write equal results as different bytes."""
         names = [name for each in commands for name in each.names_in()]
         names += [SHARDS] if self.service.keys else []
         self.interface: Final = frozenset(crc32(name.encode()) for name in names)
@@ -363,6 +365,11 @@ class ServiceMachine(MetadataMachine):
         if len(data) > VALUE_BYTES_MAX:
             return Lost(f"its result has {len(data)} bytes, and the limit is {VALUE_BYTES_MAX}")
         return Returned(data)
+
+
+def _fields_in_result(method: Method) -> str:
+    forms = (form for kind in method.result.kind.within() for form in kind.forms())
+    return "".join(step for form in forms for step in form.parts if step[0] == ".")
 
 
 def _is_of_this_host(error: BaseException, method: Method) -> bool:

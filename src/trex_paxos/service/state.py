@@ -107,6 +107,12 @@ def _why_not(chunks: Callable[[], Iterator[bytes]]) -> str:
     return ""
 
 
+def parts_of(service: Service, instance: object) -> Iterator[tuple[str, bytes]]:
+    """The encoded parts of a sound state, each with the name of its attribute."""
+    for name, data in _sorted(_parts(service, instance, service.attributes)):
+        yield name, data if service.attributes[name] else b"".join(filter(None, scrubbing(data)))
+
+
 def why_unannotated(service: Service, instance: object) -> list[str]:
     """One message for each attribute that is no part of the state."""
     slots = (getattr(base, "__slots__", ()) for base in service.cls.__mro__)

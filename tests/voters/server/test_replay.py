@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import shutil
 import threading
 from contextlib import asynccontextmanager
@@ -13,6 +14,7 @@ from tests.voters.adder import Adder
 from tests.voters.here import SOON_S, Here, some_cluster
 from trex_paxos import connect_service, open_driver
 from trex_paxos.service import command
+from trex_paxos.service.definition import service_of
 from trex_paxos.service.sharded import machine_for
 from trex_paxos.voters.config import StartError, VoterFailedError
 from trex_paxos.voters.recovery.salvage import salvage
@@ -190,6 +192,46 @@ async def test_a_slot_that_the_journal_lost_is_checked_when_it_comes_again(tmp_p
                 await here.start(3)
                 await here.running[3].until(lambda: False, SOON_S)
             await here.crash(3)
+
+
+def club(roles="GUEST ADMIN", fee=5, funds=0):
+    role = enum.Enum("Role", roles)
+
+    class Club:
+        members: list[role]
+        total: int
+
+        def __init__(self):
+            self.members, self.total = [], funds
+
+        @command
+        def join(self, who: role, paid: int = fee) -> None:
+            self.members.append(who)
+            self.total += paid
+
+    return Club
+
+
+@pytest.mark.parametrize(
+    ("edit", "words"),
+    [
+        ({"roles": "ADMIN GUEST"}, "Role.GUEST is stored as 1"),
+        ({"fee": 7}, "the default of 'paid' in Club.join has changed"),
+        ({"funds": 100}, "__init__ gives Club.total another value"),
+    ],
+)
+async def test_an_edit_that_changes_no_result_but_the_state_is_refused(tmp_path, edit, words):
+    async with running(tmp_path, code=lambda: machine_for(club())) as here:
+        await here.submit(service_of(club()).methods["join"].encode_call([1], {}))
+        await here.crash()
+        before = here.contents()
+        here.code = lambda: machine_for(club(**edit))
+        with pytest.raises(StartError, match=words):
+            await here.start()
+        assert here.contents() == before
+        here.code = lambda: machine_for(club("GUEST ADMIN OWNER"))
+        await here.start()
+        assert here.total() == 5
 
 
 async def test_a_new_disk_does_not_run_the_calls_from_before_a_bug_fix(tmp_path):

@@ -7,17 +7,27 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
 from trex_paxos.core.chain import chain_run
 from trex_paxos.core.machine import METADATA, Machine
-from trex_paxos.core.metadata.calls import describe_request, is_service, without_texts
+from trex_paxos.core.metadata.calls import (
+    ServiceCall,
+    decode_request,
+    describe_request,
+    is_service,
+    without_texts,
+)
+from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import FixedRecord, State, contiguous
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import OutcomeStatus
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.meaning import CallMeaning
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica
@@ -50,6 +60,13 @@ def lost_record(state: State, files: ResultFiles) -> FixedRecord | None:
     return found
 
 
+def _call_in(command: bytes) -> ServiceCall | None:
+    with suppress(CommandError):
+        if is_service(command) and isinstance(call := decode_request(command), ServiceCall):
+            return call
+    return None
+
+
 class ReplayCheck:
     """Records the results of ``replica`` in ``files``, and compares them with those of earlier
     runs."""
@@ -62,6 +79,11 @@ class ReplayCheck:
         """The number of results that differ, by method."""
         self._slots: dict[str, list[int]] = {}
         """The first slots of those."""
+        self._calls: dict[tuple[str, tuple[str, ...]], None] = {}
+        """The replayed methods, with the arguments that were given."""
+        self._meaning = b""
+        self._changes: list[str] = []
+        """How the class gives the replayed calls another meaning."""
 
     def applied(self, slot: int, delivered: Delivered | None) -> bool:
         """Take the slot that the replica has just applied. Returns False if its result differs."""
@@ -90,18 +112,37 @@ class ReplayCheck:
         if self._counts[method] <= SLOTS_NAMED:
             self._slots.setdefault(method, []).append(slot)
 
+    def replayed(self, slot: int, delivered: Delivered | None) -> None:
+        """As :meth:`applied`, before the voter starts."""
+        self.applied(slot, delivered)
+        has_run = delivered is not None and delivered.slot == slot and not delivered.status
+        if self._is_service and has_run and (call := _call_in(self._replica.value.command)):
+            self._calls[call.method, tuple(call.arguments)] = None
+
+    def check_meaning(self, *, is_from_start: bool) -> None:
+        """Compare what the replayed calls mean to this class and to that of the last run."""
+        if isinstance(machine := self._replica.machine, ServiceMachine):
+            meaning = CallMeaning(machine.service)
+            recorded, self._meaning = self.files.meaning(), meaning.data
+            self._changes = meaning.changes(recorded, self._calls, is_from_start=is_from_start)
+
+    def record_meaning(self) -> None:
+        """Keep the meaning of this run for the next, once the voter starts."""
+        self.files.keep_meaning(self._meaning)
+
     def require_same(self) -> None:
-        """Raise :class:`ResultsDifferError` if any result has differed."""
-        if self._counts:
+        """Raise :class:`ResultsDifferError` if any result or meaning has differed."""
+        if self._counts or self._changes:
             raise ResultsDifferError(self._differences())
 
     def accept(self) -> None:
         """Let the new results replace all earlier ones. Raises ``OSError``."""
         self.files.forget()
-        if self._counts:
+        if self._counts or self._changes:
             log(logging.WARNING, "voter.results.accepted", changed=self._differences())
         self._counts.clear()
         self._slots.clear()
+        self._changes.clear()
 
     def _differences(self) -> str:
         parts = []
@@ -109,4 +150,4 @@ class ReplayCheck:
             more = self._counts[method] - len(slots)
             named = ", ".join(map(str, slots)) + (f" and {more:,} more" if more else "")
             parts.append(f"`{method}` in slot{'s' if slots[1:] else ''} {named}")
-        return "; ".join(parts)
+        return "; ".join([*parts, *self._changes])

@@ -11,6 +11,14 @@ CRASH = LIVE + "other_results_after_a_crash_are_refused_until_the_old_code_ran"
 
 MUTANTS = (
     one(
+        "replay-meaning-is-not-checked",
+        "logged calls keep their meaning, also where no result shows it",
+        STARTUP,
+        "        results.record_meaning()\n",
+        "",
+        LIVE + "an_edit_that_changes_no_result_but_the_state_is_refused",
+    ),
+    one(
         "replay-new-disk-runs-old-calls",
         "a new disk begins with the newest snapshot of a user's code",
         "voters/net/catchup.py",
