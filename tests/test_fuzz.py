@@ -78,10 +78,19 @@ KNOWN = {
     "src/trex_paxos/service/codec.py": "service.",
     **{
         f"src/trex_paxos/service/values/{name}.py": "service."
-        for name in ("containers", "kinds", "models", "objects", "packing", "untyped")
+        for name in (
+            "containers",
+            "hashes",
+            "kinds",
+            "models",
+            "objects",
+            "packing",
+            "unions",
+            "untyped",
+        )
     },
+    "voters/storage/results.py": None,  # entries of a fixed size, each with a checksum
     "src/trex_paxos/service/meaning.py": None,  # what its own voter wrote
-    "src/trex_paxos/service/methods.py": "service.",
     "src/trex_paxos/service/state.py": "service.",
     "src/trex_paxos/service/sharded.py": "shards.",
     "voters/shards/groups.py": None,  # the result of a request, from a voter by TLS

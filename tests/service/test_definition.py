@@ -154,6 +154,9 @@ def test_words_of_a_command_line_are_parsed_by_the_annotations():
         "data": b"abcd",
         "node": None,
     }
+    assert method.parse_call(["1"], {"colour": "BLUE"}) == method.parse_call(
+        ["1"], {"colour": "blue"}
+    )
     with pytest.raises(TypeError, match="no field 'z'"):
         method.parse_call(["1"], {"point": '{"x": 1, "z": 2}'})
     for text in ("five", "5.5", ""):

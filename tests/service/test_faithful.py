@@ -379,10 +379,10 @@ def test_a_dict_comes_back_as_what_init_made_it_and_a_query_adds_no_key():
 def test_a_command_waits_in_a_thread_for_a_snapshot_that_is_unread():
     local = holding(list[int] | None, lambda: list(MANY))
     call = local.machine.service.methods["put"].encode_call([None], {})
-    assert local.machine.preparation(1, call) is None
+    assert local.machine.awaited(call) is None
     before, chunks = local.snapshot(), local.machine.snapshot()
-    local.machine.preparation(1, call)()
-    assert local.machine.preparation(1, call) is None
+    local.machine.awaited(call)()
+    assert local.machine.awaited(call) is None
     local.machine.instance.held.clear()
     assert b"".join(chunks) == before
 

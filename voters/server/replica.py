@@ -76,6 +76,8 @@ class Replica(MachineReplica[Machine]):
             machine.preparation if isinstance(machine, MetadataMachine) else lambda *_: None
         )
         """As ``MetadataMachine.preparation``. A user's machine has none."""
+        self.awaited = machine.awaited if isinstance(machine, ServiceMachine) else None
+        """``ServiceMachine.awaited``; None for any other machine."""
         self.interface: Final = (
             machine.interface if isinstance(machine, ServiceMachine) else frozenset()
         )

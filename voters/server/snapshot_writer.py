@@ -39,6 +39,9 @@ REST_RATIO: Final = 100.0
 """After a snapshot the writer rests for this multiple of the time that it worked. Of the states
 captured meanwhile, only the newest is written. Otherwise a large state under full load would be
 written continuously."""
+LONG_REST_S: Final = 2.0
+"""With more of a rest left, in seconds, a service's state is not even captured: commands would wait
+for a snapshot that is likely to be skipped."""
 SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
 STEP_BYTES_MIN: Final = 4 << 20
@@ -132,6 +135,10 @@ class SnapshotWriter:
     def add(self, replica: Replica, due: Due) -> None:
         """Queue the current state, because the schedule asks for it. During a rest a newer state
         may replace it, unless it is FIRM. So all voters have the firm snapshots."""
+        rest_s = self._rest_until_s - time.monotonic()
+        if replica.awaited and rest_s > LONG_REST_S and due is not Due.FIRM:
+            self._report.count("snapshot.skipped")
+            return
         if (capture := self._capture(replica, [])) is None:
             return
         if self._deferred is not None:

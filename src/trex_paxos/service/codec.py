@@ -104,11 +104,14 @@ class Codec:
 
     def parse(self, text: str) -> object:
         """The value that a word of a command line stands for. It is the text itself where the type
-        is written as text (also a date, UUID, decimal or enum), and else JSON. The user's hooks and
-        validators run, as they do when a caller makes the value."""
+        is written as text (also a date, UUID, decimal or enum), and else JSON. An enum's member
+        may be named, too. The user's hooks and validators run, as when a caller makes the value."""
         annotation = self.annotation
         if annotation in (bytes, bytes | None):
             return text.encode()
+        for cls in () if str in self.kind.classes else self.kind.classes:
+            if issubclass(cls, enum.Enum) and text in cls.__members__.keys() - _values_of(cls):
+                return cls[text]
         if self._native is None or self._has_pydantic:
             with suppress(ValueError):
                 return self.kind.made(text, is_json=True)
@@ -145,6 +148,10 @@ def _fields_of(kind: ValueKind) -> tuple[str, ...]:
     if isinstance(kind, ClassUnionKind):
         return tuple(kind.keys.values())
     return kind.keys if isinstance(kind, TypedDictKind) else ()
+
+
+def _values_of(cls: type[enum.Enum]) -> list[object]:
+    return [each.value for each in cls]
 
 
 def _has_known_hash(kind: ValueKind) -> bool:

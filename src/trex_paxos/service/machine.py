@@ -189,10 +189,13 @@ class ServiceMachine(MetadataMachine):
             ) from error
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """As for the metadata. Before a call, a thread encodes what snapshots still need."""
-        if not is_service(command):
-            return super().preparation(slot, command)
-        if self._unread:
+        """As for the metadata. A service's command has none."""
+        return None if is_service(command) else super().preparation(slot, command)
+
+    def awaited(self, command: bytes) -> Callable[[], None] | None:
+        """A function that encodes, in any thread, what snapshots still need of the instance that
+        ``command`` would change. None if there is nothing: else :meth:`apply` does it itself."""
+        if self._unread and is_service(command):
             with suppress(CommandError, TypeError):  # apply deals with it
                 call = decode_request(command)
                 instance = isinstance(call, ServiceCall) and self._instance_for(call)

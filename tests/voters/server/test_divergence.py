@@ -292,7 +292,7 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_pa
         voter = here.running[1]
         await submit(driver, call("count", None), 1600)
         with pytest.raises(
-            TrexError, match=r"could not be written: Shop\.stock is not of the type dict"
+            TrexError, match=r"could not be written: Shop\.stock\['a'\] is not of the type int"
         ):
             await driver.snapshot_now(1, SOON_S)
         assert "Shop.stock" in voter.status().snapshot_error

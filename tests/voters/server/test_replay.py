@@ -1,7 +1,5 @@
 """Real voters whose user code is edited between two runs, after a clean stop or a crash."""
 
-from __future__ import annotations
-
 import enum
 import shutil
 import threading

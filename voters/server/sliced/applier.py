@@ -98,8 +98,11 @@ class Applier:
         """Each applied slot of ``run``, after the work that a thread should do for it, if any."""
         decoded = tuple(decode_values(run.values))
         slots, preparation = self._replica.apply(run, decoded), self._replica.preparation
+        awaited = self._replica.awaited
         for slot, value in enumerate(decoded, run.first):
             if work := preparation(slot, value.command):
+                yield work
+            while awaited and (work := awaited(value.command)):  # a snapshot may begin meanwhile
                 yield work
             yield next(slots)
 

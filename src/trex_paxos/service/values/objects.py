@@ -13,15 +13,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import repeat
-from operator import attrgetter, is_
+from operator import attrgetter, contains, is_
 from types import MemberDescriptorType
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET
+from msgspec.structs import astuple
 
 from trex_paxos.service.values.kinds import (
     Column,
+    ScalarKind,
     StoredForm,
     Unfaithful,
     ValueKind,
@@ -66,7 +68,8 @@ class ObjectKind(ValueKind):
         self.is_mutable = not is_frozen or cls.__eq__ is object.__eq__  # type: ignore[comparison-overlap]
         self.is_array: Final[bool] = options.get("array_like", False)
         self.tag = options.get("tag")
-        self._names = frozenset(field.name for field in fields)
+        self._order = tuple(field.name for field in fields)
+        self._names = frozenset(self._order)
         members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
         self._caches = {name: it for name, it in members.items() if isinstance(it, cached_property)}
         slots = {name for name, each in members.items() if isinstance(each, MemberDescriptorType)}
@@ -110,6 +113,8 @@ class ObjectKind(ValueKind):
 
     def pack(self, column: Column, walk: Walk) -> Column:
         """As shadows."""
+        if len(column) == 1 and not walk.is_state and (shadow := self._packed_alone(column[0])):
+            return [shadow]
         self.check(column, walk)
         if not column:
             return column
@@ -133,8 +138,14 @@ class ObjectKind(ValueKind):
         if not column:
             return column
         objects = self._blanks(len(column))
-        for field, values in zip(self.fields, self._unpacked_fields(column, objects), strict=True):
-            deque(map(self.assign, objects, repeat(field.name), values), 0)
+        row = astuple(column[0]) if len(column) == 1 and self._as_is else (UNSET,)
+        if not any(map(is_, row[: len(self.fields) or 1], repeat(UNSET))):
+            deque(map(self.assign, repeat(objects[0]), self._order, row), 0)
+        else:
+            for name, values in zip(
+                self._order, self._unpacked_fields(column, objects), strict=True
+            ):
+                deque(map(self.assign, objects, repeat(name), values), 0)
         if not self.is_array:
             hidden = list(map(attrgetter("hidden"), column))
             if self._needs_more(hidden):
@@ -220,6 +231,20 @@ class ObjectKind(ValueKind):
             self._add_others(new, self._others_by_hook(new, self._hook))
 
     # --- helpers ----------------------------------------------------------------------------
+
+    @cached_property
+    def _as_is(self) -> list[frozenset[type]]:
+        """If all fields hold single values: the classes that each takes as they are. One such
+        object, as most arguments are, is quicker to handle as a row than as columns."""
+        found = [part.as_is for part in self.parts if isinstance(part, ScalarKind)]
+        return found if len(found) == len(self.parts) and not self.is_array else []
+
+    def _packed_alone(self, value: object) -> object:
+        if type(value) is self.cls and self._as_is:
+            row = list(map(getattr, repeat(value), self._order, repeat(self)))
+            if all(map(contains, self._as_is, map(type, row))) and self._have_only_fields([value]):
+                return self.wire(*row, b"" if self._hook else UNSET)
+        return None
 
     def _unpacked_fields(self, column: Column, objects: Column) -> Iterable[Column]:
         """The values of each field. A default is made only when its field's turn has come."""
