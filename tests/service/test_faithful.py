@@ -266,8 +266,13 @@ class Badge(pydantic.BaseModel, frozen=True):
     _uses: int = 0
 
 
+class Patch(msgspec.Struct):
+    cents: int | msgspec.UnsetType = 0
+
+
 SHARED = [1]
 LOST = [
+    (Patch, Patch(msgspec.UNSET), r"held\.cents is UNSET"),
     (
         list[Payment],
         [Payment(1), Transfer(1)],

@@ -171,7 +171,8 @@ def _packed(service: Service, instance: object, name: str, walk: Walk) -> Iterat
     if is_own:
         factory, selves = service.pristine.factories[name], (instance, service.pristine.instance)
         is_own = same_factory(value.default_factory, factory, selves)
-    if not is_own and not (cls in _CUT and len(value) > PIECE_ITEMS):
+    is_large = cls in _CUT and len(value) > PIECE_ITEMS
+    if not is_own and (not is_large or "typed dict" in (it.sort for it in codec.kind.forms())):
         yield _Part(name, encode_unsorted(*codec.kind.pack([value], walk)))
         return
     if cls is not frozenset:

@@ -121,7 +121,10 @@ class ObjectKind(ValueKind):
         packed = []
         for field, part in zip(self.fields, self.parts, strict=True):
             try:
-                packed.append(part.pack(_values_of(field.name, column), walk))
+                values = _values_of(field.name, column)
+                if msgspec.UnsetType in part.classes:
+                    _check_unset(field, values)
+                packed.append(part.pack(values, walk))
             except Unfaithful as fault:
                 fault.move(fault.at, f".{field.name}")
                 raise
@@ -236,7 +239,7 @@ class ObjectKind(ValueKind):
     def _as_is(self) -> list[frozenset[type]]:
         """If all fields hold single values: the classes that each takes as they are. One such
         object, as most arguments are, is quicker to handle as a row than as columns."""
-        found = [part.as_is for part in self.parts if isinstance(part, ScalarKind)]
+        found = [it.as_is - {type(UNSET)} for it in self.parts if isinstance(it, ScalarKind)]
         return found if len(found) == len(self.parts) and not self.is_array else []
 
     def _packed_alone(self, value: object) -> object:
@@ -322,6 +325,14 @@ class ObjectKind(ValueKind):
     @cached_property
     def _has_flat_fields(self) -> bool:
         return not any(kind.is_mutable for part in self.parts for kind in part.within())
+
+
+def _check_unset(field: FieldSpec, values: Column) -> None:
+    """A field that is UNSET is not written, and so comes back as its default."""
+    if UNSET in values and not (field.default and field.default(None) is UNSET):
+        raise Unfaithful(
+            values.index(UNSET), "is UNSET, and would not come back so. Make that its default"
+        )
 
 
 def _values_of(name: str, column: Column) -> Column:
