@@ -18,6 +18,7 @@ from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, ValueKind, W
 from trex_paxos.service.values.models import ValidatedKind
 from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import (
+    DEPTH_MAX,
     decode_as,
     decode_untyped,
     encode_again,
@@ -49,6 +50,9 @@ class Codec:
         self.is_immutable: Final = not any(kind.is_mutable for kind in kinds)
         self.is_flat: Final = isinstance(self.kind, ScalarKind)
         """Whether its values hold no other values."""
+        is_recursive = any(kind in part.within() for kind in kinds for part in kind.parts)
+        self.may_be_deep: Final = is_recursive or len(kinds) > DEPTH_MAX
+        """Whether a value can be nested more than DEPTH_MAX deep."""
         self.fields: Final = tuple(sorted({name for kind in kinds for name in _fields_of(kind)}))
         """The names of the fields of all objects within it."""
         self._as_is = self.kind.as_is if isinstance(self.kind, ScalarKind) else frozenset()
@@ -81,6 +85,11 @@ class Codec:
         if is_whole and self.fields and encode_again(wire) != data:
             self._check_nothing_dropped(decode_untyped(data), wire)
         return wire if self.is_flat else self.kind.unpack([wire])[0]
+
+    def check(self, data: bytes) -> None:
+        """Raise ``ValueError`` if a voter would refuse ``data``, which :meth:`encode` gave."""
+        self.check_keys(data)
+        decode_as(self._decoder, data)
 
     def encode_below_6(self, value: object) -> bytes:
         """Encode the result of a command below feature level 6, without any check."""

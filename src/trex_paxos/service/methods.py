@@ -135,13 +135,12 @@ class Method:
         for name, value in self._bound(args, kwargs):
             codec = self.parameters[name]
             try:
-                if not codec.is_flat:
+                if codec.may_be_deep:
                     check_depth(value)
                 arguments[name] = data = codec.encode(value)
-                codec.check_keys(data)
-                decoded = codec.decode(data)
+                codec.check(data)
                 if name == self.key:
-                    bucket = bucket_of(decoded)
+                    bucket = bucket_of(codec.decode(data))
             except Exception as error:
                 raise self._bad(name, error) from error
         return encode_request(ServiceCall(self.name, self.level, arguments, bucket))
@@ -170,7 +169,7 @@ class Method:
                     codec.check_keys(data)
                 decode = codec.decode_below_6 if is_below_6 else codec.decode
                 values[name] = value = decode(data, is_whole=True)
-                if not codec.is_flat:
+                if codec.may_be_deep:
                     check_depth(value)
             except MemoryError:
                 raise
