@@ -23,10 +23,10 @@ PACKAGES = (
     "voters",
     "listeners",
     "dashboard",
-    "src/trex_paxos/etcd",
+    "listeners/etcd",
     "src/trex_paxos/runtime",
     "src/trex_paxos/service",
-    "src/trex_paxos/writes",
+    "listeners/writes",
 )
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
@@ -108,7 +108,7 @@ KNOWN = {
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
-    "src/trex_paxos/etcd/wire/mapping.py": "etcd.",
+    "listeners/etcd/wire/mapping.py": "etcd.",
     "voters/config.py": "voters.decode_setup",
     "voters/client/watch/http_port.py": "watch.event",
     "voters/client/watch/etcd_port.py": "watch.line",
@@ -122,14 +122,14 @@ KNOWN = {
     "listeners/store/load.py": None,  # what it wrote itself, in a database with checksums
     "listeners/http/parameters.py": "http.",
     "listeners/http/queries.py": None,  # what its own listener answers
-    "listeners/http/launcher.py": None,  # what its own listener gives it
+    "listeners/children/launcher.py": None,  # what its own listener gives it
     "src/trex_paxos/runtime/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes
     "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
     "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
     "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
     "voters/txnfile.py": "http.txn",
-    "src/trex_paxos/writes/parameters.py": "http.member",
+    "listeners/writes/parameters.py": "http.member",
     "dashboard/cli/commands/watch_sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",

@@ -86,7 +86,11 @@ class TrexEndpoints(Trex):
     def parts(self) -> dict[str, list[int]]:
         """Its processes by what they are. The voters include their archives."""
         family = tree(self._listener.pid)
-        own = [p for p in family if b"trex_paxos.etcd" in Path(f"/proc/{p}/cmdline").read_bytes()]
+        own = [
+            p
+            for p in family
+            if b"trex_paxos.listeners.etcd" in Path(f"/proc/{p}/cmdline").read_bytes()
+        ]
         return {
             "servers": super().pids(),
             "endpoints": own + [child.pid for child in self._others],

@@ -41,7 +41,7 @@ _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
     r"(PUT|DELETE) .*/v1/(config|members|leases)/.*|POST .*/v1/(txn|leases|leases/.*)", re.DOTALL
 )
-"""The method and path of the requests that ``trex_paxos.writes`` answers."""
+"""The method and path of the requests that ``trex_paxos.listeners.writes`` answers."""
 
 Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 

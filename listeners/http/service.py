@@ -21,9 +21,9 @@ from typing import TypeAlias
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from trex_paxos.core.monitoring.vitals import decode_vitals
+from trex_paxos.listeners.children.child import FOLLOWER, asked_to_end, run_child, started
+from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
-from trex_paxos.listeners.http.child import FOLLOWER, asked_to_end, run_child, started
-from trex_paxos.listeners.http.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, open_listener
 from trex_paxos.runtime.http.auth import OPEN_PATHS, Guard
@@ -33,7 +33,7 @@ from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 
 OpenWrites: TypeAlias = Callable[[Listener, HttpSetup], AbstractAsyncContextManager[Writes]]
-"""Given by ``trex_paxos.writes``, because a listener may not import a client."""
+"""Given by ``trex_paxos.listeners.writes``, because a listener may not import a client."""
 
 
 @asynccontextmanager

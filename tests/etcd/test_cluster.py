@@ -12,10 +12,10 @@ import typer
 from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.test_leases import error_of
 from trex_paxos.dashboard.cli.__main__ import app
-from trex_paxos.etcd.api import cluster
-from trex_paxos.etcd.rpc import Code
-from trex_paxos.etcd.store import keyspace
-from trex_paxos.etcd.wire.messages import METHODS, Unserved
+from trex_paxos.listeners.etcd.api import cluster
+from trex_paxos.listeners.etcd.rpc import Code
+from trex_paxos.listeners.etcd.store import keyspace
+from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import pytest
 
 from tests.etcd.here import open_here
 from tests.etcd.judge import ByGrpc, ByJson, DifferenceError, Judge, real_etcd
-from trex_paxos.etcd.store import events, ranges
+from trex_paxos.listeners.etcd.store import events, ranges
 
 pytestmark = [
     pytest.mark.slow,

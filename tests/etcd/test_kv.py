@@ -17,9 +17,9 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.kv.commands import KvGrant, KvRevoke
 from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.etcd.rpc import RpcCaller
-from trex_paxos.etcd.store import history, ranges, slices
-from trex_paxos.etcd.store.keyspace import error_of
+from trex_paxos.listeners.etcd.rpc import RpcCaller
+from trex_paxos.listeners.etcd.store import history, ranges, slices
+from trex_paxos.listeners.etcd.store.keyspace import error_of
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.testing.cluster import open_cluster
 from trex_paxos.voters.driver import errors

@@ -26,9 +26,9 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.etcd.metrics import CallCounts
-from trex_paxos.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.http.etcd_launcher import EtcdSetup, etcd_child
+from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_child
+from trex_paxos.listeners.etcd.metrics import CallCounts
+from trex_paxos.listeners.etcd.rpc import Code, RpcError
 
 pytestmark = pytest.mark.e2e
 SOON_S = 60.0

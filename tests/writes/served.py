@@ -10,13 +10,13 @@ from tests.listeners.web import Answer, Web, listening
 from trex_paxos import open_listener
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
+from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import service
-from trex_paxos.listeners.http.launcher import HttpSetup
+from trex_paxos.listeners.writes.routes import open_writes
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.http.credentials import Tls
-from trex_paxos.writes.routes import open_writes
 
 PATIENT_S = 50
 _numbers = itertools.count(1)

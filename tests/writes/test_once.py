@@ -13,12 +13,12 @@ from tests.listeners.http.test_service import token_file
 from tests.writes.served import PATIENT_S, holding, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.credentials import AUTHORITY_FILE
+from trex_paxos.listeners.writes import receipts
+from trex_paxos.listeners.writes.orders import Receipt
+from trex_paxos.listeners.writes.receipts import KeyedRequest, Receipts
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.testing.cluster import open_cluster
 from trex_paxos.voters.driver.pipeline import Pipeline
-from trex_paxos.writes import receipts
-from trex_paxos.writes.orders import Receipt
-from trex_paxos.writes.receipts import KeyedRequest, Receipts
 
 pytestmark = pytest.mark.anyio
 UNKNOWN = (504, "outcome_unknown")

@@ -8,9 +8,9 @@ from tests.writes.served import PATIENT_S, holding, issued, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import encode_command
 from trex_paxos.core.metadata.kv.commands import KvGrant
+from trex_paxos.listeners.writes.rights import check_role, shared_prefixes
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.voters import do
-from trex_paxos.writes.rights import check_role, shared_prefixes
 
 pytestmark = pytest.mark.anyio
 FORBIDDEN = (403, "forbidden")

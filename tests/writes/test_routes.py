@@ -12,10 +12,10 @@ from tests.writes.served import PATIENT_S, Caller, serving
 from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
 from trex_paxos.dashboard.fmt import plain
 from trex_paxos.listeners.http.app import application
+from trex_paxos.listeners.writes import sender
+from trex_paxos.listeners.writes.routes import TXN_BYTES_MAX
 from trex_paxos.runtime.http.server import serving as serving_app
 from trex_paxos.voters import do
-from trex_paxos.writes import sender
-from trex_paxos.writes.routes import TXN_BYTES_MAX
 
 pytestmark = pytest.mark.anyio
 UNMET = (412, "precondition_failed")

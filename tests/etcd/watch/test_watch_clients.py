@@ -15,7 +15,7 @@ import pytest
 from tests.dashboard.cli.test_cli import Ran
 from tests.etcd.here import PATIENT_S, Here, open_here
 from trex_paxos import open_listener, open_voter
-from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
+from trex_paxos.listeners.etcd.endpoint import EndpointOptions, open_endpoint
 from trex_paxos.voters.driver.driver import open_driver
 
 pytestmark = pytest.mark.slow

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from tests.etcd.wire.served import RANGE, WATCH, connected, staged, until
-from trex_paxos.etcd.rpc import Code, RpcError
-from trex_paxos.etcd.wire import calls, gateway, mapping, messages
-from trex_paxos.etcd.wire.mapping import JsonCutter, as_json
+from trex_paxos.listeners.etcd.rpc import Code, RpcError
+from trex_paxos.listeners.etcd.wire import calls, gateway, mapping, messages
+from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json
 
 WATCH_ONE = b'{"create_request": {"key": "YQ==", "watch_id": 7}}'
 CREATED = {"result": {"watch_id": "7", "created": True}}

@@ -33,8 +33,8 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.ring import key_token
 from trex_paxos.listeners import DeadlineError, Listener, ListenerOptions, open_listener
+from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import application, events, responses, service, watch
-from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.runtime.http import server
 from trex_paxos.runtime.http.binding import listening
 

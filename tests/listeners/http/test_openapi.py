@@ -16,8 +16,8 @@ from tests.listeners.web import listening
 from tests.listeners.workload import engine, put
 from trex_paxos.core.metadata.commands import BytesPut, LevelRaise, MemberJoin
 from trex_paxos.listeners import open_listener
+from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import service
-from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.runtime.http.binding import Site
 
 pytestmark = pytest.mark.anyio

@@ -37,8 +37,9 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.listeners import open_listener
-from trex_paxos.listeners.http import events, launcher, service
-from trex_paxos.listeners.http.launcher import HttpSetup
+from trex_paxos.listeners.children import launcher
+from trex_paxos.listeners.children.launcher import HttpSetup
+from trex_paxos.listeners.http import events, service
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http import auth, binding, connection, server
 from trex_paxos.runtime.http.binding import HttpOptions, Site

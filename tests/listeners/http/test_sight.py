@@ -29,8 +29,8 @@ from trex_paxos.core.metadata.commands import (
     Txn,
 )
 from trex_paxos.listeners import open_listener
+from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import app, resources, service, watch
-from trex_paxos.listeners.http.launcher import HttpSetup
 from trex_paxos.listeners.http.parameters import Anything
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls, Tokens

@@ -1,14 +1,14 @@
-"""Mutants of the files in ``src/trex_paxos/writes/``, and of the guard's rule for web pages."""
+"""Mutants of the files in ``listeners/writes/``, and of the guard's rule for web pages."""
 
 from tests.mutants.tree import one
 
 AUTH = "src/trex_paxos/runtime/http/auth.py"
-ONCE = "src/trex_paxos/writes/once.py"
-ORDERS = "src/trex_paxos/writes/orders.py"
-RECEIPTS = "src/trex_paxos/writes/receipts.py"
-RIGHTS = "src/trex_paxos/writes/rights.py"
-ROUTES = "src/trex_paxos/writes/routes.py"
-SENDER = "src/trex_paxos/writes/sender.py"
+ONCE = "listeners/writes/once.py"
+ORDERS = "listeners/writes/orders.py"
+RECEIPTS = "listeners/writes/receipts.py"
+RIGHTS = "listeners/writes/rights.py"
+ROUTES = "listeners/writes/routes.py"
+SENDER = "listeners/writes/sender.py"
 OF_ONCE = "writes/test_once.py::test_"
 OF_RIGHTS = "writes/test_rights.py::test_"
 OF_ROUTES = "writes/test_routes.py::test_"

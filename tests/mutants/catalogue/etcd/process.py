@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-GUARD = "src/trex_paxos/etcd/guard.py"
+GUARD = "listeners/etcd/guard.py"
 GOOD = "etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
 PAGES = "etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
 

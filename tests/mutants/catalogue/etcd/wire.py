@@ -1,10 +1,10 @@
-"""Mutants of the files in ``src/trex_paxos/etcd/wire/``."""
+"""Mutants of the files in ``listeners/etcd/wire/``."""
 
 from tests.mutants.tree import one
 
-CALLS = "src/trex_paxos/etcd/wire/calls.py"
-GRPC = "src/trex_paxos/etcd/wire/grpc.py"
-MAPPING = "src/trex_paxos/etcd/wire/mapping.py"
+CALLS = "listeners/etcd/wire/calls.py"
+GRPC = "listeners/etcd/wire/grpc.py"
+MAPPING = "listeners/etcd/wire/mapping.py"
 TESTS = "etcd/wire/test_grpc.py::"
 
 MUTANTS = (
@@ -75,7 +75,7 @@ MUTANTS = (
     one(
         "etcd-wire-json-in-one-turn",
         "other clients are served while a large response becomes JSON",
-        "src/trex_paxos/etcd/wire/gateway.py",
+        "listeners/etcd/wire/gateway.py",
         "        if len(response) <= SLICE_BYTES or self.method.path in PAGES:",
         "        if True:",
         "etcd/wire/test_gateway.py::test_a_large_response_becomes_json_in_many_turns",

@@ -11,9 +11,9 @@ from tests.etcd.here import PATIENT_S, endpoint_of
 from trex_paxos import read_cluster
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.etcd.guard import EtcdGuard
-from trex_paxos.etcd.wire.port import serving
-from trex_paxos.listeners.http.launcher import HttpSetup
+from trex_paxos.listeners.children.launcher import HttpSetup
+from trex_paxos.listeners.etcd.guard import EtcdGuard
+from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.options import DEFAULT_OPTIONS
 from trex_paxos.runtime.credentials import Credentials

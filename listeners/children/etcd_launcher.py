@@ -1,0 +1,128 @@
+"""Starting the etcd endpoint as a child process of a listener, and hearing how it is.
+
+The child follows the cluster itself, and only writes reports to the listener. So no etcd client can
+delay the listener.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.credentials import CERTIFICATE_FILE, ExpiredError, NotYetValidError
+from trex_paxos.core.monitoring.vitals import EtcdState, EtcdVitals, decode_etcd_vitals
+from trex_paxos.listeners.children.launcher import LOG, encode_setup
+from trex_paxos.runtime.credentials import Credentials, etcd_hosts
+from trex_paxos.runtime.http.binding import is_local, listening
+from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.supervisor import Supervisor
+
+MODULE: Final = "trex_paxos.listeners.etcd"
+CREDENTIALS: Final = "etcd"
+"""The name of the credentials with which an endpoint writes if it is given no others."""
+HISTORY_MIB: Final = 256
+_URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\]):[0-9]{1,5}", re.ASCII | re.IGNORECASE)
+
+
+class EtcdSetup(msgspec.Struct, frozen=True):
+    """The configuration of the endpoint, passed as one JSON argument on its command line.
+
+    ``credentials`` and ``name`` are the listener's. ``writer``, ``certificate``, ``history_mib``
+    and ``advertise`` are the values of the options. It serves on the socket ``fd``, which is bound
+    to ``host`` ("": a unix socket).
+    """
+
+    cluster: ClusterConfig
+    credentials: Path
+    name: str
+    writer: Path
+    certificate: Path | None = None
+    history_mib: int = HISTORY_MIB
+    advertise: tuple[str, ...] = ()
+    fd: int = -1
+    host: str = ""
+
+
+class EtcdChild:
+    """The endpoint as its listener sees it. The caller must run ``supervisor``."""
+
+    def __init__(self, setup: EtcdSetup, address: str) -> None:
+        self.vitals = EtcdVitals(at_s=time.monotonic())
+        """Its newest report."""
+        self.supervisor: Final = Supervisor(
+            (MODULE, encode_setup(setup)),
+            LOG,
+            "listener.etcd",
+            {"name": setup.name, "address": address},
+            fds=(setup.fd,),
+            hear=self._hear,
+        )
+
+    def _hear(self, line: bytes) -> None:
+        ended = EtcdVitals(at_s=time.monotonic(), state=EtcdState.SILENT)
+        with suppress(ValueError):  # the child may already run a newer version
+            self.vitals = decode_etcd_vitals(line) if line else ended
+
+
+@contextmanager
+def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
+    """Listen on ``address`` during the block. All that is wrong with the options is refused now,
+    and once, not in the child. Raises :class:`ConfigError`."""
+    urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))
+    check_writer(setup.writer, setup.cluster)
+    with listening("--etcd", address) as (sock, host):
+        setup = msgspec.structs.replace(setup, advertise=urls, fd=sock.fileno(), host=host)
+        etcd_tls(setup, sock)
+        yield EtcdChild(setup, address)
+
+
+def check_writer(folder: Path, cluster: ClusterConfig) -> None:
+    """Raise :class:`ConfigError` if ``folder`` has damaged credentials to write with."""
+    if (folder / CERTIFICATE_FILE).exists():
+        with suppress(ExpiredError, NotYetValidError):  # the child reports it, and reads
+            _credentials("--etcd-credentials", folder, cluster)
+
+
+def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:
+    """The TLS settings for serving on ``sock``; None if only this machine can reach it and no
+    certificate was named. Raises :class:`ConfigError`."""
+    if setup.certificate is None and is_local(sock):
+        return None
+    given, option = setup.certificate, "--etcd-certificate"
+    if given is not None and not given.is_dir():
+        return Tls(Credentials(setup.credentials, setup.cluster.cluster_id_bytes), given, option)
+    folder = given or setup.writer
+    if not etcd_hosts(folder):
+        raise ConfigError(
+            f"--etcd serves TLS here, but {folder} has no certificate that names a host, as etcd's "
+            "clients require. Issue one with `trex cert issue --role writer --for-etcd --host NAME "
+            f"{folder.name}`, or name your own with {option}"
+        )
+    return Tls(_credentials(option, folder, setup.cluster), None)
+
+
+def _credentials(option: str, folder: Path, cluster: ClusterConfig) -> Credentials:
+    try:
+        return Credentials(folder, cluster.cluster_id_bytes)
+    except ConfigError as error:
+        raise type(error)(
+            str(error).replace("--credentials or TREX_CREDENTIALS", option)
+        ) from error
+
+
+def _url(text: str) -> str:
+    url = text.strip().removesuffix("/")
+    if not _URL.fullmatch(url):
+        raise ConfigError(
+            f"--etcd-advertise {text}: write a URL with a port and without a path, such as "
+            "https://node1.example.com:2379"
+        )
+    return url

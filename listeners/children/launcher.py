@@ -1,0 +1,59 @@
+"""Starting the HTTP service as a child process of a listener.
+
+The child follows the cluster itself, and passes only SQL to the listener. So no web client can
+delay the listener.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.runtime.http.binding import HttpOptions, Site, bound
+from trex_paxos.runtime.supervisor import Supervisor
+
+MODULE: Final = "trex_paxos.listeners.http.service"
+WRITING_MODULE: Final = "trex_paxos.listeners.writes"
+"""The same service with writes."""
+LOG: Final = logging.getLogger("trex.listener")
+_Setup = TypeVar("_Setup", bound=msgspec.Struct)
+
+
+class HttpSetup(msgspec.Struct, frozen=True):
+    """The configuration of the service, passed as one JSON argument on its command line: the
+    cluster, credentials folder, name and SQL socket of the listener, and the ``site`` to serve
+    on. ``writer`` is the folder of the credentials with which it writes; None: it only reads."""
+
+    cluster: ClusterConfig
+    credentials: Path
+    name: str
+    sql: Path
+    site: Site = Site()
+    writer: Path | None = None
+
+
+@contextmanager
+def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
+    """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
+    caller must run. Raises :class:`ConfigError`."""
+    with bound(options, setup.cluster, setup.credentials) as site:
+        setup = msgspec.structs.replace(setup, site=site)
+        arguments = (MODULE if setup.writer is None else WRITING_MODULE, encode_setup(setup))
+        fields = {"name": setup.name, "address": options.http or options.health}
+        yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
+
+
+def encode_setup(setup: msgspec.Struct) -> str:
+    """The configuration of a child, as its argument."""
+    return msgspec.json.encode(setup, enc_hook=str).decode()
+
+
+def decode_setup(text: str, struct: type[_Setup]) -> _Setup:
+    """The inverse of :func:`encode_setup`."""
+    return msgspec.json.decode(text, type=struct, dec_hook=lambda kind, value: kind(value))

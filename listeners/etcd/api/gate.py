@@ -1,0 +1,93 @@
+"""The gate before all handlers: it tells each what its caller may read.
+
+That is what both the caller's certificate and the endpoint's own credentials allow. A caller with
+such a limit reaches only the handlers that are listed here, so a new one is closed to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from functools import partial
+from typing import Final, cast
+
+import anyio
+
+from trex_paxos.listeners.etcd.rpc import (
+    Code,
+    Handlers,
+    Proto,
+    RpcCaller,
+    RpcStream,
+    Streaming,
+    Unary,
+    etcd_error,
+)
+from trex_paxos.listeners.etcd.store.errors import denied
+from trex_paxos.listeners.etcd.store.keyspace import Keyspace
+from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
+
+_KEEP_TO_LIMIT: Final = (
+    "KV/Range KV/Txn Watch/Watch Lease/LeaseTimeToLive Lease/LeaseLeases Maintenance/Status "
+    "Lock/Lock Election/Campaign Election/Leader Election/Observe"
+)
+_SHOW_WHAT_THEY_WRITE: Final = (
+    "KV/Put KV/DeleteRange Lease/LeaseRevoke Lock/Unlock Election/Proclaim Election/Resign"
+)
+"""All that a certificate may write, it may also read."""
+_SHOW_NO_KEYS: Final = (
+    "KV/Compact Lease/LeaseGrant Lease/LeaseKeepAlive Cluster/MemberList Maintenance/Alarm "
+    "Maintenance/Defragment Auth/AuthStatus Auth/Authenticate /version /health"
+)
+OPEN_TO_LIMITED: Final = frozenset(
+    f"{_KEEP_TO_LIMIT} {_SHOW_WHAT_THEY_WRITE} {_SHOW_NO_KEYS}".split()
+)
+"""The calls for callers with a limit on reading, by their paths without the package."""
+
+
+def gated(keyspace: Keyspace, handlers: Handlers) -> Handlers:
+    """``handlers``, each behind the gate. Those that only say "not served" need none."""
+    behind: Handlers = {}
+    for path, handler in handlers.items():
+        method, gate = METHODS.get(path), _Gate(keyspace, path)
+        if method is not None and method.request is Unserved:
+            behind[path] = handler
+        elif method is not None and method.streaming:
+            behind[path] = partial(gate.stream, cast("Streaming", handler))
+        else:
+            behind[path] = partial(gate.call, cast("Unary", handler))
+    return behind
+
+
+class _Gate:
+    def __init__(self, keyspace: Keyspace, path: str) -> None:
+        self._keyspace = keyspace
+        self._is_open = path.rpartition(".")[2] in OPEN_TO_LIMITED
+
+    def call(self, handler: Unary, request: Proto, caller: RpcCaller) -> Awaitable[bytes]:
+        return handler(request, self._limited(caller))
+
+    async def stream(self, handler: Streaming, stream: RpcStream, caller: RpcCaller) -> None:
+        """Serve a stream until new credentials of the endpoint change the caller's limit."""
+        keyspace, caller = self._keyspace, self._limited(caller)
+
+        def check() -> None:
+            if keyspace.readable(caller.grant) != caller.readable:
+                scope.cancel()
+
+        with anyio.CancelScope() as scope:
+            keyspace.on_new_driver.add(check)
+            try:
+                await handler(stream, caller)
+            finally:
+                keyspace.on_new_driver.discard(check)
+        if scope.cancelled_caught:
+            text = "the endpoint has new credentials with other rights. Open the stream again"
+            raise etcd_error(Code.UNAVAILABLE, text)
+
+    def _limited(self, caller: RpcCaller) -> RpcCaller:
+        readable = self._keyspace.readable(caller.grant)
+        if readable is None:
+            return caller
+        if not self._is_open:
+            raise denied()
+        return caller._replace(readable=readable)

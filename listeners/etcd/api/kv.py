@@ -1,0 +1,137 @@
+"""The service KV: Range, Put, DeleteRange, Txn and Compact."""
+
+from __future__ import annotations
+
+import time
+
+from trex_paxos.core.metadata.commands import Reason
+from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvOperation, KvPut, KvTxn
+from trex_paxos.core.metadata.kv.keys import config_key
+from trex_paxos.core.metadata.kv.transitions import lease_named
+from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
+from trex_paxos.listeners.etcd.store import answers, errors, requests
+from trex_paxos.listeners.etcd.store.events import key_value
+from trex_paxos.listeners.etcd.store.keyspace import Keyspace
+from trex_paxos.listeners.etcd.store.ranges import field_start, joined
+from trex_paxos.listeners.etcd.store.readable import check_key, check_txn
+from trex_paxos.listeners.etcd.store.slices import Slicer
+from trex_paxos.listeners.etcd.wire import messages
+
+
+def handlers(keyspace: Keyspace) -> Handlers:
+    """The handlers of the service."""
+    service = _KvService(keyspace)
+    return {
+        "/etcdserverpb.KV/Range": service.range,
+        "/etcdserverpb.KV/Put": service.put,
+        "/etcdserverpb.KV/DeleteRange": service.delete_range,
+        "/etcdserverpb.KV/Txn": service.txn,
+        "/etcdserverpb.KV/Compact": service.compact,
+    }
+
+
+class _KvService:
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._history = keyspace.history
+        self._slicer = Slicer(keyspace.request_s)
+        self._header = -1, b""
+        """The last revision that was answered with, and the encoded field of its header."""
+
+    async def range(self, request: Proto, caller: RpcCaller) -> bytes:
+        read, keyspace = requests.read_of(request), self._keyspace
+        if not request.range_end:
+            check_key(caller.readable, request.key)
+        if len(request.ListFields()) > 1 + request.serializable:
+            return await self._read(request, read, [request], caller)
+        state = await (keyspace.serializable() if request.serializable else keyspace.linearizable())
+        key = request.key
+        entry = state.config.get(config_key(key) or "")
+        if entry is None:
+            return self._header_at(state.revision)
+        found = messages.RangeResponse(kvs=[key_value(state, key, entry)], count=1)
+        data: bytes = found.SerializeToString()
+        return self._header_at(state.revision) + data
+
+    async def put(self, request: Proto, caller: RpcCaller) -> bytes:
+        command = requests.put_of(request)
+        requests.check_size(request)
+        try:
+            if request.prev_kv:
+                return await self._write(request, command, caller)
+            done = await self._keyspace.write(command, caller)
+        except RpcError as error:
+            # Outside of a transaction, etcd looks for the lease before the key.
+            is_missing = command.lease and error.args == errors.of(Reason.NOT_FOUND).args
+            if is_missing and not lease_named(await self._keyspace.serializable(), command.lease):
+                raise errors.of(Reason.LEASE_NOT_FOUND) from None
+            raise
+        return self._header_at(done.revision)
+
+    async def delete_range(self, request: Proto, caller: RpcCaller) -> bytes:
+        command = requests.delete_of(request)
+        requests.check_size(request)
+        return await self._write(request, command, caller)
+
+    async def txn(self, request: Proto, caller: RpcCaller) -> bytes:
+        plan = requests.TxnPlan(request)
+        check_txn(caller.readable, plan.command, plan.reads)
+        if not plan.writes:
+            return await self._read(request, plan.command, plan.reads, caller)
+        requests.check_size(request)
+        revisions = {each.revision for each in plan.reads if each.revision > 0}
+        if not revisions:
+            return await self._write(request, plan.command, caller)
+        # The voters know only the compaction mark. They must also reject a branch with a read that
+        # this history cannot answer, or it would be applied without a response.
+        state = self._keyspace.state
+        lost = {each for each in revisions if not self._history.reaches(each)}
+        refused = {each for each in lost if each >= state.compacted}
+        command = requests.TxnPlan(request, refused).command
+        try:
+            return await self._write(request, command, caller, min(revisions - lost, default=None))
+        except RpcError as error:
+            if refused and error.code == Code.OUT_OF_RANGE and max(revisions) <= state.revision:
+                raise errors.compacted() from None
+            raise
+
+    async def compact(self, request: Proto, caller: RpcCaller) -> bytes:
+        done = await self._keyspace.write(KvCompact(request.revision), caller)
+        return self._header_at(done.revision)
+
+    async def _read(
+        self, request: Proto, command: KvOperation, reads: list[Proto], caller: RpcCaller
+    ) -> bytes:
+        keyspace, state = self._keyspace, None
+        if reads and all(each.serializable for each in reads):
+            state = await keyspace.serializable()
+        # Another endpoint may have told a revision that is not here yet.
+        if state is None or any(each.revision > state.revision for each in reads):
+            state = await keyspace.linearizable()
+        work = answers.answer_read(self._history, state, request, command, caller.readable)
+        return await self._slicer.run(joined(self._header_at(state.revision), work))
+
+    async def _write(
+        self,
+        request: Proto,
+        command: KvPut | KvDelete | KvTxn,
+        caller: RpcCaller,
+        oldest_read: int | None = None,
+    ) -> bytes:
+        keyspace, history = self._keyspace, self._history
+        ends_s = time.monotonic() + keyspace.request_s
+        with history.pinned(oldest_read):
+            done = await keyspace.write(command, caller)
+            if answers.needs_keys(request, done):
+                await keyspace.applied(done.slot, ends_s - time.monotonic())
+                work = answers.answer_write(history, request, command, done, caller.readable)
+            else:
+                work = answers.answer_without_keys(history, request, done)
+            return await self._slicer.run(joined(self._header_at(done.revision), work))
+
+    def _header_at(self, revision: int) -> bytes:
+        """The header, encoded as the first field of a response."""
+        if self._header[0] != revision:
+            header = self._keyspace.header(revision).SerializeToString()
+            self._header = revision, field_start(1, len(header)) + header
+        return self._header[1]

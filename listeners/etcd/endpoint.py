@@ -1,0 +1,62 @@
+"""The endpoint: all handlers of etcd's API, on one listener and one driver."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from typing import NamedTuple
+
+from trex_paxos.listeners.etcd.api import cluster, kv, leases, locks
+from trex_paxos.listeners.etcd.api.chores import Chores
+from trex_paxos.listeners.etcd.api.gate import gated
+from trex_paxos.listeners.etcd.rpc import Handlers
+from trex_paxos.listeners.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
+from trex_paxos.listeners.etcd.store.keyspace import REQUEST_S, Keyspace
+from trex_paxos.listeners.etcd.watch import streams
+from trex_paxos.listeners.etcd.watch.hub import WatchHub, open_hub
+from trex_paxos.listeners.listener import Listener
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.voters.driver.driver import Driver
+
+
+class EndpointOptions(NamedTuple):
+    """The settings of an endpoint."""
+
+    name: str = ""
+    """Its name as a member; "": that of its listener."""
+    advertise: tuple[str, ...] = ()
+    """The URLs that ``MemberList`` gives; without any, the one that the caller has used."""
+    history_bytes: int = HISTORY_BYTES
+    history_events: int = HISTORY_EVENTS_MAX
+    request_s: float = REQUEST_S
+
+
+class EtcdEndpoint(NamedTuple):
+    """A running endpoint. A transport serves its ``handlers``."""
+
+    keyspace: Keyspace
+    handlers: Handlers
+    watches: WatchHub
+
+
+@in_own_task
+async def open_endpoint(
+    listener: Listener, driver: Driver | None, options: EndpointOptions | None = None
+) -> AsyncIterator[EtcdEndpoint]:
+    """Run an endpoint while the block lasts. Without a ``driver`` it only reads. Its history begins
+    now, so open it before the listener has caught up."""
+    options = options or EndpointOptions()
+    name = options.name or listener.name
+    history = KeyHistory(listener, options.history_bytes, options.history_events)
+    keyspace = Keyspace(listener, driver, history, name, options.request_s)
+    handlers = kv.handlers(keyspace)
+    async with AsyncExitStack() as stack:
+        stack.enter_context(history.following())
+        watches = await stack.enter_async_context(open_hub(keyspace))
+        handlers |= streams.handlers(watches)
+        chores = Chores()
+        stack.push_async_callback(chores.aclose)
+        handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
+        handlers |= cluster.handlers(keyspace, name, options.advertise)
+
+        yield EtcdEndpoint(keyspace, gated(keyspace, handlers), watches)

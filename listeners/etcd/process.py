@@ -1,0 +1,117 @@
+"""The process that serves etcd's API beside a listener. ``trex-listener run --etcd`` starts it.
+
+It follows the cluster in memory, but does not count as a listener. It reports its state and its
+metrics to its listener, and ends with that listener.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import socket
+import sys
+import time
+from contextlib import suppress
+
+import anyio
+import msgspec
+
+from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals
+from trex_paxos.listeners.children.child import FOLLOWER, asked_to_end, run_child, started
+from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
+from trex_paxos.listeners.children.launcher import decode_setup
+from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
+from trex_paxos.listeners.etcd.guard import EtcdGuard
+from trex_paxos.listeners.etcd.metrics import CallCounts
+from trex_paxos.listeners.etcd.store.keyspace import Keyspace
+from trex_paxos.listeners.etcd.wire.calls import Switchboard
+from trex_paxos.listeners.etcd.wire.port import serving
+from trex_paxos.listeners.etcd.writer import EtcdWriter
+from trex_paxos.listeners.listener import DeadlineError, open_listener
+from trex_paxos.runtime.supervisor import reporter
+from trex_paxos.voters.driver.driver import open_driver
+
+
+def _state(endpoint: EtcdEndpoint, writer: EtcdWriter) -> EtcdState:
+    listener = endpoint.keyspace.listener
+    if not listener.ready:
+        return EtcdState.STARTS
+    return EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state
+
+
+def _vitals(
+    endpoint: EtcdEndpoint, writer: EtcdWriter, board: Switchboard, counts: CallCounts
+) -> EtcdVitals:
+    history, hub = endpoint.keyspace.history, endpoint.watches
+    return EtcdVitals(
+        at_s=time.monotonic(),
+        state=_state(endpoint, writer),
+        calls={f"{method},{code.name}": count for (method, code), count in counts.calls.items()},
+        durations={method: each.durations for method, each in counts.durations.items()},
+        refused={**counts.refused, "watchers": hub.refused},
+        watchers=hub.watchers,
+        watchers_lost=hub.lost,
+        streams=sum(call.method.streaming for call in board.open),
+        history_changes=history.events,
+        history_bytes=history.size_bytes,
+        certificate_until_s=writer.holder.not_after_s if writer.holder else 0,
+    )
+
+
+async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
+    """Wait until the follower knows the revocations, but only as long as a request would."""
+    async with anyio.create_task_group() as tasks:
+
+        async def wait() -> None:
+            with suppress(DeadlineError):
+                await keyspace.listener.wait_ready(keyspace.request_s)
+            tasks.cancel_scope.cancel()
+
+        tasks.start_soon(wait)
+        await over.wait()
+        tasks.cancel_scope.cancel()
+
+
+async def _run(setup: EtcdSetup) -> None:
+    over, counts = asked_to_end(), CallCounts()
+    sock = socket.socket(fileno=setup.fd)
+    tls = etcd_tls(setup, sock)
+    cluster, name = setup.cluster, setup.name
+    options = EndpointOptions(advertise=setup.advertise, history_bytes=setup.history_mib << 20)
+    async with (
+        open_listener(cluster, setup.credentials, name=name, options=FOLLOWER) as listener,
+        open_driver(cluster, setup.credentials) as reader,
+        open_endpoint(listener, None, options) as endpoint,
+        anyio.create_task_group() as tasks,
+    ):
+        keyspace = endpoint.keyspace
+        keyspace.reader = reader
+        writer = EtcdWriter(keyspace, cluster, setup.writer)
+        await tasks.start(writer.run)
+        if tls is not None:  # else the clients that wait at the socket would be refused
+            await _catch_up(keyspace, over)
+        async with serving(
+            endpoint.handlers,
+            sock,
+            tls,
+            EtcdGuard(listener, setup.host).admit,
+            has_leader=keyspace.may_have_leader,
+            ended=counts.ended,
+        ) as board:
+            started()
+            report = reporter()
+            while not over.is_set():
+                report(msgspec.json.encode(_vitals(endpoint, writer, board, counts)) + b"\n")
+                with anyio.move_on_after(REPORT_S):
+                    await over.wait()
+        writer.stop()
+
+
+def main() -> int:
+    """Serve until standard input ends. Returns the exit code."""
+    setup = decode_setup(sys.argv[1], EtcdSetup)
+    # Each client needs a file, and the listener's limit on memory is meant for its SQL.
+    for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
+        _, hard = resource.getrlimit(kind)
+        resource.setrlimit(kind, (hard, hard))
+    return run_child("etcd", setup.name, lambda: _run(setup))

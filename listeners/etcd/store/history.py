@@ -1,0 +1,303 @@
+"""The history: the newest revisions in memory, for watchers and for reads at old revisions.
+
+It has no gap. When its subscription skips slots, it drops what it has and begins again, and all
+that is older counts as compacted. The mark of ``Compact`` only hides revisions from new requests.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import ConfigEntry, Lease
+from trex_paxos.core.metadata.kv.keys import etcd_key
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
+from trex_paxos.listeners.etcd.store.errors import compacted
+from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision, undone
+from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS, Sliced
+from trex_paxos.listeners.listener import Listener, replica_of
+
+HISTORY_EVENTS_MAX: Final = 65_536
+HISTORY_BYTES: Final = 256 << 20
+"""The default for the maximum size of the events, with their old values."""
+PINNED_BYTES_MAX: Final = 64 << 20
+"""By how much the history may exceed its size for writes that still need their answer. It may
+have twice the number of events for them."""
+ENCODED_BYTES_MAX: Final = 32 << 20
+"""Maximum size of the encoded events that are kept for further watchers."""
+OLD_STATES_KEPT: Final = 8
+"""The number of states at old revisions that are kept for clients that page."""
+
+_NUMBER: Final = attrgetter("revision")
+
+
+class KeyHistory:
+    """The revisions of the keys of ``listener``. Its attributes agree with each other. They
+    change only across an await, or in :meth:`refresh`."""
+
+    def __init__(
+        self,
+        listener: Listener,
+        bytes_max: int = HISTORY_BYTES,
+        events_max: int = HISTORY_EVENTS_MAX,
+    ) -> None:
+        self.state = listener.state
+        """The state after the newest revision."""
+        self.first = 0
+        """All events from this revision on are kept. A watcher that needs older ones is lost."""
+        self.events = 0
+        self.size_bytes = 0
+        self.on_change: Final[list[Callable[[], None]]] = []
+        """Called when there are new revisions, or slots were skipped. They must not raise.
+        Old revisions are dropped only afterwards, so they can read all that is new."""
+        self._replica = replica_of(listener)
+        self._changes = listener.changes()
+        self._limits = events_max, bytes_max
+        self._taken = listener.applied
+        self._revisions: list[Revision | None] = []
+        """Ascending. The first ``_dropped`` are None: a deque is slow in its middle."""
+        self._dropped = 0
+        self._first_state = 0
+        """The oldest revision whose state can be worked out."""
+        self._begun = self._replica.revisions_from
+        self._had_keys = bool(listener.applied)
+        """Whether keys may have changed before the history began."""
+        self._pins: Counter[int] = Counter()
+        self._old_states: dict[int, MetadataState] = {}
+        self._encoded: dict[tuple[KeyEvent, bool], bytes] = {}
+        self._encoded_bytes = 0
+        if self.state.level >= 4:
+            self._begin(self.state.revision, self.state.deleted, [])
+
+    # --- reading ----------------------------------------------------------------------------
+
+    @property
+    def revision(self) -> int:
+        """The newest revision. It may have no events, for example if it changed a hidden key."""
+        return self.state.revision
+
+    @property
+    def oldest(self) -> int:
+        """The oldest revision at which a new watcher may start: its ``compact_revision``."""
+        return max(self.first, self.state.compacted)
+
+    def since(self, revision: int) -> Iterator[Revision]:
+        """The kept revisions from ``revision`` on; check :attr:`first` before. The iterator is
+        valid until the next await or :meth:`refresh`."""
+        revisions = self._revisions
+        return filter(None, map(revisions.__getitem__, range(self._at(revision), len(revisions))))
+
+    def encoded(self, event: KeyEvent, prev_kv: bool) -> bytes:
+        """``event`` as an encoded ``Event``. Watchers that keep up share one encoding."""
+        which = event, prev_kv and event.old is not None
+        data = self._encoded.get(which)
+        if data is None:
+            if self._encoded_bytes > ENCODED_BYTES_MAX:
+                self._encoded, self._encoded_bytes = {}, 0
+            data = self._encoded[which] = event.message(prev_kv).SerializeToString()
+            self._encoded_bytes += event.size_bytes + len(data)  # it keeps the event alive, too
+        return data
+
+    def reaches(self, revision: int) -> bool:
+        """Whether :meth:`state_at` can work out the state at ``revision``."""
+        return revision >= self._first_state
+
+    def state_at(
+        self, revision: int, spend: Callable[[int], bool] | None = None, *, keep: bool = True
+    ) -> Sliced[MetadataState]:
+        """The keys at ``revision``, whatever the compaction mark is. Raises "compacted". ``spend``
+        counts the work. With ``keep``, the next read at this revision has none."""
+        if not self.reaches(revision):
+            raise compacted()
+        if revision >= self.state.revision:
+            return self.state
+        kept = self._old_states
+        above = min((each for each in kept if each >= revision), default=None)
+        state = self.state if above is None else kept[above]
+        later = self._revisions[self._at(revision + 1) : self._at(state.revision + 1)]
+        events = (event for each in reversed(later) if each for event in each.events)
+        while some := list(islice(events, SLICE_ROWS // 2)):
+            state = undone(state, some)
+            if spend(2 * len(some)) if spend else len(some) == SLICE_ROWS // 2:
+                yield
+        state = msgspec.structs.replace(state, revision=revision)
+        if keep and self.reaches(revision):
+            kept.pop(revision, None)
+            kept[revision] = state
+            if len(kept) > OLD_STATES_KEPT:
+                del kept[next(iter(kept))]
+        return state
+
+    @contextmanager
+    def pinned(self, oldest: int | None = None) -> Iterator[None]:
+        """A block during which the states from now on, or from the revision ``oldest`` on, stay
+        within reach, up to PINNED_BYTES_MAX."""
+        pins, revision = self._pins, self.state.revision
+        revision = min(revision, oldest or revision)
+        pins[revision] += 1
+        try:
+            yield
+        finally:
+            pins[revision] -= 1
+            if not pins[revision]:
+                del pins[revision]
+                self._trim()
+
+    def _at(self, revision: int) -> int:
+        """The index of the first kept revision from ``revision`` on."""
+        return bisect_left(self._revisions, revision, self._dropped, key=_NUMBER)
+
+    # --- following the listener -------------------------------------------------------------
+
+    @contextmanager
+    def following(self) -> Iterator[None]:
+        """A block during which each turn of the listener is taken at once."""
+        self._replica.join(self)
+        try:
+            yield
+        finally:
+            self._replica.leave(self)
+
+    def moved(self, *, plans_changed: bool) -> None:  # noqa: ARG002 - of ``ReplicaCallbacks``
+        """The listener has had a turn."""
+        self.refresh()
+
+    def ended(self, failure: Exception | None) -> None:
+        """The listener has stopped. That ends the block of the endpoint too."""
+
+    def refresh(self) -> None:
+        """Take all that the listener has applied. Its state runs ahead of its subscription."""
+        replica = self._replica
+        if replica.kept.applied == self._taken:
+            return
+        self._taken = replica.kept.applied
+        slots: list[SlotChanges] = []
+        skipped, is_snapshot = 0, False
+        while (delivery := self._changes.take()) is not None:
+            if isinstance(delivery, SlotChanges):
+                slots.append(delivery)
+            else:
+                assert isinstance(delivery, Reset | Lagged)
+                slots, skipped, self._had_keys = [], delivery.to_slot, True
+                is_snapshot = isinstance(delivery, Reset)
+        before, self.state = self.state, replica.state
+        begun, self._begun = self._begun, replica.revisions_from
+        start, deleted = self._begun
+        is_lost = skipped and not is_snapshot and start <= skipped
+        revisions = _revisions_of(slots, self.state, skipped if is_lost else before.revision, start)
+        if self.state.level < 4:
+            self._had_keys |= bool(revisions)
+            return
+        if is_lost:
+            self._begin_after(skipped, revisions)
+        elif skipped or begun != self._begun:
+            self._had_keys |= bool(revisions) and revisions[0].revision < start
+            revisions = [each for each in revisions if each.revision > start]
+            self._begin(start, deleted, revisions)
+        for each in revisions:
+            self._add(each)
+        if skipped or self.state.revision != before.revision:
+            for callback in self.on_change:
+                callback()
+        self._trim()
+
+    def _begin(self, start: int, deleted: tuple[str, ...], later: list[Revision]) -> None:
+        """Begin with the revision ``start``. Clients watch from the revision that they have read,
+        so its events are made from its keys, and from those that it ``deleted``."""
+        self._clear(start if self._had_keys else 0)
+        state = undone(self.state, (event for each in reversed(later) for event in each.events))
+        found = {entry.key: entry for entry in state.config.values() if entry.slot == start}
+        events = [
+            KeyEvent(key, start, None, new, None, _lease_of(new, state.leases))
+            for name, new in (dict.fromkeys(deleted) | found).items()
+            if (key := etcd_key(name)) is not None
+        ]
+        if events:
+            self._add(_revision(start, sorted(events, key=attrgetter("key")), 0))
+
+    def _begin_after(self, slot: int, later: list[Revision]) -> None:
+        """Begin after ``slot``, whose state is not known."""
+        if later:
+            self._clear(slot)
+            self.first = slot + 1
+        else:
+            self._begin(self.state.revision, self.state.deleted, [])
+
+    def _clear(self, first: int) -> None:
+        self._revisions, self._dropped = [], 0
+        self.events = self.size_bytes = 0
+        self.first = self._first_state = first
+        self._old_states.clear()
+
+    def _add(self, revision: Revision) -> None:
+        self._revisions.append(revision)
+        self.events += len(revision.events)
+        self.size_bytes += revision.size_bytes
+
+    def _trim(self) -> None:
+        """Drop the oldest revisions that exceed a limit. The newest always stays."""
+        events_max, bytes_max = self._limits
+        if self.events <= events_max and self.size_bytes <= bytes_max:
+            return
+        revisions, pinned = self._revisions, min(self._pins, default=self.state.revision)
+        while self.events > events_max or self.size_bytes > bytes_max:
+            oldest = revisions[self._dropped]
+            assert oldest is not None
+            may_pin = self.events <= 2 * events_max
+            may_pin &= self.size_bytes <= bytes_max + PINNED_BYTES_MAX
+            if (may_pin and oldest.revision > pinned) or oldest is revisions[-1]:
+                break
+            revisions[self._dropped] = None
+            self._dropped += 1
+            self.events -= len(oldest.events)
+            self.size_bytes -= oldest.size_bytes
+            self._first_state, self.first = oldest.revision, oldest.revision + 1
+        if 2 * self._dropped > len(revisions):
+            del revisions[: self._dropped]
+            self._dropped = 0
+        for revision in [each for each in self._old_states if not self.reaches(each)]:
+            del self._old_states[revision]
+
+
+def _revisions_of(
+    slots: list[SlotChanges], after: MetadataState, previous: int, start: int
+) -> list[Revision]:
+    """The revisions among ``slots``, which lead from the revision ``previous`` to the state
+    ``after``. The revision ``start`` may be missing among them."""
+    leases, revisions = after.leases, []
+    for slot in slots:
+        for change in slot.changes:
+            if isinstance(change.old, Lease):
+                leases = leases.set(change.old.id, change.old)
+    for slot in slots:
+        events, keys = [], [change for change in slot.changes if change.kind == "config"]
+        for change in keys:
+            if (key := etcd_key(change.key)) is not None:
+                old, new = change.old, change.new
+                assert isinstance(old, ConfigEntry | None)
+                assert isinstance(new, ConfigEntry | None)
+                held = _lease_of(old, leases), _lease_of(new, leases)
+                events.append(KeyEvent(key, slot.slot, old, new, *held))
+        if events and isinstance(slot.changes[-1].old, Lease):  # hex names sort otherwise
+            events.sort(key=attrgetter("key"))
+        if events:
+            revisions.append(_revision(slot.slot, events, max(previous, start)))
+        if keys:
+            previous = slot.slot
+    return revisions
+
+
+def _revision(number: int, events: list[KeyEvent], previous: int) -> Revision:
+    return Revision(number, tuple(events), sum([event.size_bytes for event in events]), previous)
+
+
+def _lease_of(entry: ConfigEntry | None, leases: Mapping[int, Lease]) -> Lease | None:
+    return leases[entry.lease] if entry is not None and entry.lease else None

@@ -1,0 +1,229 @@
+"""The keyspace: what all handlers of an endpoint read from and write to."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import time
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.access import Grant, why_denied
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.metadata.commands import (
+    RejectedResult,
+    decode_result,
+    encode_command,
+    kv_changes,
+)
+from trex_paxos.core.metadata.kv.commands import KvDone, KvRevoke, Level4
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.monitoring.vitals import NO_METADATA
+from trex_paxos.core.wire.messages import Kind, Submit
+from trex_paxos.listeners.etcd.rpc import Code, Proto, Readable, RpcCaller, RpcError, etcd_error
+from trex_paxos.listeners.etcd.store import errors
+from trex_paxos.listeners.etcd.store.history import KeyHistory
+from trex_paxos.listeners.etcd.store.readable import readable_by
+from trex_paxos.listeners.etcd.wire import messages
+from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
+from trex_paxos.listeners.writes.rights import shared_prefixes
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters.driver.driver import Driver, grant_held_by
+from trex_paxos.voters.driver.errors import Failed, Rejected, TooLarge, TrexError, Unauthorized
+
+REQUEST_S: Final = 7.0
+"""The longest wait for the cluster, in seconds, as in etcd."""
+LEADERLESS_S: Final = 3.0
+"""After this many seconds without a sign of a leader, there is none."""
+RAFT_TERM: Final = 1
+"""The term in all headers. Patroni leaves an endpoint whose term is lower than one that it saw."""
+READ_ONLY: Final = (
+    "this endpoint only reads, because it has no credentials to write. Run `trex cert issue --role "
+    "writer etcd`, and start the listener with that folder as --etcd-credentials"
+)
+
+
+class Keyspace:
+    """The keys of ``listener``. Writes go through ``driver``; None: there are none. Its methods
+    raise :class:`RpcError`."""
+
+    def __init__(
+        self,
+        listener: Listener,
+        driver: Driver | None,
+        history: KeyHistory,
+        name: str,
+        request_s: float = REQUEST_S,
+    ) -> None:
+        self.listener: Final = listener
+        self._driver = driver
+        self.on_new_driver: Final[set[Callable[[], None]]] = set()
+        """Called when :attr:`driver` was replaced. They must not raise."""
+        self.reader: Driver | None = None
+        """Asks the leader for the time of a lease while there is no :attr:`driver`."""
+        self.history: Final = history
+        self.request_s = request_s
+        self._replica = replica_of(listener)
+        self.cluster_id: Final = _id_of(self._replica.cluster_id)
+        self.member_id: Final = _id_of(name.encode())
+        self._is_usable = False
+        """Whether it has once been up to date with a cluster that has level 4."""
+        self._told = 0
+        self._written = 0
+        """The newest slot of a write that was answered."""
+        self._started_s = time.monotonic()
+        self._answered_s = self._started_s - LEADERLESS_S
+
+    @property
+    def driver(self) -> Driver | None:
+        """The driver with the endpoint's own credentials."""
+        return self._driver
+
+    @driver.setter
+    def driver(self, driver: Driver | None) -> None:
+        self._driver = driver
+        for callback in tuple(self.on_new_driver):
+            callback()
+
+    def readable(self, grant: Grant | None) -> Readable:
+        """What a caller with ``grant`` may read here."""
+        return readable_by(grant, None if self._driver is None else grant_held_by(self._driver))
+
+    @property
+    def state(self) -> MetadataState:
+        """The newest state in memory. Reading it brings :attr:`history` up to it."""
+        self.history.refresh()
+        return self.history.state
+
+    @property
+    def revision(self) -> int:
+        """The newest revision that this endpoint has or has told."""
+        return max(self.state.revision, self._told)
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether there was a sign of a leader in the last LEADERLESS_S seconds."""
+        return time.monotonic() - max(self._replica.led_s, self._answered_s) < LEADERLESS_S
+
+    def may_have_leader(self) -> bool:
+        """As :attr:`has_leader`, but true while the endpoint is too new to have heard one. A client
+        that is told "no leader" ends its watch for good."""
+        return self.has_leader or time.monotonic() - self._started_s < LEADERLESS_S
+
+    def header(self, revision: int | None = None) -> Proto:
+        """A ``ResponseHeader``, by default with :attr:`revision`."""
+        return messages.ResponseHeader(
+            cluster_id=self.cluster_id,
+            member_id=self.member_id,
+            revision=self.revision if revision is None else revision,
+            raft_term=RAFT_TERM,
+        )
+
+    # --- reads ------------------------------------------------------------------------------
+
+    async def linearizable(self) -> MetadataState:
+        """A state with every write that any client could know of before this call."""
+        try:
+            await self.listener.barrier(self.request_s)
+        except (DeadlineError, ListenerStoppedError):
+            raise errors.timed_out() from None
+        return self._usable()
+
+    async def serializable(self) -> MetadataState:
+        """A state with every write that this endpoint has answered. It needs no voter, once the
+        endpoint has caught up."""
+        if not self._is_usable:
+            if not self._replica.ready.is_set() or self.state.level < 4:
+                return await self.linearizable()
+            self._usable()
+        return await self.applied(self._written, self.request_s)
+
+    async def applied(self, slot: int, deadline_s: float) -> MetadataState:
+        """A state at ``slot`` or later."""
+        if self.listener.applied < slot:
+            try:
+                await self.listener.wait_applied(slot, deadline_s)
+            except (DeadlineError, ListenerStoppedError):
+                raise errors.timed_out() from None
+        return self.state
+
+    def _usable(self) -> MetadataState:
+        """The state, which is up to date. Raises unless the cluster can serve etcd's API."""
+        state = self.state
+        if not self._is_usable:
+            if self._replica.machine == OWN_MACHINE:
+                raise etcd_error(Code.FAILED_PRECONDITION, NO_METADATA)
+            if state.level < 4:
+                raise etcd_error(
+                    Code.UNAVAILABLE,
+                    f"etcd's API needs feature level 4, and the cluster is at level {state.level}. "
+                    "An admin can raise it: `trex upgrade raise`",
+                )
+            self._is_usable = True
+        return state
+
+    # --- writes -----------------------------------------------------------------------------
+
+    async def write(self, command: Level4, caller: RpcCaller) -> KvDone:
+        """Have ``command`` applied, if the caller and the endpoint may. It returns when the leader
+        has answered, so :attr:`state` may still be older. A ``KvRevoke`` gets its prefixes here."""
+        driver, left_s = self.driver, self.request_s
+        if driver is None:
+            raise etcd_error(Code.PERMISSION_DENIED, READ_ONLY)
+        command = _allowed(command, grant_held_by(driver), caller.grant)
+        if not self._is_usable:  # an older voter must not get a command of level 4
+            ends_s = time.monotonic() + left_s
+            try:
+                await self.serializable()
+            except RpcError as error:
+                raise (
+                    errors.no_leader() if error.args == errors.timed_out().args else error
+                ) from None
+            left_s = ends_s - time.monotonic()
+        try:
+            outcome = await driver.submit(encode_command(command), left_s)
+        except TrexError as error:
+            raise error_of(error) from None
+        self._written = max(self._written, outcome.slot)
+        self._answered_s = time.monotonic()
+        result = decode_result(outcome.body)
+        if isinstance(result, RejectedResult):
+            raise errors.rejected(result)
+        assert isinstance(result, KvDone)
+        self._told = max(self._told, result.revision)
+        return result
+
+
+def error_of(error: TrexError) -> RpcError:
+    """The error for a request of the driver that has failed."""
+    if isinstance(error, Unauthorized):
+        log_event(errors.LOG, logging.WARNING, "etcd.write.denied", {"why": str(error)})
+        return errors.denied()
+    if isinstance(error, TooLarge):
+        return errors.invalid("request is too large")
+    if isinstance(error, Rejected) and not isinstance(error, Failed):
+        return etcd_error(Code.UNAVAILABLE, str(error))
+    return errors.no_leader() if error.retry_safe else errors.timed_out()
+
+
+def _allowed(command: Level4, *grants: Grant | None) -> Level4:
+    """``command`` as it may be sent for all of ``grants``. Raises "permission denied"."""
+    limited = [
+        grant
+        for grant in grants
+        if grant is not None and (grant.prefixes or grant.role not in ("writer", "admin"))
+    ]
+    if not limited:
+        return command
+    if isinstance(command, KvRevoke):
+        both = shared_prefixes(*(grant.prefixes for grant in limited))
+        command = KvRevoke(command.lease, both)  # without any, it is denied below
+    named, request = kv_changes(command), Submit(0, Kind.COMMAND, 0, 0, 0, b"")
+    if any(why_denied(grant, request, lambda _: named) for grant in limited):
+        raise errors.denied()
+    return command
+
+
+def _id_of(name: bytes) -> int:
+    """A number above 0 that fits a signed 64-bit field."""
+    return int.from_bytes(hashlib.sha256(name).digest()[:8]) >> 1 or 1

@@ -1,0 +1,64 @@
+"""Limits on reading, in etcd's terms: keys are bytes, and two certificates may apply.
+
+A key that a request names must be readable, whether it exists or not. A range is cut to its
+readable parts. A comparison is never cut, because its result would then be false.
+"""
+
+from __future__ import annotations
+
+from trex_paxos.core.access import Grant
+from trex_paxos.core.metadata.kv.commands import TO_LAST, KvTxn, layers_of
+from trex_paxos.listeners.etcd.rpc import Proto, Readable
+from trex_paxos.listeners.etcd.store.errors import denied
+from trex_paxos.listeners.writes.rights import shared_prefixes
+
+
+def readable_by(*grants: Grant | None) -> Readable:
+    """What all of ``grants`` may read."""
+    limits = [each.readable or () for each in grants if each is not None and each.read_prefixes]
+    if not limits:
+        return None
+    return tuple(prefix.encode() for prefix in shared_prefixes(*limits))
+
+
+def is_readable(readable: Readable, key: bytes) -> bool:
+    """Whether ``key``, and so every key that begins with it, is within the limit."""
+    return readable is None or key.startswith(readable)
+
+
+def check_key(readable: Readable, key: bytes) -> None:
+    """Raise "permission denied" unless ``key`` is within the limit."""
+    if not is_readable(readable, key):
+        raise denied()
+
+
+def parts_of(readable: Readable, key: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+    """The readable parts of a range, ascending."""
+    if readable is None or not end:
+        return [(key, end)] if is_readable(readable, key) else []
+    parts = []
+    for prefix in readable:
+        low, high = max(key, prefix), _end_of(prefix)
+        high = high if end == TO_LAST else min(end, high)
+        if low < high:
+            parts.append((low, high))
+    return parts
+
+
+def check_txn(readable: Readable, txn: KvTxn, reads: list[Proto]) -> None:
+    """Raise "permission denied" if any branch of ``txn`` compares what is not readable, or if one
+    of its ``reads`` names such a key."""
+    if readable is None:
+        return
+    for read in reads:
+        if not read.range_end:
+            check_key(readable, read.key)
+    nested = [each for layer in layers_of(txn) for each in layer if isinstance(each, KvTxn)]
+    for key, end in {(its.key, its.end) for each in (txn, *nested) for its in each.compare}:
+        if parts_of(readable, key, end) != [(key, end)]:
+            raise denied()
+
+
+def _end_of(prefix: bytes) -> bytes:
+    """The lowest key above all that begin with ``prefix``. UTF-8 has no byte 255."""
+    return prefix[:-1] + bytes([prefix[-1] + 1])

@@ -1,0 +1,101 @@
+"""Batches: the events that go to watchers together, and their encoding."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
+from trex_paxos.listeners.etcd.rpc import Readable
+from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision
+from trex_paxos.listeners.etcd.store.keyspace import Keyspace
+from trex_paxos.listeners.etcd.watch.pace import TurnBudget
+from trex_paxos.listeners.etcd.wire import messages
+
+BATCH_BYTES_MAX: Final = 1 << 20
+"""Maximum size of a response with the events of several revisions."""
+FRAGMENT_BYTES: Final = 2 << 20
+"""From this size on, a revision is split for a watcher that allows it. It is etcd's number."""
+
+_HEAD_BYTES: Final = 64
+"""At least the size of a response without its events."""
+_EVENT_BYTES: Final = KEY_BYTES_MAX + 64
+"""At least what an encoded event has beyond its ``size_bytes``: a deletion has its key twice."""
+_EVENTS_TAG: Final = b"\x5a"
+_FRAGMENT: Final[bytes] = messages.WatchResponse(fragment=True).SerializeToString()
+_ENCODE_STEPS: Final = 8
+
+
+class WatchView(NamedTuple):
+    """What a watcher wants of the events of its range, and which it may see."""
+
+    puts: bool = True
+    deletes: bool = True
+    prev_kv: bool = False
+    fragment: bool = False
+    readable: Readable = None
+
+
+class EventBatch(NamedTuple):
+    """The events of a range up to the revision ``through``, as ``view`` wants them."""
+
+    events: list[KeyEvent]
+    through: int
+    view: WatchView
+
+    async def encoded(self, keyspace: Keyspace, pace: TurnBudget) -> list[bytes]:
+        """As a ``WatchResponse`` without its id, or the fragments of one. The fields of a message
+        may come in any order, so each watcher only appends its id."""
+        head = messages.WatchResponse(header=keyspace.header(self.through)).SerializeToString()
+        view, encoded = self.view, keyspace.history.encoded
+        responses: list[bytes] = []
+        parts, size = [head], _HEAD_BYTES
+        for event in self.events:
+            if not pace.allows(_ENCODE_STEPS):
+                await pace.take(_ENCODE_STEPS)
+            data = encoded(event, view.prev_kv)
+            tag = _tag(len(data))
+            size += len(tag) + len(data)
+            if view.fragment and size >= FRAGMENT_BYTES and len(parts) > 1:
+                responses.append(b"".join((*parts, _FRAGMENT)))
+                parts, size = [head], _HEAD_BYTES + len(tag) + len(data)
+            parts += tag, data
+        return [*responses, b"".join(parts)]
+
+
+def batch_of(events: list[KeyEvent], start: int, through: int, view: WatchView) -> EventBatch:
+    """Those of ``events`` from the revision ``start`` on that pass the filters of ``view``."""
+    if start > events[0].revision or not (view.puts and view.deletes):
+        events = [
+            event
+            for event in events
+            if event.revision >= start and (view.puts if event.new else view.deletes)
+        ]
+    if view.readable is not None:
+        events = [event for event in events if event.key.startswith(view.readable)]
+    return EventBatch(events, through, view)
+
+
+def first_slice(revisions: Iterable[Revision], last: int) -> tuple[list[Revision], int]:
+    """As many of ``revisions`` up to ``last`` as surely fit one response, but at least one. Also
+    the revision up to which these are all."""
+    taken: list[Revision] = []
+    size = _HEAD_BYTES
+    for each in revisions:
+        if each.revision > last:
+            break
+        size += each.size_bytes + _EVENT_BYTES * len(each.events)
+        if taken and size > BATCH_BYTES_MAX:
+            return taken, taken[-1].revision
+        taken.append(each)
+    return taken, last
+
+
+def _tag(size: int) -> bytes:
+    """What precedes an event of ``size`` bytes in a response."""
+    digits = bytearray(_EVENTS_TAG)
+    while size > 0x7F:
+        digits.append(size & 0x7F | 0x80)
+        size >>= 7
+    digits.append(size)
+    return bytes(digits)

@@ -1,0 +1,434 @@
+"""Calls, whatever carries them: who is admitted, how a handler is run, and what all may hold."""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import logging
+import re
+import ssl
+from collections import Counter
+from collections.abc import Callable
+from typing import Final, NamedTuple, TypeAlias, cast
+
+import anyio
+
+from trex_paxos.core.access import Grant
+from trex_paxos.listeners.etcd.rpc import (
+    Code,
+    Handlers,
+    Proto,
+    RpcCaller,
+    RpcError,
+    Streaming,
+    Unary,
+    etcd_error,
+)
+from trex_paxos.listeners.etcd.wire.messages import LeaderRequest, RpcMethod
+
+MESSAGE_BYTES_MAX: Final = 2 << 20
+"""Maximum size of one request. Responses may be larger."""
+RECEIVED_BYTES_MAX: Final = 256 << 20
+"""Maximum size of all requests that are being received or handled."""
+QUEUED_BYTES_MAX: Final = 512 << 20
+"""Maximum size of all responses that wait for their clients to read them."""
+BLOCKED_BYTES: Final = 64 << 10
+"""A call is blocked while this much of its responses waits."""
+REQUEST_S: Final = 65.0
+"""Seconds that the request of a call that does not stream may take to arrive."""
+REFUSAL_S: Final = 5.0
+"""Seconds that the refusal of a gRPC stream waits for the client's first request. If the stream
+ended before the client has sent it, Go's client would report only "EOF"."""
+AGAIN_S: Final = 0.5
+"""Seconds between two checks of all open calls."""
+REQUESTS_PER_TURN: Final = 32
+"""Requests of one stream after which other tasks get a turn."""
+LOG: Final = logging.getLogger("trex.etcd")
+_UNITS_S: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_TIMEOUT: Final = re.compile(r"[0-9]{1,9}[HMSmun]")
+_HOST: Final = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?", re.ASCII)
+
+
+class Visitor(NamedTuple):
+    """What is known of a caller before it is admitted."""
+
+    session: ssl.SSLObject | None
+    """The TLS session of its connection, which has the client's certificate."""
+    host: str
+    """``Host`` or ``:authority`` as it was sent. Some gRPC clients send one that is no host."""
+    origin: str | None
+    """The header ``Origin``, which browsers send."""
+    is_grpc: bool
+
+
+Admit: TypeAlias = Callable[[Visitor], Grant | None]
+"""Returns the grant of a visitor's certificate (None: a local caller), or raises
+:class:`RpcError`. It is asked before each call, and every ``AGAIN_S`` while the call is open."""
+CallEnded: TypeAlias = Callable[[str, RpcError, float], None]
+"""Is told of each call that has ended or was refused: its gRPC path ("" if that is unknown), its
+status, and how many seconds it took."""
+
+
+def too_large(size: int) -> RpcError:
+    """The error that gRPC itself gives for a request above ``MESSAGE_BYTES_MAX``."""
+    text = f"grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})"
+    return RpcError(Code.RESOURCE_EXHAUSTED, text)
+
+
+def seconds_of(timeout: str) -> float:
+    """The value of a header ``grpc-timeout``. Raises :class:`RpcError`."""
+    if not _TIMEOUT.fullmatch(timeout):
+        text = f"malformed grpc-timeout {timeout[:20]!r}: send digits and a unit, such as 500m"
+        raise RpcError(Code.INTERNAL, text)
+    return int(timeout[:-1]) * _UNITS_S[timeout[-1]]
+
+
+def url_of(transport: asyncio.BaseTransport, host: str) -> str:
+    """The endpoint as a client has addressed it; or its socket, if ``host`` is no host."""
+    secure = "s" if transport.get_extra_info("ssl_object") else ""
+    name = transport.get_extra_info("sockname")
+    if not isinstance(name, tuple):
+        return f"unix{secure}://{name}"
+    if not _HOST.fullmatch(host):
+        host = f"[{name[0]}]:{name[1]}" if ":" in name[0] else f"{name[0]}:{name[1]}"
+    return f"http{secure}://{host}"
+
+
+class ByteBudget:
+    """Bytes that all calls together may hold. Above the limit, the calls of the connection that
+    holds most are ended: so a greedy client cannot make another one fail."""
+
+    def __init__(self, limit: int, what: str, advice: str) -> None:
+        self.total = 0
+        self._limit = limit
+        self._text = f"more than {limit >> 20} MiB of {what}, most of them yours: {advice}"
+        self._held: dict[OpenCall, int] = {}
+
+    def hold(self, call: OpenCall, size: int) -> None:
+        """Note that ``call`` now holds ``size`` bytes. That may end it, or others."""
+        more = size - self._held.pop(call, 0)
+        self.total += more
+        if size:
+            self._held[call] = size
+        if more > 0 and self.total > self._limit:
+            self._shed()
+
+    def _shed(self) -> None:
+        shares: Counter[object] = Counter()
+        for call, size in self._held.items():
+            shares[call.transport] += size
+        for call in sorted(self._held, key=lambda c: (-shares[c.transport], -self._held[c])):
+            call.end(RpcError(Code.RESOURCE_EXHAUSTED, self._text))
+            if self.total <= self._limit * 7 // 8:  # so that this is not done for each frame
+                return
+
+
+class Switchboard:
+    """The open calls of one port."""
+
+    def __init__(
+        self, handlers: Handlers, admit: Admit, has_leader: Callable[[], bool], ended: CallEnded
+    ) -> None:
+        self.handlers = handlers
+        self.admit = admit
+        self.has_leader = has_leader
+        self.ended = ended
+        self.open: set[OpenCall] = set()
+        self.tasks: set[asyncio.Task[None]] = set()
+        """The handlers that run. One that was cancelled may outlast its call."""
+        self.is_stopping = False
+        self._emptied = asyncio.Event()
+        self.received = ByteBudget(
+            RECEIVED_BYTES_MAX,
+            "requests are in progress (RECEIVED_BYTES_MAX)",
+            "send fewer at once",
+        )
+        self.queued = ByteBudget(
+            QUEUED_BYTES_MAX,
+            "responses are unread (QUEUED_BYTES_MAX)",
+            "read them, or ask for less",
+        )
+
+    async def check_for_ever(self) -> None:
+        """End the calls that would no longer be admitted."""
+        while True:
+            await asyncio.sleep(AGAIN_S)
+            verdicts: dict[Visitor, RpcError | None] = {}
+            late_s = asyncio.get_running_loop().time() - REQUEST_S
+            for call in tuple(self.open):
+                if call.visitor not in verdicts:
+                    verdicts[call.visitor] = self._refusal(call.visitor)
+                if error := verdicts[call.visitor] or call.overdue(late_s):
+                    call.end(error)
+
+    def _refusal(self, visitor: Visitor) -> RpcError | None:
+        try:
+            self.admit(visitor)
+        except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
+            return _as_status(error, "admit")
+        return None
+
+    async def stop(self, grace_s: float) -> None:
+        """Refuse new calls and end streams. Other calls get ``grace_s`` to finish."""
+        self.is_stopping = True
+        stopped = etcd_error(Code.UNAVAILABLE, "server stopped")
+        for call in tuple(self.open):
+            if call.method.streaming:
+                call.end(stopped)
+        if self.open:
+            with anyio.move_on_after(grace_s):
+                await self._emptied.wait()
+        for call in tuple(self.open):
+            call.end(stopped)
+        if self.tasks:
+            await asyncio.wait(self.tasks, timeout=grace_s)
+
+    def forget(self, call: OpenCall) -> None:
+        """Note that ``call`` is no longer open."""
+        self.open.discard(call)
+        if self.is_stopping and not self.open:
+            self._emptied.set()
+
+
+def _as_status(error: Exception, where: str) -> RpcError:
+    """``error`` as a client gets it. An unexpected one is logged."""
+    if isinstance(error, RpcError):
+        return error
+    fields: dict[str, object] = {"call": where, "why": repr(error)}
+    LOG.error("etcd.call.failed", exc_info=error, extra={"trex_fields": fields})
+    text = f"the endpoint failed with {type(error).__name__}; its log has the details"
+    return RpcError(Code.INTERNAL, text)
+
+
+class OpenCall(abc.ABC):
+    """One call; its handler sees it as an :class:`~trex_paxos.listeners.etcd.rpc.RpcStream`.
+
+    A transport gives it bytes with :meth:`feed`, takes bytes with :meth:`take`, and sends
+    :attr:`status` after the last of them. Then it calls :meth:`close`."""
+
+    def __init__(
+        self,
+        board: Switchboard,
+        transport: asyncio.BaseTransport,
+        method: RpcMethod,
+        visitor: Visitor,
+    ) -> None:
+        self.transport = transport
+        self.method = method
+        self.visitor = visitor
+        self.status: RpcError | None = None
+        """How the call has ended, also if that is OK; None while it goes on."""
+        self.inbox = bytearray()
+        self.outbox = bytearray()
+        self.is_half_closed = False
+        self._board = board
+        self._loop = asyncio.get_running_loop()
+        self._began_s = self._loop.time()
+        self._needs_leader = False
+        self._requests = 0
+        self._handled_bytes = 0
+        self._arrived = asyncio.Event()
+        self._drained = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._deadline: asyncio.TimerHandle | None = None
+        self._may_refuse = not (method.streaming and visitor.is_grpc)
+        self._withheld: tuple[RpcError, asyncio.TimerHandle] | None = None
+        """An error that waits for the first request, and the end of that wait."""
+
+    @abc.abstractmethod
+    def cut(self) -> Proto | None:
+        """Remove a whole request from :attr:`inbox`, if there is one. Raises :class:`RpcError`."""
+
+    @abc.abstractmethod
+    def without_request(self) -> Proto:
+        """What counts as the request, if the client sent none. Raises :class:`RpcError`."""
+
+    @abc.abstractmethod
+    def queue(self, response: bytes) -> None:
+        """Append ``response`` to :attr:`outbox` as the client expects it."""
+
+    @abc.abstractmethod
+    def want_more(self) -> None:
+        """Let the client send more."""
+
+    @abc.abstractmethod
+    def wake(self) -> None:
+        """Have the transport look at :attr:`outbox` and :attr:`status` soon."""
+
+    async def turn(self) -> None:  # noqa: B027
+        """Wait until a call that does not stream may be handled. May be overridden."""
+
+    async def reply(self, response: bytes) -> None:
+        """Queue the response of a call that does not stream. May be overridden."""
+        self.send(response)
+
+    @property
+    def has_request(self) -> bool:
+        """Whether the handler has got a request."""
+        return self._requests > 0
+
+    def start(self, url: str, timeout: str | None, *, needs_leader: bool) -> None:
+        """Run the handler, or refuse the call. ``timeout`` is the header ``grpc-timeout``."""
+        board, self._needs_leader = self._board, needs_leader
+        try:
+            caller = RpcCaller(board.admit(self.visitor), url)
+            handler = self._handler()
+            if timeout is not None:
+                late = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+                self._deadline = self._loop.call_later(seconds_of(timeout), self.end, late)
+        except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
+            self._conclude(_as_status(error, "admit"))
+            return
+        board.open.add(self)
+        self._task = self._loop.create_task(self._run(handler, caller))
+        board.tasks.add(self._task)
+        self._task.add_done_callback(board.tasks.discard)
+
+    def _handler(self) -> Unary | Streaming:
+        if self._board.is_stopping:
+            raise etcd_error(Code.UNAVAILABLE, "server stopped")
+        handler = self._board.handlers.get(self.method.path)
+        if handler is None:
+            text = "TRex does not serve this method; docs/etcd.md lists what it serves"
+            raise RpcError(Code.UNIMPLEMENTED, text)
+        if error := self.overdue(self._began_s):
+            raise error
+        return handler
+
+    def overdue(self, late_s: float) -> RpcError | None:
+        """Why the call cannot go on: it needs a leader, or has lacked its request since before
+        ``late_s``."""
+        if self.status is not None:
+            return None
+        # A write that is being handled may yet be done, and "no leader" says that it was not.
+        is_harmless = self.method.streaming or not self.has_request
+        if self._needs_leader and is_harmless and not self._board.has_leader():
+            return etcd_error(Code.UNAVAILABLE, "no leader")
+        if self._began_s < late_s and not (self.has_request or self.method.streaming):
+            text = f"the request did not arrive within {REQUEST_S:g} s (REQUEST_S)"
+            return RpcError(Code.DEADLINE_EXCEEDED, text)
+        return None
+
+    async def _run(self, handler: Unary | Streaming, caller: RpcCaller) -> None:
+        status = RpcError(Code.CANCELLED, "context canceled")
+        try:
+            if self.method.streaming:
+                await cast("Streaming", handler)(self, caller)
+            else:
+                request = await self.receive()
+                await self.turn()
+                await self.reply(await cast("Unary", handler)(request, caller))
+            status = RpcError(Code.OK, "")
+        except Exception as error:  # noqa: BLE001 - it ends this call only
+            failure = _as_status(_alone(error), self.method.path)
+            status = RpcError(failure.code, failure.text)  # without frames, which hold the request
+        finally:
+            self._task = None
+            self._conclude(status)
+
+    def _conclude(self, status: RpcError) -> None:
+        """As :meth:`finish`, but the refusal of a stream waits for its first request."""
+        if self._may_refuse or status.code is Code.OK or self.status is not None:
+            self.finish(status)
+        else:
+            self._withheld = status, self._loop.call_later(REFUSAL_S, self.finish, status)
+
+    def feed(self, data: bytes, *, is_last: bool = False) -> None:
+        """Take bytes of requests from the client."""
+        self.is_half_closed |= is_last
+        self._may_refuse = True
+        if self._withheld is not None:
+            self.finish(self._withheld[0])
+        if self.status is None:
+            self.inbox += data
+            self._arrived.set()
+            self._board.received.hold(self, len(self.inbox) + self._handled_bytes)
+
+    async def receive(self) -> Proto | None:
+        """The next request; None once the client has closed its half."""
+        if self._requests % REQUESTS_PER_TURN == REQUESTS_PER_TURN - 1:
+            await asyncio.sleep(0)
+        while self.status is None:
+            size = len(self.inbox)
+            request = self.cut()
+            self._handled_bytes = size - len(self.inbox)
+            self._board.received.hold(self, size)
+            if request is None and self.is_half_closed:
+                if self.inbox:
+                    raise RpcError(Code.INVALID_ARGUMENT, "unexpected EOF: a request is not whole")
+                takes_one = not self.method.streaming or self.method.request is LeaderRequest
+                if self._requests or not takes_one:
+                    break
+                request = self.without_request()
+            if request is not None:
+                self._requests += 1
+                return request
+            self._arrived.clear()
+            self.want_more()
+            await self._arrived.wait()
+        return None
+
+    def send(self, response: bytes) -> None:
+        """Queue an encoded response."""
+        if self.status is None:
+            self.queue(response)
+            self.wake()
+            self._board.queued.hold(self, len(self.outbox))
+
+    @property
+    def blocked(self) -> bool:
+        """Whether the client has not read enough of what was sent, or never will."""
+        return len(self.outbox) >= BLOCKED_BYTES or self.status is not None
+
+    async def unblocked(self) -> None:
+        """Wait until :attr:`blocked` is false."""
+        while self.blocked:
+            self._drained.clear()
+            await self._drained.wait()
+
+    def take(self, size: int) -> bytes:
+        """Remove up to ``size`` bytes from :attr:`outbox`, to send them."""
+        data = bytes(self.outbox[:size])
+        del self.outbox[:size]
+        self._board.queued.hold(self, len(self.outbox))
+        if not self.blocked:
+            self._drained.set()
+        return data
+
+    def finish(self, status: RpcError) -> None:
+        """End the call after the responses that are queued."""
+        if self.status is None:
+            self.status = status
+            self.inbox.clear()
+            self._board.received.hold(self, 0)
+            self.wake()
+
+    def end(self, error: RpcError) -> None:
+        """End the call at once: cancel its handler, and drop what is queued."""
+        if self.outbox:
+            self.status = None  # the client has not got all, so it must not be told "OK"
+            self.outbox.clear()
+            self._board.queued.hold(self, 0)
+        self.finish(error)
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+
+    def close(self) -> None:
+        """Forget the call: its status has been sent, or its client has gone."""
+        if self.status is None or self.outbox:
+            self.end(RpcError(Code.CANCELLED, "context canceled"))
+        if self._deadline is not None:
+            self._deadline.cancel()
+        if self._withheld is not None:
+            self._withheld[1].cancel()
+        self._board.forget(self)
+        status = cast("RpcError", self.status)
+        self._board.ended(self.method.path, status, self._loop.time() - self._began_s)
+
+
+def _alone(error: Exception) -> Exception:
+    """The error within the groups that task groups have put around it, if there is only one."""
+    while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error

@@ -1,0 +1,237 @@
+"""The JSON gateway: etcd's calls by HTTP/1."""
+
+from __future__ import annotations
+
+import asyncio
+from http import HTTPStatus
+from typing import Final, cast
+
+import msgspec
+from starlette.datastructures import Headers
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from trex_paxos.listeners.etcd.rpc import Code, Proto, RpcError
+from trex_paxos.listeners.etcd.wire.calls import (
+    BLOCKED_BYTES,
+    OpenCall,
+    Switchboard,
+    Visitor,
+    url_of,
+)
+from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json, json_pieces
+from trex_paxos.listeners.etcd.wire.messages import METHODS, RpcMethod, Unserved
+from trex_paxos.runtime.http.connection import CONNECTION, Connection
+
+JSON_CALLS_MAX: Final = 2048
+"""Maximum number of open calls by HTTP/1. Each has a connection."""
+SLICE_BYTES: Final = 64 << 10
+"""A larger response is turned into JSON in slices of about this size, between other calls."""
+PAGES: Final = {
+    path: RpcMethod(path, (), Unserved, Unserved, streaming=False)
+    for path in ("/version", "/health")
+}
+"""What is served for GET. The handler of a page has the page's path, and is a
+:data:`Unary` that returns JSON. It may raise an :class:`RpcError` whose text
+is a JSON object: that is then the body, and the code decides the status."""
+_ROUTES: Final = PAGES | {
+    f"/{version}/{path}": method
+    for version in ("v3", "v3beta", "v3alpha")
+    for method in METHODS.values()
+    for path in method.json_paths
+}
+_STATUSES: Final = {
+    Code.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    Code.FAILED_PRECONDITION: HTTPStatus.BAD_REQUEST,
+    Code.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    Code.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
+    Code.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    Code.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    Code.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    Code.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    Code.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+}
+_JSON: Final = "application/json"
+
+
+class GatewayConnection(Connection):
+    """A connection of the gateway."""
+
+    @property
+    def connections_max(self) -> int:
+        """More than there are calls, so that a call too many can be told why it is refused."""
+        return JSON_CALLS_MAX + 256
+
+
+def _status_of(error: RpcError) -> HTTPStatus:
+    return _STATUSES.get(error.code, HTTPStatus.INTERNAL_SERVER_ERROR)
+
+
+def _plain(error: RpcError) -> str:
+    return error.text.encode(errors="replace").decode()
+
+
+def _failure(error: RpcError, status: HTTPStatus | None = None) -> Response:
+    body = {"error": _plain(error), "message": _plain(error), "code": error.code}
+    return Response(msgspec.json.encode(body), status or _status_of(error), media_type=_JSON)
+
+
+def _last_line(error: RpcError) -> bytes:
+    """An error in a stream that has begun."""
+    status = _status_of(error)
+    body = {
+        "grpc_code": error.code,
+        "http_code": status.value,
+        "message": _plain(error),
+        "http_status": status.phrase,
+    }
+    return msgspec.json.encode({"error": body}) + b"\n"
+
+
+class _JsonCall(OpenCall):
+    """A call that is one request of HTTP/1."""
+
+    def __init__(
+        self, board: Switchboard, connection: Connection, method: RpcMethod, visitor: Visitor
+    ) -> None:
+        super().__init__(board, connection.transport, method, visitor)
+        self._connection = connection
+        self._cutter = JsonCutter()
+        self._wanted = asyncio.Event()
+        self._woken = asyncio.Event()
+
+    def cut(self) -> Proto | None:
+        return self._cutter.cut(self.inbox, self.method.request)
+
+    def without_request(self) -> Proto:
+        return self.method.request()
+
+    def queue(self, response: bytes) -> None:
+        if self.method.path in PAGES:
+            self.outbox += response
+            return
+        fields = as_json(self.method.response.FromString(response))
+        if self.method.streaming:
+            self.outbox += msgspec.json.encode({"result": fields}) + b"\n"
+        else:
+            self.outbox += msgspec.json.encode(fields)
+
+    async def reply(self, response: bytes) -> None:
+        if len(response) <= SLICE_BYTES or self.method.path in PAGES:
+            self.send(response)
+            return
+        text, pause_at, queued = bytearray(), 0, self._board.queued
+        try:
+            for piece in json_pieces(self.method.response.FromString(response)):
+                text += piece
+                if len(text) >= pause_at:
+                    pause_at = len(text) + SLICE_BYTES
+                    queued.hold(self, max(len(text), len(response)))
+                    await asyncio.sleep(0)
+            self.outbox = text
+            self.wake()
+        finally:
+            queued.hold(self, len(self.outbox))
+
+    def want_more(self) -> None:
+        self._wanted.set()
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def read(self, receive: Receive) -> None:
+        """Read the body as fast as the handler takes its requests."""
+        while not self.is_half_closed:
+            await self._wanted.wait()
+            self._wanted.clear()
+            message = await receive()
+            if message["type"] != "http.request":
+                return
+            self.feed(message["body"], is_last=not message["more_body"])
+
+    async def _more(self) -> bool:
+        """Wait for something to send. Returns false if only the status is left."""
+        while not self.outbox and self.status is None:
+            self._woken.clear()
+            await self._woken.wait()
+        return bool(self.outbox)
+
+    async def answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send the responses as fast as the client reads them, and then the status."""
+        await self._more()
+        if not self.outbox and self.status is not None and self.status.code is not Code.OK:
+            await self._refusal(self.status)(scope, receive, send)
+            return
+        headers = [(b"content-type", _JSON.encode())]
+        if not self.method.streaming:
+            headers.append((b"content-length", b"%d" % len(self.outbox)))
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        data = b"\n"
+        while await self._more():
+            data = self.take(BLOCKED_BYTES)
+            await send({"type": "http.response.body", "body": data, "more_body": True})
+            if self.outbox:
+                await asyncio.sleep(0)
+        status = cast("RpcError", self.status)
+        if status.code is Code.OK:
+            await send({"type": "http.response.body"})
+        elif self.method.streaming and data.endswith(b"\n"):
+            await send({"type": "http.response.body", "body": _last_line(status)})
+        else:  # in the middle of a response
+            self._connection.abort()
+            await asyncio.Event().wait()  # until the loss of the connection cancels this
+
+    def _refusal(self, error: RpcError) -> Response:
+        if self.method.path in PAGES and error.text.startswith("{"):
+            return Response(error.text, _status_of(error), media_type=_JSON)
+        return _failure(error)
+
+
+class JsonGateway:
+    """The ASGI application."""
+
+    def __init__(self, board: Switchboard) -> None:
+        self._board = board
+        self._open = 0
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a request. Its ``Content-Type`` does not matter: curl's is that of a form."""
+        connection = cast("Connection", scope["state"][CONNECTION])
+        if connection.transport.is_closing():  # then nothing would cancel the call
+            return
+        with connection.answering():
+            method = _ROUTES.get(scope["path"])
+            verbs = ("GET", "HEAD") if scope["path"] in PAGES else ("POST",)
+            if method is None:
+                text = "Not Found: etcd's calls are below /v3/, such as POST /v3/kv/range"
+                await _failure(RpcError(Code.NOT_FOUND, text))(scope, receive, send)
+            elif scope["method"] not in verbs:
+                error = RpcError(Code.UNIMPLEMENTED, f"Method Not Allowed: use {verbs[0]}")
+                response = _failure(error, HTTPStatus.METHOD_NOT_ALLOWED)
+                response.headers["allow"] = ", ".join(verbs)
+                await response(scope, receive, send)
+            else:
+                await self._call(connection, method, scope, receive, send)
+
+    async def _call(
+        self, connection: Connection, method: RpcMethod, scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        headers, transport = Headers(scope=scope), connection.transport
+        host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
+        visitor = Visitor(session, host, headers.get("origin"), is_grpc=False)
+        call = _JsonCall(self._board, connection, method, visitor)
+        if self._open >= JSON_CALLS_MAX:
+            text = f"{JSON_CALLS_MAX} calls by HTTP/1 are open (JSON_CALLS_MAX): end some"
+            call.end(RpcError(Code.RESOURCE_EXHAUSTED, text))
+        else:
+            needs_leader = headers.get("grpc-metadata-hasleader") == "true"
+            url = url_of(transport, host)
+            call.start(url, headers.get("grpc-timeout"), needs_leader=needs_leader)
+        self._open += 1
+        reading = asyncio.create_task(call.read(receive))
+        try:
+            await call.answer(scope, receive, send)
+        finally:
+            self._open -= 1
+            reading.cancel()
+            call.close()

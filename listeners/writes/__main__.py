@@ -1,0 +1,12 @@
+"""The program that ``trex-listener run --http-write`` starts: the HTTP service with writes."""
+
+import gc
+import sys
+
+if __name__ == "__main__":
+    gc.disable()  # nothing that is imported is garbage
+    from trex_paxos.listeners.http.service import main
+    from trex_paxos.listeners.writes.routes import open_writes
+
+    gc.enable()
+    sys.exit(main(open_writes))

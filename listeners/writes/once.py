@@ -1,0 +1,127 @@
+"""Doing a request once, however often it is sent with its ``Idempotency-Key``.
+
+The command runs in a task of its own, so it outlives the connection that brought it. After an
+unknown outcome the driver goes on with the same session and sequence number, and a repeated request
+waits for that. Only a request that surely was not done is forgotten.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sqlite3
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from trex_paxos.listeners.writes.orders import Receipt
+from trex_paxos.listeners.writes.receipts import KEPT_S_MIN, KeyedRequest, Receipts
+from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.logs import log_event
+
+LOG: Final = logging.getLogger("trex.http")
+
+Attempt: TypeAlias = Callable[[], Awaitable[Receipt]]
+"""Raises :class:`UnknownOutcomeError`, or another :class:`RefusedError` if nothing was done."""
+
+
+class UnknownOutcomeError(RefusedError):
+    """A write may have been done, or may be done later. ``later`` waits for its result; None: this
+    process cannot learn it."""
+
+    def __init__(self, why: str, advice: str, later: Attempt | None = None) -> None:
+        super().__init__(504, "outcome_unknown", f"The write may have been done: {why}. {advice}")
+        self.later: Final = later
+
+
+READ_IT: Final = "Read the state to find out"
+REPEAT_IT: Final = "Send the request again with the same Idempotency-Key to learn its result"
+
+
+class OnceOnly:
+    """The requests with a key. They are kept in the file ``path``, which the first one creates."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._receipts: Receipts | None = None
+        self._running: dict[bytes, asyncio.Task[Receipt]] = {}
+
+    async def aclose(self) -> None:
+        """End all attempts. Their outcomes stay unknown."""
+        while tasks := tuple(self._running.values()):
+            self._running.clear()
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        if self._receipts is not None:
+            self._receipts.close()
+
+    async def do(self, request: KeyedRequest, attempt: Attempt, wait_s: float) -> Receipt:
+        """The response to ``request``, by ``attempt`` if it is new. A repeated one waits for the
+        first for ``wait_s`` seconds. Raises :class:`RefusedError`."""
+        with self._file() as receipts:
+            found = receipts.find(request.name)
+            if found is None and request.name not in self._running and not receipts.note(request):
+                why = (
+                    f"Your requests of the last {KEPT_S_MIN / 60:g} minutes fill the space for "
+                    "Idempotency-Keys. Nothing was sent. Try again later"
+                )
+                raise RefusedError(429, "too_many_requests", why)
+        content, receipt = found or (request.content, None)
+        if content != request.content:
+            why = "This Idempotency-Key was used for another request. Give each its own"
+            raise RefusedError(422, "key_reused", why)
+        if receipt is not None:
+            return receipt
+        running = self._running.get(request.name)
+        if running is None and found is None:
+            return await asyncio.shield(self._start(request, attempt))
+        if running is None:
+            raise UnknownOutcomeError("this listener has lost track of it", READ_IT)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while True:
+                    try:
+                        return await asyncio.shield(running)
+                    except UnknownOutcomeError:
+                        if (running := self._running.get(request.name)) is None:
+                            raise
+        raise UnknownOutcomeError("the voters have not answered yet", REPEAT_IT)
+
+    def _start(self, request: KeyedRequest, attempt: Attempt) -> asyncio.Task[Receipt]:
+        task = self._running[request.name] = asyncio.create_task(self._settle(request, attempt))
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        return task
+
+    async def _settle(self, request: KeyedRequest, attempt: Attempt) -> Receipt:
+        """Make an attempt, and record what came of it."""
+        try:
+            try:
+                receipt = await attempt()
+            finally:
+                self._running.pop(request.name, None)
+        except UnknownOutcomeError as error:
+            if error.later is not None:
+                self._start(request, error.later)
+            raise
+        except RefusedError:
+            with suppress(RefusedError), self._file() as receipts:
+                receipts.forget(request.name)
+            raise
+        with suppress(RefusedError), self._file() as receipts:
+            receipts.keep(request, receipt)
+        return receipt
+
+    @contextmanager
+    def _file(self) -> Iterator[Receipts]:
+        try:
+            self._receipts = self._receipts or Receipts(self._path)
+            yield self._receipts
+        except (sqlite3.Error, OSError) as error:
+            why = (
+                f"The listener cannot use its file of Idempotency-Keys, {self._path.name}: "
+                f"{error}. Free disk space. If it is damaged, stop the listener and delete it"
+            )
+            log_event(LOG, logging.ERROR, "http.write.keys.failed", {"why": why})
+            raise RefusedError(503, "no_key_file", why) from error

@@ -1,0 +1,186 @@
+"""What each write over HTTP asks of the cluster: its command, and the answer for its result.
+
+The docstrings of the public functions go into the OpenAPI document.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata.commands import (
+    KEY_BYTES_MAX,
+    NAME_BYTES_MAX,
+    Command,
+    ConfigRangeCompare,
+    Done,
+    MemberJoin,
+    MemberRangeCompare,
+    MemberUpdate,
+    Operation,
+    Reason,
+    RejectedResult,
+    Txn,
+    TxnDone,
+    text_bytes,
+)
+from trex_paxos.core.metadata.kv.commands import KvDone
+from trex_paxos.listeners.http.responses import LeaseRow, encode
+from trex_paxos.listeners.writes.parameters import (
+    AnyWrite,
+    FieldsWrite,
+    IfHeaders,
+    KeyWrite,
+    LeaseWanted,
+    LeaseWrite,
+    MemberFields,
+    MemberWrite,
+    OnceHeaders,
+    ValueWrite,
+    WriteAnswer,
+    json_of,
+)
+from trex_paxos.runtime.http.errors import Failure, RefusedError
+from trex_paxos.voters import do, when
+from trex_paxos.voters.txnfile import FileError, read_txn, rows_of
+
+_STATUS: Final = {
+    Reason.INVALID: 400,
+    Reason.MALFORMED: 400,
+    Reason.NOT_FOUND: 404,
+    Reason.LEASE_NOT_FOUND: 404,
+}
+"""The status for a reason of the state machine, where it is not 409."""
+_BRANCH: Final = re.compile(r"^(then|else)\[0\]: ")
+_OTHERS: Final = (
+    "The lease holds something outside the prefixes of your certificate or the listener's, so it "
+    "was not revoked. Let it expire. Below feature level 5, all members and locks count as outside"
+)
+
+
+class Receipt(NamedTuple):
+    """The response to a command that was applied or rejected in ``slot``."""
+
+    status: int
+    body: bytes
+    slot: int
+
+
+class Order(NamedTuple):
+    """A ``command``. ``shown`` makes the answer of its result (default: the slot). A transaction
+    that does not hold fails for the reason ``unmet``, if that is given."""
+
+    command: Command
+    shown: Callable[[Done], object] | None = None
+    unmet: str = ""
+
+    def receipt(self, result: Done | KvDone | RejectedResult, slot: int) -> Receipt:
+        """The response for the ``result`` of ``slot``."""
+        if isinstance(result, RejectedResult):
+            if result.reason == Reason.DENIED:
+                return Receipt(403, encode(Failure("forbidden", _OTHERS)), slot)
+            why = result.detail if self.shown else _BRANCH.sub("", result.detail)
+            failure = Failure(result.reason, f"{why}. Nothing was changed")
+            return Receipt(_STATUS.get(result.reason, 409), encode(failure), slot)
+        if self.unmet and isinstance(result, TxnDone) and not result.held:
+            failure = Failure("precondition_failed", f"{self.unmet}. Nothing was changed")
+            return Receipt(412, encode(failure), slot)
+        if self.shown and isinstance(result, Done):
+            return Receipt(200, encode(self.shown(result)), slot)
+        return Receipt(200, encode(WriteAnswer(slot)), slot)
+
+
+def put_key(about: ValueWrite, headers: IfHeaders, body: bytes) -> Order:
+    """Write a configuration key.
+
+    The body is the value, whatever its `Content-Type`.
+    """
+    _check_name("key", about.key, KEY_BYTES_MAX)
+    write = do.put(about.key, body, lease=about.lease)
+    return _if(headers, ConfigRangeCompare, about.key, write) or Order(write)
+
+
+def delete_key(about: KeyWrite, headers: IfHeaders, _body: bytes) -> Order:
+    """Delete a configuration key."""
+    write = do.delete(about.key)
+    return _if(headers, ConfigRangeCompare, about.key, write) or Order(write)
+
+
+def put_member(about: FieldsWrite, headers: IfHeaders, body: bytes) -> Order:
+    """Add a member, or replace all its fields.
+
+    A member that exists stays in the ring, and keeps its `joined_slot`.
+    """
+    _check_name("id", about.id, NAME_BYTES_MAX)
+    new = json_of(body, MemberFields)
+    if about.lease and new.lease and about.lease != new.lease:
+        raise RefusedError(400, "invalid", "The parameter and the body name two leases. Give one")
+    name, lease = about.id, about.lease or new.lease or 0
+    tokens = None if new.tokens is None else tuple(map(int, new.tokens))
+    same = new.weight, new.state, new.attributes
+    join = MemberJoin(name, new.address, new.zone, *same, tokens, lease)
+    update = MemberUpdate(name, new.address or "", new.zone or "", *same, tokens or (), lease)
+    conditional = _if(headers, MemberRangeCompare, name, update if headers.match else join)
+    return conditional or Order(Txn((when.member(name, exists=True),), (update,), (join,)))
+
+
+def delete_member(about: MemberWrite, headers: IfHeaders, _body: bytes) -> Order:
+    """Remove a member."""
+    write = do.leave(about.id)
+    return _if(headers, MemberRangeCompare, about.id, write) or Order(write)
+
+
+def txn(_about: AnyWrite, _headers: OnceHeaders, body: bytes) -> Order:
+    """Compare, then change several keys and members at once: all or nothing.
+
+    The body and the answer are those of `trex txn --json`. The status is 200 also if a comparison
+    did not hold: then the first `result` is false, and `else` was done.
+    """
+    try:
+        asked = read_txn(body.decode("utf-8-sig"), "the body")
+    except (FileError, UnicodeDecodeError) as error:
+        raise RefusedError(400, "invalid", f"{error}. Nothing was sent") from error
+
+    def shown(done: Done) -> object:
+        assert isinstance(done, TxnDone)
+        return list(rows_of(asked, done))
+
+    return Order(asked.command, shown)
+
+
+def grant(_about: AnyWrite, _headers: OnceHeaders, body: bytes) -> Order:
+    """Grant a lease. Its keys and members are removed when it ends."""
+    ttl_ms = json_of(body, LeaseWanted).ttl_ms
+    return Order(do.grant(ttl_ms), lambda done: LeaseRow(done.slot, ttl_ms))
+
+
+def revoke(about: LeaseWrite, _headers: OnceHeaders, _body: bytes) -> Order:
+    """End a lease now, and remove all that it holds."""
+    return Order(do.revoke(about.lease))
+
+
+def _check_name(what: str, name: str, bytes_max: int) -> None:
+    if text_bytes(name) > bytes_max:
+        raise RefusedError(400, "invalid", f"The {what} has over {bytes_max} bytes. Shorten it")
+
+
+def _if(
+    headers: IfHeaders,
+    compare: type[ConfigRangeCompare | MemberRangeCompare],
+    name: str,
+    write: Operation,
+) -> Order | None:
+    """``write`` on the conditions of ``headers``, in one slot; None if there are none."""
+    only = name, name + "\0"
+    conditions, unmet = [], []
+    if headers.match:
+        conditions.append(compare(*only, exists=True, slot_max=headers.slot_max))
+        later = "" if headers.match == "*" else ", or was written after the slot in If-Match"
+        unmet.append(f"{name!r} does not exist{later}")
+    if headers.none_match:
+        conditions.append(compare(*only, exists=False))
+        unmet.append(f"{name!r} exists")
+    if not conditions:
+        return None
+    return Order(Txn(tuple(conditions), (write,)), unmet=", or ".join(unmet))

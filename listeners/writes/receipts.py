@@ -1,0 +1,106 @@
+"""The file of the requests that had an ``Idempotency-Key``, and of their responses.
+
+A request is noted before its command is sent, and its response is added later. So a service that
+was killed in between knows that the command may have been applied, and does not send it again.
+Changes reach the operating system at once, but are not synced one by one.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections import Counter
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from trex_paxos.listeners.writes.orders import Receipt
+
+FILE: Final = "idempotency.sqlite"
+"""Its name in the listener's directory."""
+KEPT_S: Final = 24 * 3600.0
+"""How long a request is kept while there is space, in seconds."""
+KEPT_S_MIN: Final = 600.0
+"""No request is dropped earlier than this. New ones are refused instead."""
+BYTES_MAX: Final = 256 << 20
+"""Maximum size of all requests. A caller may use as much as remains free, so it leaves half."""
+ENTRY_BYTES: Final = 256
+"""What is counted for a request, in addition to its response."""
+DROPS_MAX: Final = 256
+"""Maximum number of old requests that are dropped for one new one."""
+_SCHEMA: Final = """
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = NORMAL;
+    CREATE TABLE IF NOT EXISTS requests (
+        name BLOB UNIQUE, caller BLOB, content BLOB, at_s REAL, size INT,
+        status INT, slot INT, body BLOB
+    );
+"""
+
+
+class KeyedRequest(NamedTuple):
+    """A request, as three digests: of its ``caller``, of that and its key (``name``), and of what
+    it asks for (``content``)."""
+
+    name: bytes
+    caller: bytes
+    content: bytes
+
+
+class Receipts:
+    """The requests in the file ``path``. Its methods raise ``sqlite3.Error``, and the constructor
+    ``OSError`` too."""
+
+    def __init__(self, path: Path) -> None:
+        path.touch(0o600)
+        self._db = sqlite3.connect(path, timeout=1, isolation_level=None)
+        try:
+            self._db.executescript(_SCHEMA)
+            sizes = self._db.execute("SELECT caller, sum(size) FROM requests GROUP BY caller")
+            self._bytes: Counter[bytes] = Counter(dict(sizes))
+        except sqlite3.Error:
+            self._db.close()
+            raise
+
+    def close(self) -> None:
+        """Close the file."""
+        self._db.close()
+
+    def find(self, name: bytes) -> tuple[bytes, Receipt | None] | None:
+        """The content of a request, and its response if that is known; None for a new one."""
+        sql = "SELECT content, status, body, slot FROM requests WHERE name = ?"
+        row = self._db.execute(sql, (name,)).fetchone()
+        return None if row is None else (row[0], Receipt(*row[1:]) if row[1] else None)
+
+    def note(self, request: KeyedRequest) -> bool:
+        """Add a new request. Returns False, and adds nothing, if its caller has no space left."""
+        now_s, caller = time.time(), request.caller
+        for _ in range(DROPS_MAX):
+            row = self._db.execute("SELECT name, at_s FROM requests ORDER BY rowid LIMIT 1")
+            name, at_s = row.fetchone() or (b"", now_s)
+            if now_s - at_s < (KEPT_S if self._has_space(caller) else KEPT_S_MIN):
+                break
+            self.forget(name)
+        if not self._has_space(caller):
+            return False
+        sql = "INSERT INTO requests (name, caller, content, at_s, size) VALUES (?, ?, ?, ?, ?)"
+        self._db.execute(sql, (*request, now_s, ENTRY_BYTES))
+        self._bytes[caller] += ENTRY_BYTES
+        return True
+
+    def _has_space(self, caller: bytes) -> bool:
+        return self._bytes[caller] < BYTES_MAX - self._bytes.total()
+
+    def keep(self, request: KeyedRequest, receipt: Receipt) -> None:
+        """Add the response to a request that was noted."""
+        sql = "UPDATE requests SET status = ?, body = ?, slot = ?, size = size + ? WHERE name = ?"
+        if self._db.execute(sql, (*receipt, len(receipt.body), request.name)).rowcount:
+            self._bytes[request.caller] += len(receipt.body)
+
+    def forget(self, name: bytes) -> None:
+        """Remove a request, so that its key is new again."""
+        row = self._db.execute("SELECT caller, size FROM requests WHERE name = ?", (name,))
+        for caller, size in row.fetchall():
+            self._db.execute("DELETE FROM requests WHERE name = ?", (name,))
+            self._bytes[caller] -= size
+            if not self._bytes[caller]:
+                del self._bytes[caller]

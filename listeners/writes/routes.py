@@ -1,0 +1,175 @@
+"""The routes of writes over HTTP, which ``--http-write`` adds to a listener's service."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import anyio
+import msgspec
+from anyio.to_thread import run_sync
+from starlette.requests import Request
+from starlette.responses import Response
+
+from trex_paxos.core.metadata.commands import CONFIG_VALUE_BYTES_MAX
+from trex_paxos.listeners.children.launcher import HttpSetup
+from trex_paxos.listeners.http.app import Answer, Writes
+from trex_paxos.listeners.http.openapi import Operation
+from trex_paxos.listeners.http.parameters import asked
+from trex_paxos.listeners.http.queries import BODY_S
+from trex_paxos.listeners.http.responses import LeaseRow, encode
+from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.listener import Listener
+from trex_paxos.listeners.writes import orders, receipts
+from trex_paxos.listeners.writes.once import OnceOnly
+from trex_paxos.listeners.writes.orders import Order, Receipt
+from trex_paxos.listeners.writes.parameters import (
+    AnyWrite,
+    FieldsWrite,
+    IfHeaders,
+    KeyWrite,
+    LeaseWanted,
+    LeaseWrite,
+    MemberFields,
+    MemberWrite,
+    NoHeaders,
+    OnceHeaders,
+    ValueWrite,
+    WriteAnswer,
+    headers_of,
+)
+from trex_paxos.listeners.writes.receipts import KeyedRequest
+from trex_paxos.listeners.writes.rights import check_role
+from trex_paxos.listeners.writes.sender import WriteSender
+from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.runtime.http.auth import grant_in
+from trex_paxos.runtime.http.body import body_of
+from trex_paxos.runtime.http.errors import JSON, PLAIN, slot_headers
+from trex_paxos.voters.txnfile import TxnRow, txn_schema
+
+TXN_BYTES_MAX: Final = 3 << 20
+"""Maximum size of a transaction's text, as at the etcd endpoint. Its command may have 1 MiB."""
+LONG_BYTES: Final = 64 << 10
+"""A longer body is parsed by a thread, so that the renewals of others are not held up."""
+_KEY: Final = "/v1/config/{key}"
+_MEMBER: Final = "/v1/members/{id}"
+_LEASE: Final = "/v1/leases/{lease}"
+
+
+class WriteRoute(NamedTuple):
+    """One kind of write: the types of its parts as in :class:`Operation`, and the function that
+    makes its ``order`` of them."""
+
+    method: str
+    path: str
+    order: Callable[[Any, Any, bytes], Order]
+    question: type[AnyWrite]
+    headers: type[OnceHeaders] = OnceHeaders
+    body: type[msgspec.Struct] | dict[str, object] | None = None
+    answer: Any = WriteAnswer
+    bytes_max: int = CONFIG_VALUE_BYTES_MAX
+
+    def operation(self) -> Operation:
+        """Its description."""
+        text, parts = self.order.__doc__, (self.question, self.answer, JSON, self.body)
+        return Operation(self.method, self.path, text, *parts, self.headers)
+
+
+def _body(media: str, schema: object, *, required: bool) -> dict[str, object]:
+    return {"required": required, "content": {media: {"schema": schema}}}
+
+
+_VALUE: Final = _body(
+    "application/octet-stream", {"type": "string", "format": "binary"}, required=False
+)
+_FIELDS: Final = _body(
+    JSON, msgspec.json.schema(MemberFields)["$defs"][MemberFields.__name__], required=False
+)
+_TXN: Final = _body(JSON, txn_schema(), required=True)
+ROUTES: Final = (
+    WriteRoute("PUT", _KEY, orders.put_key, ValueWrite, IfHeaders, _VALUE),
+    WriteRoute("DELETE", _KEY, orders.delete_key, KeyWrite, IfHeaders),
+    WriteRoute("PUT", _MEMBER, orders.put_member, FieldsWrite, IfHeaders, _FIELDS),
+    WriteRoute("DELETE", _MEMBER, orders.delete_member, MemberWrite, IfHeaders),
+    WriteRoute(
+        "POST", "/v1/txn", orders.txn, AnyWrite, OnceHeaders, _TXN, list[TxnRow], TXN_BYTES_MAX
+    ),
+    WriteRoute("POST", "/v1/leases", orders.grant, AnyWrite, OnceHeaders, LeaseWanted, LeaseRow),
+    WriteRoute("DELETE", _LEASE, orders.revoke, LeaseWrite),
+)
+
+
+class WriteService:
+    """Answers writes through ``sender``, and those with a key through ``once``."""
+
+    def __init__(self, sender: WriteSender, once: OnceOnly, cluster_id: str) -> None:
+        self._sender = sender
+        self._once = once
+        self._parsing = anyio.CapacityLimiter(1)
+        self._cluster_id = cluster_id
+
+    def served(self) -> list[tuple[Operation, Answer]]:
+        """All operations. The renewal is first, because the path of a lease matches its own."""
+        renewal = Operation("POST", f"{_LEASE}/renew", self._renew.__doc__, LeaseWrite, LeaseRow)
+        writes = ((route.operation(), partial(self._write, route)) for route in ROUTES)
+        return [(renewal, self._renew), *writes]
+
+    async def _renew(self, watch: Watch, request: Request) -> Response:
+        """Renew a lease: it lasts for `ttl_ms` from the time at which this request was sent.
+
+        After 404 `lease_not_found`, its keys and members are lost.
+        """
+        check_role(grant_in(request.scope))
+        about = asked(request, LeaseWrite)
+        headers_of(request, NoHeaders)
+        lease = await self._sender.renew(about.lease, about.wait_s)
+        headers = {**PLAIN, **slot_headers(watch.listener.applied)}
+        return Response(encode(LeaseRow(lease.id, lease.ttl_ms)), 200, headers, JSON)
+
+    async def _write(self, route: WriteRoute, _watch: Watch, request: Request) -> Response:
+        sender, caller = self._sender, grant_in(request.scope)
+        check_role(caller)
+        about, headers = asked(request, route.question), headers_of(request, route.headers)
+        body = await body_of(request, route.bytes_max, BODY_S)
+
+        async def attempt() -> Receipt:
+            make = partial(route.order, about, headers, body)
+            is_long = len(body) > LONG_BYTES
+            order = await run_sync(make, limiter=self._parsing) if is_long else make()
+            return await sender.send(order, caller, about.wait_s, has_key=bool(headers.once))
+
+        if headers.once:
+            token = request.headers.get("authorization", "").split()[-1:]
+            who = _digest(self._cluster_id, token if caller is None else caller)
+            what = route.method, route.path, msgspec.structs.replace(about, wait=""), headers, body
+            keyed = KeyedRequest(_digest(who, headers.once), who, _digest(*what))
+            receipt = await self._once.do(keyed, attempt, about.wait_s)
+        else:
+            receipt = await attempt()
+        await sender.watch.include(receipt.slot)
+        told = slot_headers(receipt.slot)
+        if receipt.status != 200:
+            del told["etag"]  # it would match what the caller has not seen
+        return Response(receipt.body, receipt.status, {**PLAIN, **told}, JSON)
+
+
+def _digest(*parts: object) -> bytes:
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
+
+
+@asynccontextmanager
+async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Writes]:
+    """The writes of the service of ``listener``, while the block lasts."""
+    assert setup.writer is not None
+    sender = WriteSender(listener)
+    writer = FolderWriter(sender, setup.cluster, setup.writer, "http.write", "clients of HTTP")
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(writer.run)
+        async with aclosing(OnceOnly(setup.sql.with_name(receipts.FILE))) as once:
+            yield Writes(
+                sender.watch, WriteService(sender, once, setup.cluster.cluster_id).served()
+            )
+        writer.stop()

@@ -1,0 +1,176 @@
+"""Sending the writes of HTTP's callers to the voters, within the rights of both certificates."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Final
+
+import anyio
+import msgspec
+
+from trex_paxos.core.access import Grant
+from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.metadata.commands import (
+    Command,
+    Lease,
+    LeaseRevoke,
+    decode_result,
+    encode_command,
+)
+from trex_paxos.core.metadata.kv.commands import KvRevoke
+from trex_paxos.core.monitoring.vitals import NO_METADATA
+from trex_paxos.core.wire.messages import Outcome
+from trex_paxos.listeners.http.parameters import Level
+from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
+from trex_paxos.listeners.writes.once import READ_IT, REPEAT_IT, UnknownOutcomeError
+from trex_paxos.listeners.writes.orders import Order, Receipt
+from trex_paxos.listeners.writes.parameters import REQUEST_S
+from trex_paxos.listeners.writes.receipts import KEPT_S
+from trex_paxos.listeners.writes.rights import command_for, shared_prefixes
+from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.voters.driver.driver import Driver, grant_held_by
+from trex_paxos.voters.driver.errors import (
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+)
+
+APPLIED_S: Final = 1.0
+"""How long the answer to a write waits for the listener to have it, in seconds."""
+_NO_CREDENTIALS: Final = (
+    "This listener has no credentials to write with. Run `trex cert issue --role writer etcd`, and "
+    "start the listener with that folder as --etcd-credentials"
+)
+_ITS_OWN: Final = "The listener's credentials (--etcd-credentials) do not allow this"
+
+
+class WrittenWatch(Watch):
+    """A watch whose reads include every write that this service has answered."""
+
+    written = 0
+    """The newest slot of such a write."""
+
+    async def include(self, slot: int) -> None:
+        """Have all later reads include ``slot``. Call it before the write is answered. It waits a
+        moment for that slot, so that reads need no voter afterwards."""
+        with suppress(DeadlineError, ListenerStoppedError):
+            await self.listener.wait_applied(slot, APPLIED_S)
+        self.written = max(self.written, slot)
+
+    async def reach(self, level: Level, until_s: float) -> None:
+        """As :meth:`Watch.reach`."""
+        at_least = max(level.at_least, self.written)
+        await super().reach(msgspec.structs.replace(level, at_least=at_least), until_s)
+
+
+class WriteSender:
+    """The writes of the service of ``listener``. Its methods take the grant of the ``caller``
+    (None: it has no certificate), and raise :class:`RefusedError`."""
+
+    def __init__(self, listener: Listener) -> None:
+        self.driver: Driver | None = None
+        self.request_s: float = REQUEST_S
+        self.watch: Final = WrittenWatch(listener)
+
+    async def send(
+        self, order: Order, caller: Grant | None, wait_s: float, *, has_key: bool
+    ) -> Receipt:
+        """Have the command of ``order`` applied. Only :class:`UnknownOutcomeError` means that it
+        may have been."""
+        until_s = anyio.current_time() + wait_s
+        command, own = order.command, grant_held_by(await self._ready(wait_s))
+        limits = (grant.prefixes for grant in (caller, own) if grant and grant.prefixes)
+        if isinstance(command, LeaseRevoke) and (prefixes := shared_prefixes(*limits)):
+            # The state machine checks in the same slot that the lease holds nothing else.
+            command = KvRevoke((await self._lease(command.lease, until_s)).etcd_id, prefixes)
+        data = command_for(caller, _encoded(command))
+        driver = self._driver()
+
+        async def settled(call: Awaitable[Outcome], *, goes_on: bool) -> Receipt:
+            try:
+                outcome = await call
+            except OutcomeUnknown as error:
+                if not goes_on:
+                    raise UnknownOutcomeError(error.summary, READ_IT) from None
+                unknown = error
+                raise UnknownOutcomeError(
+                    error.summary,
+                    REPEAT_IT,
+                    lambda: settled(driver.resolve(unknown, KEPT_S), goes_on=False),
+                ) from None
+            except TrexError as error:
+                raise _refusal(error) from None
+            return order.receipt(decode_result(outcome.body), outcome.slot)
+
+        return await settled(driver.submit(data, until_s - anyio.current_time()), goes_on=has_key)
+
+    async def renew(self, lease_id: int, wait_s: float) -> Lease:
+        """Have the leader renew a lease, and return it."""
+        until_s = anyio.current_time() + wait_s
+        await self._ready(wait_s)
+        lease = await self._lease(lease_id, until_s)
+        try:
+            alive = await self._driver().renew((lease_id,), until_s - anyio.current_time())
+        except TrexError as error:
+            raise _refusal(error) from None
+        if not alive:
+            raise _no_lease(lease_id)
+        return lease
+
+    def _driver(self) -> Driver:
+        if self.driver is None:
+            raise RefusedError(403, "no_credentials", _NO_CREDENTIALS)
+        return self.driver
+
+    async def _ready(self, wait_s: float) -> Driver:
+        """The driver, once the cluster is known to have keys and members."""
+        self._driver()
+        try:
+            await self.watch.ready(wait_s)
+        except ListenerStoppedError as error:
+            raise RefusedError(503, "stopped", str(error)) from error
+        if replica_of(self.watch.listener).machine == OWN_MACHINE:
+            raise RefusedError(409, "no_metadata", NO_METADATA)
+        return self._driver()
+
+    async def _lease(self, lease_id: int, until_s: float) -> Lease:
+        """A lease that may have ended since. It is missing only if it surely is gone."""
+        listener = self.watch.listener
+        if lease_id not in listener.state.leases:
+            try:
+                await listener.barrier(max(0.0, until_s - anyio.current_time()))
+            except (DeadlineError, ListenerStoppedError) as error:
+                raise RefusedError(503, "unavailable", f"Nothing was done: {error}") from error
+        if (lease := listener.state.leases.get(lease_id)) is None:
+            raise _no_lease(lease_id)
+        return lease
+
+
+def _encoded(command: Command) -> bytes:
+    try:
+        return encode_command(command)
+    except (OverflowError, ValueError) as error:
+        why = f"A number has over 64 bits, or a text is not Unicode: {error}"
+        raise RefusedError(400, "invalid", why) from error
+
+
+def _refusal(error: TrexError) -> RefusedError:
+    """The response to a request of the driver that has failed."""
+    if isinstance(error, Unauthorized):
+        return RefusedError(403, "forbidden", f"{_ITS_OWN}: {error}")
+    if isinstance(error, TooLarge):
+        return RefusedError(413, "too_large", str(error))
+    if error.retry_safe:
+        return RefusedError(503, "unavailable", f"Nothing was done: {error}")
+    if type(error) is Rejected:
+        return RefusedError(409, error.reason, str(error))
+    return UnknownOutcomeError(str(error), READ_IT)
+
+
+def _no_lease(lease_id: int) -> RefusedError:
+    why = f"Lease {lease_id} has ended, or never existed. Grant a new one"
+    return RefusedError(404, "lease_not_found", why)
