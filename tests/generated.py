@@ -83,7 +83,8 @@ def _command(path: str, command: Any) -> str:
 
 def _option(option: Any) -> str:
     flags = ", ".join(f"`{flag}`" for flag in (*option.opts, *option.secondary_opts))
-    variable = f"`{option.envvar}`" if option.envvar else ""
+    names = [option.envvar] if isinstance(option.envvar, str) else option.envvar or ()
+    variable = ", ".join(f"`{name}`" for name in names)
     return f"| {flags} | {variable} | {_line(option.help or '')} |"
 
 

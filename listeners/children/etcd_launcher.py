@@ -21,7 +21,7 @@ from trex_paxos.core.credentials import CERTIFICATE_FILE, ExpiredError, NotYetVa
 from trex_paxos.core.monitoring.vitals import EtcdState, EtcdVitals, decode_etcd_vitals
 from trex_paxos.listeners.children.launcher import LOG, encode_setup
 from trex_paxos.runtime.credentials import Credentials, etcd_hosts
-from trex_paxos.runtime.http.binding import is_local, listening
+from trex_paxos.runtime.http.binding import allowed_host, is_local, listening
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.supervisor import Supervisor
 
@@ -35,9 +35,9 @@ _URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\]):[0-9]{1,5}", re.AS
 class EtcdSetup(msgspec.Struct, frozen=True):
     """The configuration of the endpoint, passed as one JSON argument on its command line.
 
-    ``credentials`` and ``name`` are the listener's. ``writer``, ``certificate``, ``history_mib``
-    and ``advertise`` are the values of the options. It serves on the socket ``fd``, which is bound
-    to ``host`` ("": a unix socket).
+    ``credentials`` and ``name`` are the listener's. ``writer``, ``certificate``, ``history_mib``,
+    ``advertise`` and ``hosts`` are the values of the options. It serves on the socket ``fd``, which
+    is bound to ``host`` ("": a unix socket).
     """
 
     cluster: ClusterConfig
@@ -47,6 +47,7 @@ class EtcdSetup(msgspec.Struct, frozen=True):
     certificate: Path | None = None
     history_mib: int = HISTORY_MIB
     advertise: tuple[str, ...] = ()
+    hosts: tuple[str, ...] = ()
     fd: int = -1
     host: str = ""
 
@@ -77,9 +78,12 @@ def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
     """Listen on ``address`` during the block. All that is wrong with the options is refused now,
     and once, not in the child. Raises :class:`ConfigError`."""
     urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))
+    hosts = tuple(allowed_host("--etcd-allow-host", each) for each in setup.hosts)
     check_writer(setup.writer, setup.cluster)
     with listening("--etcd", address) as (sock, host):
-        setup = msgspec.structs.replace(setup, advertise=urls, fd=sock.fileno(), host=host)
+        setup = msgspec.structs.replace(
+            setup, advertise=urls, hosts=hosts, fd=sock.fileno(), host=host
+        )
         etcd_tls(setup, sock)
         yield EtcdChild(setup, address)
 
@@ -88,7 +92,7 @@ def check_writer(folder: Path, cluster: ClusterConfig) -> None:
     """Raise :class:`ConfigError` if ``folder`` has damaged credentials to write with."""
     if (folder / CERTIFICATE_FILE).exists():
         with suppress(ExpiredError, NotYetValidError):  # the child reports it, and reads
-            _credentials("--etcd-credentials", folder, cluster)
+            _credentials("--write-credentials", folder, cluster)
 
 
 def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:

@@ -21,7 +21,7 @@ from trex_paxos.listeners.children.child import FOLLOWER, asked_to_end, run_chil
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
-from trex_paxos.listeners.etcd.guard import EtcdGuard
+from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.metrics import CallCounts
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.calls import Switchboard
@@ -94,7 +94,7 @@ async def _run(setup: EtcdSetup) -> None:
             endpoint.handlers,
             sock,
             tls,
-            EtcdGuard(listener, setup.host).admit,
+            admitting(listener, setup.host, is_local=tls is None, hosts=setup.hosts),
             has_leader=keyspace.may_have_leader,
             ended=counts.ended,
         ) as board:

@@ -18,17 +18,18 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from typing import TypeAlias
 
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import Receive, Scope, Send
 
 from trex_paxos.core.monitoring.vitals import decode_vitals
 from trex_paxos.listeners.children.child import FOLLOWER, asked_to_end, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.listener import Listener, open_listener
-from trex_paxos.runtime.http.auth import OPEN_PATHS, Guard
+from trex_paxos.listeners.listener import Listener, open_listener, replica_of
+from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
 from trex_paxos.runtime.http.binding import proofs
 from trex_paxos.runtime.http.credentials import Tls, Tokens
+from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 
@@ -56,26 +57,17 @@ async def guarded(
         is_health = scope["path"] in (*OPEN_PATHS, STATUS)
         await (health if is_health else api)(scope, receive, send)
 
-    was_ready = False
-
-    async def revoked() -> frozenset[str]:
-        nonlocal was_ready
-        if not was_ready:  # until then the revocation list may be outdated
-            await watch.ready()
-            was_ready = True
-        return listener.revoked()
-
-    app: ASGIApp = Guard(
-        either,
+    replica = replica_of(listener)
+    guard = Guard(
         setup.cluster.cluster_id_bytes,
+        lambda: replica.revoked() if replica.ready.is_set() else None,
         setup.site.host,
-        revoked,
-        tokens,
         is_local=tls is None,
+        tokens=tokens,
         hosts=setup.site.hosts,
         origins=setup.site.origins,
     )
-    async with serving(app, sock, tls):
+    async with serving(Guarded(either, guard, watch.ready), sock, tls):
         yield
 
 

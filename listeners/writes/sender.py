@@ -43,9 +43,9 @@ APPLIED_S: Final = 1.0
 """How long the answer to a write waits for the listener to have it, in seconds."""
 _NO_CREDENTIALS: Final = (
     "This listener has no credentials to write with. Run `trex cert issue --role writer etcd`, and "
-    "start the listener with that folder as --etcd-credentials"
+    "start the listener with that folder as --write-credentials"
 )
-_ITS_OWN: Final = "The listener's credentials (--etcd-credentials) do not allow this"
+_ITS_OWN: Final = "The listener's credentials (--write-credentials) do not allow this"
 
 
 class WrittenWatch(Watch):

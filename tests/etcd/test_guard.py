@@ -22,11 +22,12 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
-from trex_paxos.listeners.etcd import guard
+from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.wire.calls import Visitor
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import etcd_hosts
+from trex_paxos.runtime.http import guard
 
 needs_etcdctl = pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
 DENIED = "etcdserver: permission denied"
@@ -60,7 +61,7 @@ class Site:
             ("app", self.limited, f"--etcd-certificate={cluster.credentials('app')}"),
         ):
             place = ("--name", name, "--dir", cluster.directory / name, f"--etcd=127.0.0.1:{port}")
-            writer = f"--etcd-credentials={cluster.credentials(name)}"
+            writer = f"--write-credentials={cluster.credentials(name)}"
             cluster.start(name, "trex_paxos.listeners", "run", *place, writer, *more)
 
     def files(self, name):
@@ -247,14 +248,14 @@ def showing(folder):
 
 def verdict(keeper, visitor):
     try:
-        return keeper.admit(visitor)
+        return keeper(visitor)
     except RpcError as error:
         return error.code
 
 
 async def test_a_certificate_counts_only_while_it_is_known_to_be_good(monkeypatch):
     async with open_here() as here:
-        cluster, keeper = here.cluster, guard.EtcdGuard(here.listener, "127.0.0.1")
+        cluster, keeper = here.cluster, admitting(here.listener, "127.0.0.1", is_local=False)
         await here.listener.wait_ready(SOON_S)
         visitor = showing(cluster.credentials("listener"))
         assert verdict(keeper, visitor) == Grant("listener", "listener")
@@ -264,10 +265,11 @@ async def test_a_certificate_counts_only_while_it_is_known_to_be_good(monkeypatc
             assert verdict(keeper, visitor) == Code.PERMISSION_DENIED
         stranger = SimpleNamespace(getpeercert=lambda **_: None)
         assert verdict(keeper, visitor._replace(session=stranger)) == Code.PERMISSION_DENIED
+        assert verdict(keeper, visitor._replace(session=None)) == Code.PERMISSION_DENIED
 
         await cluster.stop(1)
         async with endpoint_of(cluster, driver=False) as new:
-            keeper = guard.EtcdGuard(new.listener, "127.0.0.1")
+            keeper = admitting(new.listener, "127.0.0.1", is_local=False)
             assert verdict(keeper, visitor) == Code.UNAVAILABLE, "it may have been revoked"
 
 
@@ -275,7 +277,7 @@ async def test_a_revoked_certificate_is_refused(tmp_path):
     async with open_here() as here:
         config, base = read_cluster(here.cluster.config_path)
         holder = read_authority(base, config).issue(Grant("a", "reader"), tmp_path, for_etcd=True)
-        keeper = guard.EtcdGuard(here.listener, "127.0.0.1")
+        keeper = admitting(here.listener, "127.0.0.1", is_local=False)
         await here.listener.wait_ready(SOON_S)
         assert verdict(keeper, showing(tmp_path)) == holder.grant
         client = await here.cluster.client()
@@ -286,10 +288,19 @@ async def test_a_revoked_certificate_is_refused(tmp_path):
 
 async def test_web_pages_are_refused_and_any_authority_of_grpc_is_not():
     async with open_here() as here:
-        loopback, unix = (guard.EtcdGuard(here.listener, host) for host in ("127.0.0.1", ""))
+        loopback, unix = (
+            admitting(here.listener, host, is_local=True) for host in ("127.0.0.1", "")
+        )
+        proxied = admitting(here.listener, "127.0.0.1", is_local=True, hosts=("a.example",))
+    page = Visitor(None, "localhost", None, is_grpc=False, is_page=True)
+    assert verdict(loopback, page) == Code.PERMISSION_DENIED
     for keeper, host, origin, is_grpc, expected in (
         (loopback, "localhost:2379", None, False, None),
-        (loopback, "[::1]:2379", "http://[::1]:2379", False, None),
+        (loopback, "[::1]:2379", None, False, None),
+        (proxied, "a.example:2379", None, False, None),
+        (proxied, "b.example:2379", None, False, Code.PERMISSION_DENIED),
+        (proxied, "a.example", "http://a.example", False, Code.PERMISSION_DENIED),
+        (loopback, "[::1]:2379", "http://[::1]:2379", False, Code.PERMISSION_DENIED),
         (loopback, "#initially=[127.0.0.1:2379]", None, True, None),
         (unix, "anything", None, False, None),
         (loopback, "a.example:2379", "http://a.example:2379", False, Code.PERMISSION_DENIED),

@@ -134,6 +134,24 @@ def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports)
 
 
 @pytest.mark.slow
+def test_a_proxy_is_allowed_for_one_port_and_the_old_variable_names_the_credentials(cluster, ports):
+    cluster.start_voters()
+    folder, path = cluster.credentials("other"), "/v3/kv/put"
+    cluster.authority.issue(Grant("other", "writer"), folder)
+    address = f"127.0.0.1:{ports[0]}"
+    options = f"--etcd={address}", "--etcd-allow-host=A.example", "--http-allow-host=b.example"
+    listener = start(cluster, *options, TREX_LISTENER_ETCD_CREDENTIALS=str(folder))
+    event(listener, "listener.etcd.ready")
+
+    def put(**headers):
+        return httpx.post(f"http://{address}{path}", json={"key": "YQ=="}, headers=headers)
+
+    until(lambda: put(host="a.example").status_code == 200)
+    assert "--etcd-allow-host" in put(host="b.example").json()["message"]
+    assert put(**{"sec-fetch-site": "same-origin"}).status_code == 403
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
 def test_it_serves_on_a_unix_socket_and_ends_with_its_listener(cluster):
     cluster.start_voters()
@@ -199,7 +217,7 @@ def test_bad_options_are_refused_before_the_child_starts(cluster, ports):
             ("2379", {}, "--etcd 2379: write HOST:PORT"),
             (f"127.0.0.1:{taken.getsockname()[1]}", {}, "in use"),
             (free, {"advertise": ("node1:2379",)}, "--etcd-advertise node1:2379"),
-            (free, {"writer": damaged}, "node.key cannot be read.*--etcd-credentials"),
+            (free, {"writer": damaged}, "node.key cannot be read.*--write-credentials"),
             (free, {"certificate": writer}, "--for-etcd --host NAME"),
             (free, {"certificate": writer / "node.pem"}, "--etcd-certificate .* private key"),
         ):

@@ -68,7 +68,7 @@ async def test_both_certificates_must_allow_a_write(cluster, tmp_path):
         assert await statuses(app, "app/a/1") == {200}
         assert await statuses(app, "other/1") == {403}
         assert await statuses(app, "app/b") == await statuses(admin, "app/b") == {403}
-        assert "--etcd-credentials" in (await admin.put("config/app/b")).json["message"]
+        assert "--write-credentials" in (await admin.put("config/app/b")).json["message"]
 
 
 async def test_a_local_caller_has_the_rights_of_the_listener(cluster, web, tmp_path):

@@ -4,7 +4,7 @@ vote."""
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -12,8 +12,9 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.monitoring.vitals import VoterVitals, decode_vitals
-from trex_paxos.runtime.http.auth import Guard
+from trex_paxos.runtime.http.auth import Guarded
 from trex_paxos.runtime.http.binding import Site, proofs
+from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.monitor import Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 from trex_paxos.voters.config import VoterPaths
@@ -29,7 +30,7 @@ class Monitoring:
         cluster: ClusterConfig,
         credentials: Path,
         site: Site,
-        revoked: Callable[[], Awaitable[frozenset[str]]],
+        revoked: Callable[[], frozenset[str]],
         paths: VoterPaths,
     ) -> None:
         self._cluster = cluster
@@ -66,14 +67,14 @@ class Monitoring:
                 sock = socket.socket(fileno=site.fd)
                 tokens, tls = proofs(site, sock, cluster, self._credentials)
                 guard = Guard(
-                    self._monitor.application(status=True),
                     cluster.cluster_id_bytes,
-                    site.host,
                     self._revoked,
-                    tokens,
+                    site.host,
                     is_local=tls is None,
+                    tokens=tokens,
                     hosts=site.hosts,
                     origins=site.origins,
                 )
-                await stack.enter_async_context(serving(guard, sock, tls))
+                app = Guarded(self._monitor.application(status=True), guard)
+                await stack.enter_async_context(serving(app, sock, tls))
             yield

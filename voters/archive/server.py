@@ -127,7 +127,7 @@ class ArchiveServer:
             await asyncio.wait(tasks, timeout=CLOSE_S)
         self.archive.downloads.close()
 
-    async def revoked(self) -> frozenset[str]:
+    def revoked(self) -> frozenset[str]:
         """The serials of revoked certificates, as last sent by the voter."""
         return self._revoked
 

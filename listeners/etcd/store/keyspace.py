@@ -39,7 +39,7 @@ RAFT_TERM: Final = 1
 """The term in all headers. Patroni leaves an endpoint whose term is lower than one that it saw."""
 READ_ONLY: Final = (
     "this endpoint only reads, because it has no credentials to write. Run `trex cert issue --role "
-    "writer etcd`, and start the listener with that folder as --etcd-credentials"
+    "writer etcd`, and start the listener with that folder as --write-credentials"
 )
 
 

@@ -25,6 +25,7 @@ from trex_paxos.listeners.etcd.rpc import (
     etcd_error,
 )
 from trex_paxos.listeners.etcd.wire.messages import LeaderRequest, RpcMethod
+from trex_paxos.runtime.http.guard import AGAIN_S
 
 MESSAGE_BYTES_MAX: Final = 2 << 20
 """Maximum size of one request. Responses may be larger."""
@@ -39,8 +40,6 @@ REQUEST_S: Final = 65.0
 REFUSAL_S: Final = 5.0
 """Seconds that the refusal of a gRPC stream waits for the client's first request. If the stream
 ended before the client has sent it, Go's client would report only "EOF"."""
-AGAIN_S: Final = 0.5
-"""Seconds between two checks of all open calls."""
 REQUESTS_PER_TURN: Final = 32
 """Requests of one stream after which other tasks get a turn."""
 LOG: Final = logging.getLogger("trex.etcd")
@@ -59,6 +58,7 @@ class Visitor(NamedTuple):
     origin: str | None
     """The header ``Origin``, which browsers send."""
     is_grpc: bool
+    is_page: bool = False
 
 
 Admit: TypeAlias = Callable[[Visitor], Grant | None]

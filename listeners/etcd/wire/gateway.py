@@ -218,7 +218,8 @@ class JsonGateway:
     ) -> None:
         headers, transport = Headers(scope=scope), connection.transport
         host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
-        visitor = Visitor(session, host, headers.get("origin"), is_grpc=False)
+        is_page = scope["method"] == "POST" and "sec-fetch-site" in headers
+        visitor = Visitor(session, host, headers.get("origin"), is_grpc=False, is_page=is_page)
         call = _JsonCall(self._board, connection, method, visitor)
         if self._open >= JSON_CALLS_MAX:
             text = f"{JSON_CALLS_MAX} calls by HTTP/1 are open (JSON_CALLS_MAX): end some"

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
+from unittest.mock import Mock
 
 import anyio
 import msgspec
@@ -41,7 +42,7 @@ from trex_paxos.listeners.children import launcher
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import events, service
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.http import auth, binding, connection, server
+from trex_paxos.runtime.http import auth, binding, connection, guard, server
 from trex_paxos.runtime.http.binding import HttpOptions, Site
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 
@@ -206,6 +207,20 @@ async def test_elsewhere_a_certificate_of_the_cluster_is_needed(
         async with web.open("/v1/changes") as stream:
             await fixed(backbone, listener, put(REVOKED_KEY, revoked_text({reader.holder.serial})))
             assert (await web.ask("/v1/config/a")).error == (403, "forbidden")
+            await stream.reader.read()  # it ends
+
+
+async def test_a_certificate_that_expires_ends_its_streams(backbone, serving, monkeypatch):
+    monkeypatch.setattr(auth, "AGAIN_S", 0.01)
+    cluster = backbone.cluster
+    reader = Credentials(issue(cluster, Grant("old", "reader")), cluster.cluster_id_bytes)
+    async with serving(tls=Tls(papers(cluster, "listener"), None)) as web:
+        web.tls = reader.client
+        async with web.open("/v1/changes") as stream, asyncio.timeout(DEADLINE_S):
+            monkeypatch.setattr(guard, "time", Mock(time=lambda: reader.holder.not_after_s))
+            answer = await web.ask("/v1/config/a")
+            assert answer.error == (403, "forbidden")
+            assert "expired" in answer.json["message"]
             await stream.reader.read()  # it ends
 
 

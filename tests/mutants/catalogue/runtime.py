@@ -4,6 +4,7 @@ from tests.mutants.tree import one
 
 FORKS = "src/trex_paxos/runtime/aio/forks.py"
 AUTH = "src/trex_paxos/runtime/http/auth.py"
+GUARD = "src/trex_paxos/runtime/http/guard.py"
 CONNECTION = "src/trex_paxos/runtime/http/connection.py"
 CREDENTIALS = "src/trex_paxos/runtime/http/credentials.py"
 ACCEPTOR = "src/trex_paxos/runtime/net/acceptor.py"
@@ -25,40 +26,40 @@ MUTANTS = (
     one(
         "http-any-origin",
         "pages of other sites read nothing",
-        AUTH,
-        "        if origin not in (None, f",
-        "        if origin not in (None, origin, f",
+        GUARD,
+        "origin not in (own, ",
+        "origin not in (own, origin, ",
         "listeners/http/test_service.py::test_no_web_page_reads_what_is_on_loopback",
     ),
     one(
         "http-any-host",
         "a name that a web page has point here is not this machine",
-        AUTH,
-        "        if self._is_local and self._host and not is_own_host(host, self._names):\n",
-        "        if self._is_local and self._host and not host:\n",
+        GUARD,
+        "not self._is_own(host):",
+        "not host:",
         "listeners/http/test_service.py::test_no_web_page_reads_what_is_on_loopback",
     ),
     one(
         "http-no-certificate",
         "who asks from elsewhere needs a certificate if there is no token",
-        AUTH,
-        "        if self._is_local and self._tokens is None:\n",
-        "        if self._tokens is None:\n",
+        GUARD,
+        "if self.is_local and self.tokens is None:",
+        "if self.tokens is None:",
         "listeners/http/test_service.py::test_elsewhere_a_certificate_of_the_cluster_is_needed",
     ),
     one(
         "http-revoked-reads-on",
         "a response has nothing that was written after its certificate was revoked",
         AUTH,
-        "if serial:  # after",
-        "if False:  # after",
+        'if caller.proof == "certificate":',
+        "if False:",
         "listeners/http/test_service.py::test_a_revocation_ends_streams_and_polls_before_they_show_more",
     ),
     one(
         "http-revoked-may-ask",
         "a revoked certificate is refused, also in the middle of a stream",
-        AUTH,
-        "        if serial in await self._revoked():\n",
+        GUARD,
+        "        if holder.serial in revoked:\n",
         "        if False:\n",
         "listeners/http/test_service.py::test_elsewhere_a_certificate_of_the_cluster_is_needed",
     ),

@@ -17,9 +17,9 @@ MUTANTS = (
     one(
         "write-of-a-page",
         "no web page writes",
-        AUTH,
-        '        is_page = origin is not None or "sec-fetch-site" in headers\n',
-        '        is_page = "sec-fetch-site" in headers\n',
+        "src/trex_paxos/runtime/http/guard.py",
+        "(origin is not None or shown.is_page)",
+        "shown.is_page",
         OF_RIGHTS + "no_web_page_writes",
     ),
     one(

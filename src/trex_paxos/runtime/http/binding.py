@@ -67,7 +67,7 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
         site = Site(
             token=str(options.token or ""),
             certificate=str(options.certificate or ""),
-            hosts=tuple(map(_allowed_host, options.hosts)),
+            hosts=tuple(allowed_host("--http-allow-host", each) for each in options.hosts),
             origins=tuple(map(_allowed_origin, options.origins)),
         )
         if options.http:
@@ -105,13 +105,11 @@ def is_local(sock: socket.socket) -> bool:
     return sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0])
 
 
-def _allowed_host(text: str) -> str:
-    """The name in a value of ``--http-allow-host``. Raises :class:`ConfigError`."""
+def allowed_host(option: str, text: str) -> str:
+    """The name in a value of ``option``, which allows a host. Raises :class:`ConfigError`."""
     found = re.fullmatch(_HOST_AND_PORT, text.lower())
     if found is None:
-        raise ConfigError(
-            f"--http-allow-host {text}: write one name or address, such as trex.example.com"
-        )
+        raise ConfigError(f"{option} {text}: write one name or address, such as trex.example.com")
     return found["host"].strip("[]")
 
 

@@ -3,6 +3,7 @@
 from tests.mutants.tree import one
 
 GUARD = "listeners/etcd/guard.py"
+RULE = "src/trex_paxos/runtime/http/guard.py"
 GOOD = "etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
 PAGES = "etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
 
@@ -11,48 +12,48 @@ MUTANTS = (
         "etcd-guard-admits-revoked",
         "an endpoint refuses a revoked certificate",
         GUARD,
-        "holder.serial in self._replica.revoked() or ",
-        "",
+        "replica.revoked() if",
+        "frozenset() if",
         "etcd/test_guard.py::test_a_revoked_certificate_is_refused",
     ),
     one(
         "etcd-guard-admits-expired",
         "a certificate that expires is refused on an open connection too",
-        GUARD,
-        " or time.time() >= holder.not_after_s",
-        "",
+        RULE,
+        "time.time() >= holder.not_after_s",
+        "False",
         GOOD,
     ),
     one(
         "etcd-guard-admits-before-it-knows",
         "an endpoint admits no certificate before it has the list of revoked ones",
         GUARD,
-        "if not self._replica.ready.is_set():",
-        "if False:",
+        " if replica.ready.is_set() else None",
+        "",
         GOOD,
     ),
     one(
         "etcd-guard-admits-without-certificate",
         "a caller by TLS without a certificate is no local caller",
         GUARD,
-        "if session is not None:",
-        "if session is not None and session.getpeercert(binary_form=True):",
+        "        is_local,\n",
+        "        True,\n",
         GOOD,
     ),
     one(
         "etcd-guard-admits-any-host",
         "a page whose name resolves to this machine is refused",
         GUARD,
-        "if self._host and not visitor.is_grpc and",
-        "if self._host and visitor.is_grpc and",
+        "None if visitor.is_grpc else visitor.host",
+        "None",
         PAGES,
     ),
     one(
         "etcd-guard-admits-any-origin",
         "a page of another site is refused",
         GUARD,
-        "if origin is not None and",
-        "if origin == host and",
+        "named, visitor.origin,",
+        "named, None,",
         PAGES,
     ),
     one(

@@ -12,7 +12,7 @@ from trex_paxos import read_cluster
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.listeners.children.launcher import HttpSetup
-from trex_paxos.listeners.etcd.guard import EtcdGuard
+from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.options import DEFAULT_OPTIONS
@@ -61,7 +61,8 @@ class Ports:
         tls = folder and Tls(Credentials(folder, self.config.cluster_id_bytes), file)
         address = f"{'https' if tls else 'http'}://127.0.0.1:{sock.getsockname()[1]}"
         if kind == "etcd":
-            port = serving(here.handlers, sock, tls, EtcdGuard(here.listener, "127.0.0.1").admit)
+            admit = admitting(here.listener, "127.0.0.1", is_local=not tls)
+            port = serving(here.handlers, sock, tls, admit)
         else:
             setup = HttpSetup(
                 self.config, self.base, "web", self.base / "none", Site(host="127.0.0.1")

@@ -1,0 +1,144 @@
+"""Who may call: the one rule of the HTTP services and the etcd endpoint.
+
+=================  ============================================================================
+listening on       allowed callers
+=================  ============================================================================
+a unix socket      the socket's owner
+a loopback address any local process, but no web page (``Host`` and ``Origin`` are checked)
+TLS                holders of a token, or of a cluster certificate that is valid and not revoked
+=================  ============================================================================
+
+If there is a token file, every caller needs a token or a certificate. The operator can allow
+further values of ``Host`` and ``Origin``, such as those of a proxy. No web page may write, whatever
+its site. A port asks again while a request is open, so a stream ends when its access does. What a
+grant allows is for the application to decide.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import ssl
+import time
+from collections.abc import Callable, Collection
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final, Literal, NamedTuple
+from urllib.parse import urlsplit
+
+from trex_paxos.core.access import Grant, holder_of
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.http.credentials import Tokens
+from trex_paxos.runtime.http.errors import RefusedError
+
+AGAIN_S: Final = 0.5
+"""Seconds between two checks of a request that is open."""
+HOLDERS_KEPT: Final = 4096
+"""Number of certificates that are kept in parsed form."""
+_holder_of: Final = lru_cache(HOLDERS_KEPT)(holder_of)
+
+
+class Presented(NamedTuple):
+    """What a request shows of its caller."""
+
+    session: ssl.SSLObject | None
+    """The TLS session of its connection, which has the client's certificate."""
+    host: str | None
+    """The header ``Host``; None for gRPC, which no browser speaks without TLS."""
+    origin: str | None
+    is_page: bool = False
+    """Whether a header other than ``Origin`` shows that a browser has sent it."""
+    only_reads: bool = False
+    authorization: str = ""
+    address: str = ""
+
+
+class Admitted(NamedTuple):
+    """A caller. ``name`` is "" for a local one, and ``grant`` None without a certificate."""
+
+    name: str
+    grant: Grant | None
+    proof: Literal["certificate", "token"] | None
+
+
+@dataclass(frozen=True)
+class Guard:
+    """The rule of one port."""
+
+    cluster_id: bytes
+    revoked: Callable[[], AbstractSet[str] | None]
+    """Returns the serials of revoked certificates; None while they are not known."""
+    host: str
+    """The address that is served; "" for a unix socket."""
+    is_local: bool
+    """Whether only this machine can connect. If not, the port serves TLS."""
+    tokens: Tokens | None = None
+    hosts: Collection[str] = ()
+    """Further names of this machine."""
+    origins: Collection[str] = ()
+    """The other sites whose pages may read."""
+    option: str = "--http"
+    """The option that has opened the port. The names of its other options begin with it."""
+
+    def admit(self, shown: Presented) -> Admitted:
+        """The caller of a request. Raises :class:`RefusedError`, whose ``reason`` is the cause."""
+        self.check_page(shown)
+        if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
+            grant = self._grant(certificate)
+            return Admitted(f"{grant.role} {grant.name}", grant, "certificate")
+        if self.is_local and self.tokens is None:
+            return Admitted("", None, None)
+        if self.tokens is not None and self.tokens.have(shown.authorization):
+            return Admitted("" if self.is_local else shown.address, None, "token")
+        ways = [] if self.is_local else ["show a certificate of the cluster"]
+        if self.tokens is not None:
+            ways.append("send a good token (Authorization: Bearer TOKEN)")
+        raise RefusedError(401, "unauthorized", " or ".join(ways), {"www-authenticate": "Bearer"})
+
+    def check_page(self, shown: Presented) -> None:
+        """Raise :class:`RefusedError` if the request comes from a web page of another site, or is a
+        write of any page. This part of :meth:`admit` also holds for what needs no credentials."""
+        host, origin = shown.host, shown.origin
+        if self.is_local and self.host and host is not None and not self._is_own(host):
+            why = (
+                f"the host {host[:100]!r} is not this machine. Ask localhost or {self.host}, or "
+                f"allow the name of a proxy with {self.option}-allow-host"
+            )
+            raise RefusedError(403, "foreign_host", why)
+        if (origin is not None or shown.is_page) and not shown.only_reads:
+            why = "a web page may not send this. Use a program, which sends no header Origin"
+            raise RefusedError(403, "foreign_origin", why)
+        own = f"{'http' if self.is_local else 'https'}://{host}"
+        if origin is not None and origin not in (own, *self.origins):
+            why = (
+                f"pages of {origin[:100]!r} may not send requests. {self.option}-allow-origin "
+                "allows a site"
+            )
+            raise RefusedError(403, "foreign_origin", why)
+
+    def _is_own(self, host: str) -> bool:
+        """Whether a ``Host`` header names this machine. This stops DNS rebinding: a page whose
+        domain resolves to this machine still sends its own domain."""
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+            names = ("localhost", self.host.lower(), *self.hosts)
+            return name in names or ipaddress.ip_address(name).is_loopback
+        except ValueError:
+            return False
+
+    def _grant(self, certificate: bytes) -> Grant:
+        """The grant of a certificate whose issuer TLS has verified."""
+        try:
+            holder = _holder_of(certificate, self.cluster_id)
+        except ConfigError as error:
+            raise RefusedError(403, "forbidden", str(error)) from error
+        if time.time() >= holder.not_after_s:  # a renewed one needs a new connection
+            why = "your certificate has expired. Renew it with `trex cert renew`"
+            raise RefusedError(403, "forbidden", why, {"connection": "close"})
+        revoked = self.revoked()
+        if revoked is None:
+            why = "this endpoint has not caught up, so it cannot check certificates yet. Try again"
+            raise RefusedError(503, "not_ready", why)
+        if holder.serial in revoked:
+            raise RefusedError(403, "forbidden", "your certificate was revoked")
+        return holder.grant
