@@ -58,6 +58,11 @@ class RpcCaller(NamedTuple):
     readable: Readable = None
     """It is set by ``api.gate``."""
 
+    @property
+    def name(self) -> str:
+        """Callers with the same name have one share of each limit. Local callers have ""."""
+        return "" if self.grant is None else self.grant.name
+
 
 class RpcStream(Protocol):
     """One call that streams in either direction."""

@@ -26,7 +26,14 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.events import EVENTS, events
 from trex_paxos.listeners.http.history import StoredChanges
 from trex_paxos.listeners.http.openapi import Operation, document
-from trex_paxos.listeners.http.parameters import Level, Select, Since, asked, converted
+from trex_paxos.listeners.http.parameters import (
+    Level,
+    Select,
+    Since,
+    asked,
+    check_body_headers,
+    converted,
+)
 from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
 from trex_paxos.listeners.http.shutdown import ending_with_server
@@ -179,6 +186,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
         answers = {each.method: answer for each, answer in served if each.path == path}
 
         async def handle(request: Request) -> ASGIApp:
+            check_body_headers(request.headers)
             method = "GET" if request.method == "HEAD" else request.method
             return await answers[method](watch, request)
 

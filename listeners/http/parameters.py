@@ -12,11 +12,14 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
 from msgspec import Meta
+from starlette.datastructures import Headers
 from starlette.requests import Request
 
 from trex_paxos.runtime.http.errors import RefusedError
 
 SLOT_MAX: Final = (1 << 63) - 1
+SLOT_IN_TAG: Final = "([0-9]{1,19})(?:-(?:gzip|deflate|br|zstd))?"
+"""The pattern of an ETag within its quotes. A proxy that compresses appends its coding."""
 WAIT_S_MAX: Final = 600.0
 """Longest wait that a request may ask for, in seconds."""
 PARAMETERS_MAX: Final = 16
@@ -168,3 +171,14 @@ def select_of(body: bytes) -> Select:
         return msgspec.json.decode(body, type=Select)
     except (ValueError, RecursionError) as error:
         raise RefusedError(400, "invalid", f"the body: {error}") from error
+
+
+def check_body_headers(headers: Headers) -> None:
+    """Raise :class:`RefusedError` if a header gives the body another meaning than its bytes have.
+    Ignoring it would write what the caller did not mean."""
+    codings = ",".join(headers.getlist("content-encoding")).lower().replace(",", " ").split()
+    if set(codings) - {"identity"}:
+        why = "Content-Encoding is not supported: send the body without compression"
+        raise RefusedError(415, "unsupported_encoding", why, {"accept-encoding": "identity"})
+    if "content-range" in headers:
+        raise RefusedError(400, "invalid", "Content-Range is not supported: send the whole body")

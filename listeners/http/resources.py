@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import (
     DEFAULT_RING,
+    SLOT_IN_TAG,
     Anything,
     OfKey,
     OfMember,
@@ -36,7 +37,7 @@ from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.sight import Sight
 
-_TAG: Final = re.compile(r'"([0-9]{1,19})"')
+_TAG: Final = re.compile(f'"{SLOT_IN_TAG}"')
 
 Content: TypeAlias = msgspec.Struct | Iterator[bytes]
 

@@ -14,7 +14,7 @@ from starlette.requests import Request
 
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import MemberState
-from trex_paxos.listeners.http.parameters import SLOT_MAX, Level, Slot, converted
+from trex_paxos.listeners.http.parameters import SLOT_IN_TAG, SLOT_MAX, Level, Slot, converted
 from trex_paxos.listeners.http.responses import Token
 from trex_paxos.runtime.files import check_depth
 from trex_paxos.runtime.http.errors import RefusedError
@@ -22,7 +22,7 @@ from trex_paxos.runtime.http.errors import RefusedError
 REQUEST_S: Final = 7
 """How long a write waits for the voters by default, in seconds, as at the etcd endpoint."""
 _TAG: Final = r'((W/)?"[!#-+.-~-]*"|[0-9]+)'
-_SLOT: Final = re.compile(r'(?:W/)?"?([0-9]{1,19})"?')
+_SLOT: Final = re.compile(f'(?:W/)?"?{SLOT_IN_TAG}"?')
 _T = TypeVar("_T", bound=msgspec.Struct)
 
 LeaseId = Annotated[int, Meta(ge=1, le=SLOT_MAX, description="The id of the lease.")]

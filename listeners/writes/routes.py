@@ -47,7 +47,7 @@ from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
-from trex_paxos.runtime.http.errors import JSON, PLAIN, slot_headers
+from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.voters.txnfile import TxnRow, txn_schema
 
 TXN_BYTES_MAX: Final = 3 << 20
@@ -133,6 +133,9 @@ class WriteService:
         sender, caller = self._sender, grant_in(request.scope)
         check_role(caller)
         about, headers = asked(request, route.question), headers_of(request, route.headers)
+        if isinstance(headers, IfHeaders) and headers.match and not headers.slot_max:
+            why = 'If-Match has no ETag of this service, such as "32". Send that of a GET or PUT'
+            raise RefusedError(412, "precondition_failed", why)
         body = await body_of(request, route.bytes_max, BODY_S)
 
         async def attempt() -> Receipt:

@@ -185,8 +185,8 @@ async def test_a_request_is_limited_in_what_it_reads(
     assert (code, text.split(".")[0]) == (8, "a response has at most 15000 bytes")
     code, text = await refusal(here.call("Txn", success=[get(**ALL, min_mod_revision=999)] * 10))
     assert (code, text.split(".")[0]) == (8, "one request reads at most 1000 keys")
-    _, text = await refusal(here.call("Txn", success=[put(b"a"), get(**ALL), get(**ALL)]))
-    assert text.endswith("The writes of this request were applied")
+    code, text = await refusal(here.call("Txn", success=[put(b"a"), get(**ALL), get(**ALL)]))
+    assert code == 13 and text.endswith("The writes of this request were applied")
 
 
 # --- an endpoint that is behind or ahead ----------------------------------------------------------

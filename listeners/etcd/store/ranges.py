@@ -62,7 +62,7 @@ class Allowance:
 
     def _too_much(self, limit: str) -> RpcError:
         text = f"{limit}. Read smaller ranges, in several requests{self._note}"
-        return etcd_error(Code.RESOURCE_EXHAUSTED, text)
+        return etcd_error(Code.INTERNAL if self._note else Code.RESOURCE_EXHAUSTED, text)
 
 
 def field_start(number: int, size_bytes: int) -> bytes:

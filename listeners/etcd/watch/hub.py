@@ -23,6 +23,7 @@ from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.watch.batches import EventBatch, WatchView, batch_of, first_slice
 from trex_paxos.listeners.etcd.watch.index import Bounds, RangeIndex
 from trex_paxos.listeners.etcd.watch.pace import TurnBudget
+from trex_paxos.listeners.etcd.wire.calls import Shares
 
 UNSENT_BYTES_MAX: Final = 64 << 20
 """Maximum size of the revisions that wait for the hub. Beyond it, all watchers fall behind."""
@@ -74,8 +75,8 @@ class WatchHub:
         self.after_sending: Final[set[Callable[[], None]]] = set()
         """Called whenever all live watchers have their events up to :attr:`taken`."""
         self.catch_up_pace: Final = TurnBudget()
-        self.watchers = 0
-        """The number of watchers on streams."""
+        self.shares = Shares()
+        """The watchers on streams, by the names of their callers."""
         self.refused = 0
         """The number of watchers that a limit has refused."""
         self.lost = 0
@@ -86,6 +87,11 @@ class WatchHub:
         self._unsent_bytes = 0
         self._has_gap = False
         self._changed = asyncio.Event()
+
+    @property
+    def watchers(self) -> int:
+        """The number of watchers on streams."""
+        return self.shares.total
 
     def add(self, watcher: RangeWatcher) -> None:
         """Serve ``watcher`` from its ``next`` revision on."""

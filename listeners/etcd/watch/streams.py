@@ -7,14 +7,14 @@ from collections import deque
 from typing import Final
 
 from trex_paxos.core.metadata.kv.commands import TO_LAST
-from trex_paxos.listeners.etcd.rpc import Handlers, Proto, Readable, RpcCaller, RpcStream
+from trex_paxos.listeners.etcd.rpc import Handlers, Proto, RpcCaller, RpcStream
 from trex_paxos.listeners.etcd.store.readable import is_readable
 from trex_paxos.listeners.etcd.watch.batches import WatchView
 from trex_paxos.listeners.etcd.watch.hub import RangeWatcher, Receiver, WatchHub
 from trex_paxos.listeners.etcd.wire import messages
 
 WATCHERS_MAX: Final = 200_000
-"""Maximum number of watchers of an endpoint."""
+"""Maximum number of watchers of an endpoint. See ``Shares``."""
 STREAM_WATCHERS_MAX: Final = 50_000
 """Maximum number of watchers on one stream."""
 PROGRESS_NOTIFY_S: Final = 5.0
@@ -37,16 +37,17 @@ def handlers(hub: WatchHub) -> Handlers:
     """The handler of ``Watch``."""
 
     async def watch(stream: RpcStream, caller: RpcCaller) -> None:
-        await _WatchStream(hub, stream, caller.readable).serve()
+        await _WatchStream(hub, stream, caller).serve()
 
     return {"/etcdserverpb.Watch/Watch": watch}
 
 
 class _WatchStream(Receiver):
-    def __init__(self, hub: WatchHub, stream: RpcStream, readable: Readable) -> None:
+    def __init__(self, hub: WatchHub, stream: RpcStream, caller: RpcCaller) -> None:
         super().__init__(hub)
         self._stream = stream
-        self._readable = readable
+        self._readable = caller.readable
+        self._who = caller.name
         self._keyspace = hub.keyspace
         self._watchers: dict[int, RangeWatcher] = {}
         self._lost: dict[int, None] = {}
@@ -113,7 +114,7 @@ class _WatchStream(Receiver):
         watcher.id = number
         watcher.suffix = messages.WatchResponse(watch_id=number).SerializeToString()
         self._watchers[number] = watcher
-        self.hub.watchers += 1
+        self.hub.shares.add(self._who, 1)
         self._answer(revision, number, created=True)
         if watcher.start < self._keyspace.history.oldest:
             self.lose(watcher)
@@ -138,7 +139,7 @@ class _WatchStream(Receiver):
                 f"too many watchers: a stream may have {STREAM_WATCHERS_MAX:,} "
                 "(STREAM_WATCHERS_MAX). Watch a prefix instead of its keys, or open another stream"
             )
-        if self.hub.watchers >= WATCHERS_MAX:
+        if not self.hub.shares.has_room(self._who, WATCHERS_MAX):
             self.hub.refused += 1
             return (
                 f"too many watchers: an endpoint may have {WATCHERS_MAX:,} (WATCHERS_MAX). "
@@ -163,7 +164,7 @@ class _WatchStream(Receiver):
         watcher.move(None)
         del self._watchers[watcher.id]
         self._notified.pop(watcher, None)
-        self.hub.watchers -= 1
+        self.hub.shares.add(self._who, -1)
         if watcher.start == self._latest_start and watcher.start > self.hub.taken + 1:
             self._latest_start = None
 

@@ -8,7 +8,8 @@ import logging
 import re
 import ssl
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
+from http import HTTPStatus
 from typing import Final, NamedTuple, TypeAlias, cast
 
 import anyio
@@ -33,6 +34,10 @@ RECEIVED_BYTES_MAX: Final = 256 << 20
 """Maximum size of all requests that are being received or handled."""
 QUEUED_BYTES_MAX: Final = 512 << 20
 """Maximum size of all responses that wait for their clients to read them."""
+CALLS_MAX: Final = 32_768
+"""Maximum number of open calls by gRPC. See :class:`Shares`."""
+JSON_CALLS_MAX: Final = 2048
+"""Maximum number of open calls by HTTP/1. Each has a connection. See :class:`Shares`."""
 BLOCKED_BYTES: Final = 64 << 10
 """A call is blocked while this much of its responses waits."""
 REQUEST_S: Final = 65.0
@@ -43,6 +48,11 @@ ended before the client has sent it, Go's client would report only "EOF"."""
 REQUESTS_PER_TURN: Final = 32
 """Requests of one stream after which other tasks get a turn."""
 LOG: Final = logging.getLogger("trex.etcd")
+WRITES: Final = re.compile(
+    r".*/(Put|DeleteRange|Txn|Compact|LeaseGrant|LeaseRevoke|Lock|Unlock|Campaign|Proclaim|Resign)"
+)
+"""The paths of the calls that may write to the log."""
+_GRPC_MEDIA: Final = re.compile(rb"application/grpc(\+proto)?(;.*)?")
 _UNITS_S: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _TIMEOUT: Final = re.compile(r"[0-9]{1,9}[HMSmun]")
 _HOST: Final = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?", re.ASCII)
@@ -83,6 +93,18 @@ def seconds_of(timeout: str) -> float:
     return int(timeout[:-1]) * _UNITS_S[timeout[-1]]
 
 
+def not_grpc(headers: dict[bytes, bytes]) -> tuple[HTTPStatus, str] | None:
+    """The status and the reason for a request of HTTP/2 that is no call of gRPC. Its client would
+    take gRPC's usual 200 for success."""
+    if not _GRPC_MEDIA.fullmatch(headers.get(b"content-type", b"")):
+        return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "HTTP/2 is for gRPC: send JSON by HTTP/1.1"
+    if headers.get(b"content-encoding", b"identity") != b"identity":
+        return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "gRPC has no Content-Encoding: leave it out"
+    if headers.get(b":method") != b"POST":
+        return HTTPStatus.METHOD_NOT_ALLOWED, "Method Not Allowed: use POST"
+    return None
+
+
 def url_of(transport: asyncio.BaseTransport, host: str) -> str:
     """The endpoint as a client has addressed it; or its socket, if ``host`` is no host."""
     secure = "s" if transport.get_extra_info("ssl_object") else ""
@@ -94,9 +116,29 @@ def url_of(transport: asyncio.BaseTransport, host: str) -> str:
     return f"http{secure}://{host}"
 
 
+class Shares:
+    """The places of a limit, by caller. One caller may take them all, so a quarter more are kept
+    for the others: for each until it holds a 32nd of the limit."""
+
+    def __init__(self) -> None:
+        self.total = 0
+        self._held: Counter[Hashable] = Counter()
+
+    def has_room(self, who: Hashable, limit: int) -> bool:
+        """Whether ``who`` may take another place."""
+        return self.total < limit + (limit // 4 if self._held[who] < limit // 32 else 0)
+
+    def add(self, who: Hashable, places: int) -> None:
+        """Note that ``who`` has taken ``places``, or has given them back if that is negative."""
+        self.total += places
+        self._held[who] += places
+        if not self._held[who]:
+            del self._held[who]
+
+
 class ByteBudget:
-    """Bytes that all calls together may hold. Above the limit, the calls of the connection that
-    holds most are ended: so a greedy client cannot make another one fail."""
+    """Bytes that all calls together may hold. Above the limit, the calls of the caller that holds
+    most are ended, on its greediest connection first: so it cannot make another one fail."""
 
     def __init__(self, limit: int, what: str, advice: str) -> None:
         self.total = 0
@@ -116,8 +158,11 @@ class ByteBudget:
     def _shed(self) -> None:
         shares: Counter[object] = Counter()
         for call, size in self._held.items():
+            shares[call.who] += size
             shares[call.transport] += size
-        for call in sorted(self._held, key=lambda c: (-shares[c.transport], -self._held[c])):
+        for call in sorted(
+            self._held, key=lambda c: (-shares[c.who], -shares[c.transport], -self._held[c])
+        ):
             call.end(RpcError(Code.RESOURCE_EXHAUSTED, self._text))
             if self.total <= self._limit * 7 // 8:  # so that this is not done for each frame
                 return
@@ -136,6 +181,7 @@ class Switchboard:
         self.open: set[OpenCall] = set()
         self.tasks: set[asyncio.Task[None]] = set()
         """The handlers that run. One that was cancelled may outlast its call."""
+        self.grpc_calls, self.json_calls = Shares(), Shares()
         self.is_stopping = False
         self._emptied = asyncio.Event()
         self.received = ByteBudget(
@@ -216,6 +262,8 @@ class OpenCall(abc.ABC):
         self.transport = transport
         self.method = method
         self.visitor = visitor
+        self.who = ""
+        """The name of the caller, once it is admitted."""
         self.status: RpcError | None = None
         """How the call has ended, also if that is OK; None while it goes on."""
         self.inbox = bytearray()
@@ -225,6 +273,9 @@ class OpenCall(abc.ABC):
         self._loop = asyncio.get_running_loop()
         self._began_s = self._loop.time()
         self._needs_leader = False
+        self._may_be_done = False
+        self._shares = board.grpc_calls if visitor.is_grpc else board.json_calls
+        self._place: Hashable = None
         self._requests = 0
         self._handled_bytes = 0
         self._arrived = asyncio.Event()
@@ -267,12 +318,14 @@ class OpenCall(abc.ABC):
         """Whether the handler has got a request."""
         return self._requests > 0
 
-    def start(self, url: str, timeout: str | None, *, needs_leader: bool) -> None:
-        """Run the handler, or refuse the call. ``timeout`` is the header ``grpc-timeout``."""
+    def start(self, url: str, timeout: str | None, *, needs_leader: bool, is_exempt: bool) -> None:
+        """Run the handler, or refuse the call. ``timeout`` is the header ``grpc-timeout``. A call
+        that ``is_exempt`` runs however many are open."""
         board, self._needs_leader = self._board, needs_leader
         try:
             caller = RpcCaller(board.admit(self.visitor), url)
-            handler = self._handler()
+            self.who, handler = caller.name, self._handler()
+            self._take_place(is_exempt=is_exempt)
             if timeout is not None:
                 late = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
                 self._deadline = self._loop.call_later(seconds_of(timeout), self.end, late)
@@ -283,6 +336,17 @@ class OpenCall(abc.ABC):
         self._task = self._loop.create_task(self._run(handler, caller))
         board.tasks.add(self._task)
         self._task.add_done_callback(board.tasks.discard)
+
+    def _take_place(self, *, is_exempt: bool) -> None:
+        place = self.who, self.method.streaming  # so leaked watches leave room for a caller's puts
+        limit = CALLS_MAX if self.visitor.is_grpc else JSON_CALLS_MAX
+        if self._shares.has_room(place, limit):
+            self._place = place
+            self._shares.add(place, 1)
+        elif not is_exempt:
+            name = "CALLS_MAX" if self.visitor.is_grpc else "JSON_CALLS_MAX"
+            text = f"this endpoint has {limit} open calls ({name}): end some, or use another"
+            raise RpcError(Code.RESOURCE_EXHAUSTED, text)
 
     def _handler(self) -> Unary | Streaming:
         if self._board.is_stopping:
@@ -317,6 +381,7 @@ class OpenCall(abc.ABC):
             else:
                 request = await self.receive()
                 await self.turn()
+                self._may_be_done = WRITES.fullmatch(self.method.path) is not None
                 await self.reply(await cast("Unary", handler)(request, caller))
             status = RpcError(Code.OK, "")
         except Exception as error:  # noqa: BLE001 - it ends this call only
@@ -404,7 +469,11 @@ class OpenCall(abc.ABC):
             self.wake()
 
     def end(self, error: RpcError) -> None:
-        """End the call at once: cancel its handler, and drop what is queued."""
+        """End the call at once: cancel its handler, and drop what is queued. A write that
+        its handler has got may be done all the same, so it gets no error that says "not done"."""
+        if self._may_be_done and error.code not in (Code.CANCELLED, Code.DEADLINE_EXCEEDED):
+            text = f"the write may have been done, but its call was ended: {error.text}"
+            error = RpcError(Code.UNAVAILABLE, text)
         if self.outbox:
             self.status = None  # the client has not got all, so it must not be told "OK"
             self.outbox.clear()
@@ -422,6 +491,8 @@ class OpenCall(abc.ABC):
             self._deadline.cancel()
         if self._withheld is not None:
             self._withheld[1].cancel()
+        if self._place is not None:
+            self._shares.add(self._place, -1)
         self._board.forget(self)
         status = cast("RpcError", self.status)
         self._board.ended(self.method.path, status, self._loop.time() - self._began_s)

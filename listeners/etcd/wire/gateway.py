@@ -14,6 +14,7 @@ from starlette.types import Receive, Scope, Send
 from trex_paxos.listeners.etcd.rpc import Code, Proto, RpcError
 from trex_paxos.listeners.etcd.wire.calls import (
     BLOCKED_BYTES,
+    JSON_CALLS_MAX,
     OpenCall,
     Switchboard,
     Visitor,
@@ -21,10 +22,10 @@ from trex_paxos.listeners.etcd.wire.calls import (
 )
 from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json, json_pieces
 from trex_paxos.listeners.etcd.wire.messages import METHODS, RpcMethod, Unserved
+from trex_paxos.listeners.http.parameters import check_body_headers
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
+from trex_paxos.runtime.http.errors import RefusedError
 
-JSON_CALLS_MAX: Final = 2048
-"""Maximum number of open calls by HTTP/1. Each has a connection."""
 SLICE_BYTES: Final = 64 << 10
 """A larger response is turned into JSON in slices of about this size, between other calls."""
 PAGES: Final = {
@@ -50,6 +51,7 @@ _STATUSES: Final = {
     Code.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
     Code.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
     Code.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+    Code.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
 }
 _JSON: Final = "application/json"
 
@@ -60,7 +62,7 @@ class GatewayConnection(Connection):
     @property
     def connections_max(self) -> int:
         """More than there are calls, so that a call too many can be told why it is refused."""
-        return JSON_CALLS_MAX + 256
+        return JSON_CALLS_MAX + JSON_CALLS_MAX // 4 + 256
 
 
 def _status_of(error: RpcError) -> HTTPStatus:
@@ -91,6 +93,10 @@ def _last_line(error: RpcError) -> bytes:
 class _JsonCall(OpenCall):
     """A call that is one request of HTTP/1."""
 
+    is_chunked = False
+    """Whether each response is one chunk of HTTP, as in etcd: some clients parse each chunk alone.
+    The server would make a chunk of each piece that is sent, so the chunks are framed here."""
+
     def __init__(
         self, board: Switchboard, connection: Connection, method: RpcMethod, visitor: Visitor
     ) -> None:
@@ -112,7 +118,8 @@ class _JsonCall(OpenCall):
             return
         fields = as_json(self.method.response.FromString(response))
         if self.method.streaming:
-            self.outbox += msgspec.json.encode({"result": fields}) + b"\n"
+            line = msgspec.json.encode({"result": fields}) + b"\n"
+            self.outbox += b"%x\r\n%b\r\n" % (len(line), line) if self.is_chunked else line
         else:
             self.outbox += msgspec.json.encode(fields)
 
@@ -166,16 +173,20 @@ class _JsonCall(OpenCall):
         if not self.method.streaming:
             headers.append((b"content-length", b"%d" % len(self.outbox)))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
-        data = b"\n"
+        tail = whole = b"\n\r\n" if self.is_chunked else b"\n"
         while await self._more():
             data = self.take(BLOCKED_BYTES)
+            tail = (tail + data[-3:])[-3:]
+            if self.is_chunked and not self.transport.is_closing():
+                self._connection.transport.write(data)
+                data = b""  # sending this only waits until the client has read
             await send({"type": "http.response.body", "body": data, "more_body": True})
             if self.outbox:
                 await asyncio.sleep(0)
         status = cast("RpcError", self.status)
         if status.code is Code.OK:
             await send({"type": "http.response.body"})
-        elif self.method.streaming and data.endswith(b"\n"):
+        elif self.method.streaming and tail.endswith(whole):
             await send({"type": "http.response.body", "body": _last_line(status)})
         else:  # in the middle of a response
             self._connection.abort()
@@ -192,7 +203,6 @@ class JsonGateway:
 
     def __init__(self, board: Switchboard) -> None:
         self._board = board
-        self._open = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request. Its ``Content-Type`` does not matter: curl's is that of a form."""
@@ -217,22 +227,26 @@ class JsonGateway:
         self, connection: Connection, method: RpcMethod, scope: Scope, receive: Receive, send: Send
     ) -> None:
         headers, transport = Headers(scope=scope), connection.transport
+        try:
+            check_body_headers(headers)
+        except RefusedError as why:
+            response = _failure(RpcError(Code.INVALID_ARGUMENT, str(why)), HTTPStatus(why.status))
+            response.headers.update(why.headers)
+            await response(scope, receive, send)
+            return
         host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
         is_page = scope["method"] == "POST" and "sec-fetch-site" in headers
         visitor = Visitor(session, host, headers.get("origin"), is_grpc=False, is_page=is_page)
         call = _JsonCall(self._board, connection, method, visitor)
-        if self._open >= JSON_CALLS_MAX:
-            text = f"{JSON_CALLS_MAX} calls by HTTP/1 are open (JSON_CALLS_MAX): end some"
-            call.end(RpcError(Code.RESOURCE_EXHAUSTED, text))
-        else:
-            needs_leader = headers.get("grpc-metadata-hasleader") == "true"
-            url = url_of(transport, host)
-            call.start(url, headers.get("grpc-timeout"), needs_leader=needs_leader)
-        self._open += 1
+        call.is_chunked = method.streaming and scope["http_version"] >= "1.1"
+        is_probe = method.path in PAGES
+        call.is_half_closed = is_probe  # no limit refuses it, so it must not wait for a body
+        needs_leader = headers.get("grpc-metadata-hasleader") == "true"
+        url, timeout = url_of(transport, host), headers.get("grpc-timeout")
+        call.start(url, timeout, needs_leader=needs_leader, is_exempt=is_probe)
         reading = asyncio.create_task(call.read(receive))
         try:
             await call.answer(scope, receive, send)
         finally:
-            self._open -= 1
             reading.cancel()
             call.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final, cast
 from urllib.parse import quote
@@ -23,18 +24,19 @@ from trex_paxos.listeners.etcd.wire.calls import (
     OpenCall,
     Switchboard,
     Visitor,
+    not_grpc,
     too_large,
     url_of,
 )
 from trex_paxos.listeners.etcd.wire.messages import METHODS, RpcMethod, Unserved
 
 CONNECTIONS_MAX: Final = 4096
-"""Maximum number of gRPC connections. A further one evicts the one that has been idle longest."""
+"""Maximum number of gRPC connections. A further one evicts the one that has been idle longest,
+or else the newest of the certificate that has most."""
 STREAMS_MAX: Final = 4096
 """Maximum number of open calls on one connection."""
-CALLS_MAX: Final = 32_768
-"""With this many open calls in all, a connection may have only ``STREAMS_MIN``."""
 STREAMS_MIN: Final = 8
+"""A connection may have this many open calls even if the endpoint has ``CALLS_MAX``."""
 FRAME_BYTES_MAX: Final = 16 << 10
 HEADER_BYTES_MAX: Final = 16 << 10
 """Maximum size of the headers of a call, compressed or not."""
@@ -163,6 +165,7 @@ class _GrpcCall(OpenCall):
 
     connection: GrpcConnection
     stream_id: int
+    head: tuple[tuple[bytes, bytes], ...] = _BEGIN
     has_begun = False
     """Whether the response's headers have been sent."""
     owed = 0
@@ -238,9 +241,14 @@ class GrpcConnection(asyncio.Protocol):
         self._h2.decoder.max_header_list_size = HEADER_BYTES_MAX
         self._h2.initiate_connection()
         self._h2.increment_flow_control_window(WINDOW_BYTES)
+        session = transport.get_extra_info("ssl_object")
+        self.certificate = session and session.getpeercert(binary_form=True)
         self._connections[self] = None
         if len(self._connections) > CONNECTIONS_MAX:
             idle = next(each for each in self._connections if not each._calls)  # noqa: SLF001
+            if idle is self:
+                held = Counter(each.certificate for each in self._connections)
+                idle = max(reversed(self._connections), key=lambda each: held[each.certificate])
             why = f"more than {CONNECTIONS_MAX} connections (CONNECTIONS_MAX)"
             idle.close(ErrorCodes.ENHANCE_YOUR_CALM, why)
 
@@ -376,24 +384,24 @@ class GrpcConnection(asyncio.Protocol):
         call = _GrpcCall(self._board, self._transport, method, visitor)
         call.connection, call.stream_id = self, stream_id
         refusal = self._refusal(headers)
+        if foreign := not_grpc(headers):
+            call.head = (b":status", b"%d" % foreign[0]), (b"allow", b"POST"), *_BEGIN[1:]
+            refusal = RpcError(Code.INVALID_ARGUMENT, foreign[1])
         self._calls[stream_id] = call
         if refusal is not None:
             call.end(refusal)
             return
         if self._address[0] != host or not host:
             self._address = host, url_of(self._transport, host)
-        call.start(self._address[1], timeout, needs_leader=headers.get(b"hasleader") == b"true")
+        needs_leader = headers.get(b"hasleader") == b"true"
+        has_few = len(self._calls) <= STREAMS_MIN
+        call.start(self._address[1], timeout, needs_leader=needs_leader, is_exempt=has_few)
 
     def _refusal(self, headers: dict[bytes, bytes]) -> RpcError | None:
-        if not headers.get(b"content-type", b"").startswith(b"application/grpc"):
-            return RpcError(Code.INVALID_ARGUMENT, "HTTP/2 is for gRPC: send JSON by HTTP/1.1")
         if headers.get(b"grpc-encoding", b"identity") != b"identity":
             return RpcError(Code.UNIMPLEMENTED, _NO_COMPRESSION)
         if len(self._calls) >= STREAMS_MAX:
             text = f"this connection has {STREAMS_MAX} open calls (STREAMS_MAX): end some"
-            return RpcError(Code.RESOURCE_EXHAUSTED, text)
-        if len(self._board.open) >= CALLS_MAX and len(self._calls) >= STREAMS_MIN:
-            text = f"this endpoint has {CALLS_MAX} open calls (CALLS_MAX): end some, or use another"
             return RpcError(Code.RESOURCE_EXHAUSTED, text)
         return None
 
@@ -489,7 +497,7 @@ class GrpcConnection(asyncio.Protocol):
         elif call.status is not None:
             trailers = _trailers(call.status)
             h2.send_headers(
-                stream_id, trailers if call.has_begun else _BEGIN + trailers, end_stream=True
+                stream_id, trailers if call.has_begun else call.head + trailers, end_stream=True
             )
             if not call.is_half_closed:
                 h2.reset_stream(stream_id)

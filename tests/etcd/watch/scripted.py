@@ -69,8 +69,8 @@ class Scripted:
     def put(self, key: bytes, value: bytes = b"") -> int:
         return self.write(KvPut(key, value))
 
-    async def stream(self) -> DirectStream:
-        return await self._stack.enter_async_context(self._here.stream("Watch"))
+    async def stream(self, grant=None) -> DirectStream:
+        return await self._stack.enter_async_context(self._here.stream("Watch", grant))
 
     async def settle(self) -> None:
         """Run the loop until the watches have done all that they can."""

@@ -9,6 +9,7 @@ import pytest
 
 from tests.etcd.watch.scripted import read, scripted
 from tests.work import Work
+from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import is_within
@@ -64,6 +65,14 @@ async def test_a_refusal_leaves_the_stream_as_it_was(at, fields, reason):
     assert (no.watch_id, no.created, no.canceled, no.cancel_reason) == (-1, True, True, reason)
     at.put(b"b")
     assert [each.watch_id for each in await at.answers(stream)] == [5]
+
+
+async def test_a_caller_with_all_watchers_leaves_a_share_for_another(at, monkeypatch):
+    monkeypatch.setattr(streams, "WATCHERS_MAX", 32)
+    for name, allowed in (("greedy", 32), ("other", 1)):
+        stream = await at.stream(Grant(name, "reader"))
+        refused = [(await at.watch(stream, b"a"))[0].canceled for _ in range(allowed + 1)]
+        assert refused == allowed * [False] + [True]
 
 
 async def test_the_limits_refuse_by_name_and_places_come_back(at, monkeypatch):

@@ -37,7 +37,7 @@ class Stage:
         self.requests, self.ended, self.visitors = [], [], []
         self.waiting = self.cancelled = self.sent = 0
         self.release = asyncio.Event()
-        self.has_leader, self.refusal = True, None
+        self.has_leader, self.refusal, self.grant = True, None, None
         self.handlers = {
             RANGE: self.range,
             PUT: self.put,
@@ -49,6 +49,7 @@ class Stage:
         self.visitors.append(visitor)
         if self.refusal is not None:
             raise self.refusal
+        return self.grant
 
     async def wait(self):
         self.waiting += 1
@@ -120,6 +121,7 @@ async def staged(sock=None, tls=None):
         async with stage.serving(sock, tls) as stage.board:
             yield stage
     assert not stage.board.tasks
+    assert stage.board.grpc_calls.total == 0
     assert stage.board.received.total == stage.board.queued.total == 0
 
 

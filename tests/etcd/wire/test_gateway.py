@@ -2,13 +2,14 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import h11
 import msgspec
 import pytest
 
 from tests.etcd.wire.served import RANGE, WATCH, connected, staged, until
+from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.wire import calls, gateway, mapping, messages
 from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json
@@ -214,7 +215,7 @@ async def test_a_response_counts_as_unread_while_it_becomes_json(monkeypatch):
     async with staged() as stage, http(stage) as client:
         answering(stage, 2000)
         status, answer = await client.ask("/v3/kv/txn", b"{}")
-        assert status == 429 and "QUEUED_BYTES_MAX" in answer["error"]
+        assert status == 503 and "QUEUED_BYTES_MAX" in answer["error"]
 
 
 async def test_the_size_of_a_request_is_limited_as_with_grpc():
@@ -233,7 +234,7 @@ async def test_the_size_of_a_request_is_limited_as_with_grpc():
 async def test_each_code_has_its_status():
     statuses = {2: 500, 3: 400, 5: 404, 7: 403, 8: 429, 9: 400, 11: 400, 12: 501, 13: 500, 14: 503}
     async with staged() as stage, http(stage) as client:
-        for code, status in statuses.items():
+        for code, status in (statuses | {4: 504}).items():
             body = b'{"key": "ZmFpbA==", "range_end": "d2h5", "limit": %d}' % code
             expected = {"error": "why", "message": "why", "code": code}
             assert await client.ask("/v3/kv/range", body) == (status, expected)
@@ -256,7 +257,7 @@ async def test_pages_are_served_for_get():
         assert (await client.ask("/version"))[0] == 405
         stage.refusal = RpcError(Code.PERMISSION_DENIED, "no")
         assert (await client.ask("/version", [], [("origin", "http://a")], "GET"))[0] == 403
-        assert stage.visitors[-1] == (None, "here:1", "http://a", False)
+        assert stage.visitors[-1][:4] == (None, "here:1", "http://a", False)
 
 
 async def test_a_stream_has_a_line_for_each_response_and_ends_with_its_handler():
@@ -328,7 +329,7 @@ async def test_a_body_is_read_only_as_fast_as_its_handler_takes_it():
 
 
 async def test_a_call_too_many_is_told_so(monkeypatch):
-    monkeypatch.setattr(gateway, "JSON_CALLS_MAX", 1)
+    monkeypatch.setattr(calls, "JSON_CALLS_MAX", 1)
     async with staged() as stage, http(stage) as first, http(stage) as second:
         first.begin("/v3/watch")
         first.send(WATCH_ONE, end=True)
@@ -338,3 +339,48 @@ async def test_a_call_too_many_is_told_so(monkeypatch):
         stage.release.set()
         await first.rest()
         assert (await second.ask("/v3/kv/range"))[0] == 200
+
+
+async def test_a_caller_that_leaks_watches_leaves_room_for_others_and_for_probes(monkeypatch):
+    async def health(_request, _caller):
+        return b"{}"
+
+    async def watch():
+        client = await stack.enter_async_context(http(stage))
+        client.begin("/v3/watch")
+        client.send(WATCH_ONE, end=True)
+        await client.event()
+        return client.status
+
+    monkeypatch.setattr(calls, "JSON_CALLS_MAX", 32)
+    async with staged() as stage, http(stage) as client, AsyncExitStack() as stack:
+        stage.handlers["/health"] = health
+        assert [await watch() for _ in range(33)] == 32 * [200] + [429]
+        assert (await client.ask("/v3/kv/put"))[0] == 200
+        for number in range(8):
+            stage.grant = Grant(f"other-{number}", "reader")
+            assert [await watch(), await watch()] == [200, 429]
+        assert (await client.ask("/v3/kv/put"))[0] == 429
+        assert (await client.ask("/health", verb="GET"))[0] == 200
+
+
+async def test_each_response_of_a_stream_is_one_chunk():
+    sizes = (1, 2, 200_000, 3)
+
+    async def watch(stream, _caller):
+        for size in sizes:
+            stream.send(messages.WatchResponse(cancel_reason="x" * size).SerializeToString())
+        raise RpcError(Code.OUT_OF_RANGE, "too old")
+
+    async with staged() as stage, connected(stage) as (reader, writer):
+        stage.handlers[WATCH] = watch
+        writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: here\r\n\r\n")
+        await reader.readuntil(b"\r\n\r\n")
+        chunks = []
+        while size := int(await reader.readline(), 16):
+            chunks.append(json.loads(await reader.readexactly(size + 2)))
+        assert chunks.pop()["error"]["message"] == "too old"
+        assert tuple(len(each["result"]["cancel_reason"]) for each in chunks) == sizes
+        writer.write(b"POST /v3/watch HTTP/1.0\r\n\r\n")  # it has no chunks
+        lines = (await reader.read()).split(b"\r\n\r\n")[1].splitlines()
+        assert [len(json.loads(each)) for each in lines] == 5 * [1]

@@ -22,6 +22,7 @@ from tests.etcd.wire.served import (
     until,
     watching,
 )
+from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.wire import calls
 from trex_paxos.listeners.etcd.wire import grpc as wire
@@ -354,18 +355,63 @@ async def test_above_the_bytes_of_responses_the_greediest_connection_loses_calls
 
 async def test_streams_without_end_are_refused_and_leave_room_for_others(monkeypatch):
     monkeypatch.setattr(wire, "STREAMS_MAX", 150)
-    monkeypatch.setattr(wire, "CALLS_MAX", 170)
+    monkeypatch.setattr(calls, "CALLS_MAX", 170)
     async with staged() as stage, raw(stage) as one, raw(stage) as two, raw(stage) as modest:
         for client, count, name in ((one, 150, "STREAMS_MAX"), (two, 20, "CALLS_MAX")):
             for _ in range(count):
                 client.call(WATCH, end=False)
-            code, text = await client.ask()
+            code, text = await client.status(client.call(WATCH, framed(watching())))
             assert code == 8 and name in text
         assert len(stage.board.open) == 170
-        assert await modest.ask() == (0, "")
+        assert await two.ask() == (0, ""), "calls that do not stream have their own share"
+        assert await modest.status(modest.call(KEEP_ALIVE)) == (0, "")
+        stage.grant = Grant("other", "reader")
+        assert await two.status(two.call(KEEP_ALIVE)) == (0, "")
         one.send(frames.RstStreamFrame(1, 8), frames.RstStreamFrame(3, 8))
         await one.settled()
         assert await one.ask() == (0, "")
+
+
+async def test_the_caller_that_holds_most_bytes_loses_calls_on_any_connection(monkeypatch):
+    monkeypatch.setattr(calls, "RECEIVED_BYTES_MAX", 100_000)
+    async with staged() as stage, raw(stage) as one, raw(stage) as two, raw(stage) as other:
+        for greedy in (one, two):
+            greedy.call(PUT, (2 << 20).to_bytes(5) + bytes(30_000), end=False)
+            await greedy.settled()
+        stage.grant = Grant("other", "writer")
+        assert await other.status(other.call(PUT, framed(PutRequest(value=bytes(50_000))))) == (
+            0,
+            "",
+        )
+        assert (await one.status(1))[0] == 8
+
+
+async def test_the_certificate_with_most_connections_makes_room_for_another(monkeypatch):
+    monkeypatch.setattr(wire, "CONNECTIONS_MAX", 2)
+    async with staged() as stage, raw(stage) as one, raw(stage) as two:
+        for greedy in (one, two):
+            greedy.call(WATCH, end=False)
+            await greedy.settled()
+        for call in stage.board.open:
+            call.connection.certificate = b"greedy"
+        async with raw(stage) as other:
+            assert await other.ask() == await one.ask() == (0, "")
+            assert b"CONNECTIONS_MAX" in (await two.next_of(frames.GoAwayFrame)).additional_data
+
+
+async def test_what_is_not_grpc_does_not_get_the_status_200():
+    async with staged() as stage, raw(stage) as client:
+        for more, status in (
+            ({"content-type": "application/json"}, "415"),
+            ({"content-type": "application/grpc-web"}, "415"),
+            ({"content-type": "application/grpc+json"}, "415"),
+            ({"content-encoding": "gzip"}, "415"),
+            ({":method": "GET"}, "405"),
+            ({"content-type": "application/grpc+proto"}, "200"),
+        ):
+            await client.ask(more)
+            assert client.headers[client.next_id - 2][0][":status"] == status
+        assert len(stage.requests) == 1
 
 
 async def test_a_client_that_resets_streams_in_a_loop_is_read_slowly(monkeypatch):

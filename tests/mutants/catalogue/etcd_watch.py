@@ -20,7 +20,7 @@ MUTANTS = (
         "and key >= end:", "and key > end:",
         "a_refusal_leaves_the_stream_as_it_was"),
     _of("streams", "leaks-places", "a watcher that ends gives back its place",
-        "self.hub.watchers -= 1", "pass",
+        "self.hub.shares.add(self._who, -1)", "pass",
         "the_limits_refuse_by_name_and_places_come_back"),
     _of("streams", "answers-without-end", "a client that does not read gets few answers",
         "if unread > UNREAD_ANSWERS_MAX:", "if False:",

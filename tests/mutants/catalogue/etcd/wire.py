@@ -25,6 +25,14 @@ MUTANTS = (
         TESTS + "test_who_asks_for_a_leader_is_told_when_there_is_none",
     ),
     one(
+        "etcd-wire-refused-write-is-done",
+        'a write that may be done gets no error that says "not done"',
+        CALLS,
+        "if self._may_be_done and ",
+        "if False and ",
+        "writes/test_errors.py::test_the_errors_of_etcds_port",
+    ),
+    one(
         "etcd-wire-any-refusal-is-forgotten",
         "a caller that is refused starts no call",
         CALLS,
@@ -36,8 +44,8 @@ MUTANTS = (
         "etcd-wire-modest-client-pays",
         "the connection that holds most loses its calls, not the largest call",
         CALLS,
-        "(-shares[c.transport], -self._held[c])",
-        "-self._held[c]",
+        "-shares[c.transport], -self._held[c])",
+        "-self._held[c])",
         TESTS + "test_above_the_bytes_of_responses_the_greediest_connection_loses_calls",
     ),
     one(
@@ -52,8 +60,8 @@ MUTANTS = (
         "etcd-wire-full-endpoint-refuses-all",
         "streams of some clients leave room for others",
         GRPC,
-        " and len(self._calls) >= STREAMS_MIN:",
-        ":",
+        "is_exempt=has_few",
+        "is_exempt=False",
         TESTS + "test_streams_without_end_are_refused_and_leave_room_for_others",
     ),
     one(
