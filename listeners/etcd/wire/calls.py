@@ -203,11 +203,12 @@ class Switchboard:
             late_s = asyncio.get_running_loop().time() - REQUEST_S
             for call in tuple(self.open):
                 if call.visitor not in verdicts:
-                    verdicts[call.visitor] = self._refusal(call.visitor)
+                    verdicts[call.visitor] = self.refusal(call.visitor)
                 if error := verdicts[call.visitor] or call.overdue(late_s):
                     call.end(error)
 
-    def _refusal(self, visitor: Visitor) -> RpcError | None:
+    def refusal(self, visitor: Visitor) -> RpcError | None:
+        """Why ``visitor`` is not admitted now; None if it is."""
         try:
             self.admit(visitor)
         except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
@@ -434,7 +435,9 @@ class OpenCall(abc.ABC):
         return None
 
     def send(self, response: bytes) -> None:
-        """Queue an encoded response."""
+        """Queue an encoded response. A stream gets nothing that is newer than its revocation."""
+        if self.method.streaming and (error := self._board.refusal(self.visitor)):
+            self.end(error)
         if self.status is None:
             self.queue(response)
             self.wake()

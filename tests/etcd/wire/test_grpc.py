@@ -222,6 +222,19 @@ async def test_who_is_no_longer_admitted_loses_open_calls_and_what_they_queued(r
         assert not stage.requests and not client.data
 
 
+async def test_a_stream_gets_nothing_that_is_newer_than_its_revocation(monkeypatch):
+    async def revoke_and_send(stream, _caller):
+        await stream.receive()
+        stage.refusal = RpcError(Code.PERMISSION_DENIED, "revoked")
+        stream.send(b"secret")
+
+    monkeypatch.setattr(calls, "AGAIN_S", 3600)
+    async with staged() as stage, raw(stage) as client:
+        stage.handlers[WATCH] = revoke_and_send
+        assert await client.status(client.call(WATCH, framed(watching(b"a")))) == (7, "revoked")
+        assert not client.data
+
+
 async def test_the_answer_to_a_ping_joins_the_next_response_or_ping(monkeypatch):
     monkeypatch.setattr(wire, "PING_S", 3600)
     async with staged() as stage, raw(stage) as client:

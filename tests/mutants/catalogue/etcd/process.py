@@ -17,6 +17,14 @@ MUTANTS = (
         "etcd/test_guard.py::test_a_revoked_certificate_is_refused",
     ),
     one(
+        "etcd-guard-lets-revoked-read-on",
+        "a stream has nothing that was written after its certificate was revoked",
+        "listeners/etcd/wire/calls.py",
+        "if self.method.streaming and (error :=",
+        "if False and (error :=",
+        "etcd/wire/test_grpc.py::test_a_stream_gets_nothing_that_is_newer_than_its_revocation",
+    ),
+    one(
         "etcd-guard-admits-expired",
         "a certificate that expires is refused on an open connection too",
         RULE,
