@@ -13,14 +13,16 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
 from functools import partial
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Final, Self, TypeVar, Unpack, overload
+from typing import Any, Final, TypeVar, Unpack, overload
 
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
 from trex_paxos.runtime.aio.green_threads import check_threads
-from trex_paxos.runtime.aio.loop_thread import LoopThread
+from trex_paxos.runtime.aio.loop_thread import (
+    Closable,
+    LoopThread,
+)
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.runtime.http.binding import HttpOptions
 from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
@@ -35,7 +37,7 @@ T = TypeVar("T")
 _Client = TypeVar("_Client", bound=AbstractContextManager[Any])
 
 
-class BlockingVoter:
+class BlockingVoter(Closable):
     """A running voter. Created by :func:`open_voter_blocking`. Any thread may use it."""
 
     def __init__(self, opener: Callable[[], AbstractAsyncContextManager[Voter]]) -> None:
@@ -49,17 +51,6 @@ class BlockingVoter:
         self._clients: Final[weakref.WeakKeyDictionary[AbstractContextManager[Any], None]] = (
             weakref.WeakKeyDictionary()
         )
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
 
     def close(self) -> None:
         """Close the clients that this voter gave out, hand leadership over, and stop. Raises

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import functools
 import os
-import threading
 import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
-from types import TracebackType
 from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Final,
     Generic,
     ParamSpec,
     Protocol,
@@ -22,10 +19,13 @@ from typing import (
     TypeVar,
 )
 
-import anyio
-
 from trex_paxos.runtime.aio.green_threads import check_threads
-from trex_paxos.runtime.aio.loop_thread import LoopEndedError, LoopThread
+from trex_paxos.runtime.aio.loop_thread import (
+    Closable,
+    LoopEndedError,
+    LoopThread,
+    next_while_main_runs,
+)
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.api import Client, T, connect
 from trex_paxos.voters.client.leases import HeldLease
@@ -51,12 +51,22 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import BlockingWatch, PrefixWatch
 
-MAIN_ENDED_S: Final = 0.2
-"""Iterators over states end within this many seconds after the main thread has ended."""
 
 P = ParamSpec("P")
 A_co = TypeVar("A_co", covariant=True)
 C = TypeVar("C")
+
+
+class ClientClosedError(Unavailable, LoopEndedError):
+    """The client was closed before this call, or belongs to another process."""
+
+
+class CallBrokenOffError(TrexError, LoopEndedError):
+    """The client was closed during this call, which may have had its effect."""
+
+
+def _ended(message: str, *, begun: bool = False) -> LoopEndedError:
+    return (CallBrokenOffError if begun else ClientClosedError)(message, begun=begun)
 
 
 def _blocking_block(
@@ -99,7 +109,7 @@ def blocking(
     return call
 
 
-class Threaded(Generic[C]):
+class Threaded(Closable, Generic[C]):
     """An asynchronous client of any kind, held open on an event loop in its own thread.
 
     Any thread may use it. In a process that was forked after the client was created, the first
@@ -113,7 +123,7 @@ class Threaded(Generic[C]):
 
     def _open(self) -> LoopThread[C]:
         check_threads()
-        thread = LoopThread("client", self._opener)
+        thread = LoopThread("client", self._opener, ended=_ended)
         weakref.finalize(self, thread.stop).atexit = False  # at exit it is closed, not only stopped
         return thread
 
@@ -132,17 +142,6 @@ class Threaded(Generic[C]):
     def _target(self) -> tuple[Self, C]:
         return self, self.client
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
-
     def close(self) -> None:
         """Close the connection. A second call does nothing. It is called when the program ends."""
         self._closed = True
@@ -157,10 +156,7 @@ class Threaded(Generic[C]):
 
     def run(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run ``work`` on the client's event loop and wait for its result."""
-        try:
-            return self._thread().run(work)
-        except LoopEndedError as error:
-            raise (TrexError if error.begun else Unavailable)(str(error)) from error
+        return self._thread().run(work)
 
 
 class BlockingClient(Threaded[Client]):
@@ -321,17 +317,14 @@ def _states(thread: LoopThread[Client]) -> Iterator[ConnectionState]:
     async def newer() -> ConnectionState | None:
         nonlocal states
         states = states or thread.value.states()
-        while threading.main_thread().is_alive():
-            with anyio.move_on_after(MAIN_ENDED_S):
-                return await anext(states, None)
-        return None
+        return await next_while_main_runs(states)
 
     while True:
         try:
             state = thread.run(newer)
-        except LoopEndedError as error:
+        except LoopEndedError:
             if thread.inherited:
-                raise Unavailable(str(error)) from error
+                raise
             return
         if state is None:
             return

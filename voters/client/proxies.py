@@ -28,7 +28,6 @@ from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.definition import Service, service_of
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import error_of
-from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 from trex_paxos.voters.driver.errors import (
     Failed,
@@ -41,7 +40,7 @@ from trex_paxos.voters.shards.groups import Folders, ShardGroup, find_groups, op
 from trex_paxos.voters.shards.router import Router
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.blocking import BlockingClient, Threaded
+    from trex_paxos.voters.client.blocking import Threaded
 
 T = TypeVar("T")
 
@@ -122,20 +121,6 @@ def _caller(service: Service, driver: Driver) -> Driver | Router:
 
 
 # --- proxies --------------------------------------------------------------------------------
-
-
-def proxy_of(service: type[T], client: Client) -> type[T]:
-    """A proxy that calls through ``client``. Its type is that of the class, on which a type checker
-    sees the marked methods as async ones."""
-    defined = service_of(service)
-    return cast("type[T]", _async_proxy(defined, _caller(defined, client.driver)))
-
-
-def blocking_proxy_of(service: type[T], client: BlockingClient) -> T:
-    """A proxy that calls through ``client``. The caller's thread encodes and decodes."""
-    defined = service_of(service)
-    caller = functools.lru_cache(maxsize=1)(functools.partial(_caller, defined))
-    return cast("T", _blocking_proxy(defined, client, lambda: caller(client.client.driver)))
 
 
 def _async_proxy(defined: Service, caller: Driver | Router) -> object:

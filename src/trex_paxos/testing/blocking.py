@@ -7,12 +7,15 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 
 import trex_paxos
 from trex_paxos.core.machine import Machine
 from trex_paxos.runtime.aio.green_threads import check_threads
-from trex_paxos.runtime.aio.loop_thread import LoopThread
+from trex_paxos.runtime.aio.loop_thread import (
+    Closable,
+    LoopThread,
+)
 from trex_paxos.runtime.cluster_file import ADMIN
 from trex_paxos.testing.cluster import (
     DEADLINE_S,
@@ -47,7 +50,7 @@ def _blocking(
     return call
 
 
-class BlockingCluster:
+class BlockingCluster(Closable):
     """The methods of :class:`InProcessCluster` for tests without asyncio. Created by
     :func:`open_cluster_blocking`. What it opens is blocking too."""
 
@@ -60,12 +63,6 @@ class BlockingCluster:
         self._opened.callback(thread.close)
         self._clients: list[BlockingClient] = []
         self._numbers = itertools.count(1)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         """Close what the cluster has opened, stop the voters, and delete the files. A second call

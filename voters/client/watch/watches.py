@@ -7,7 +7,6 @@ and a slow reader holds the port back instead of filling memory.
 from __future__ import annotations
 
 import asyncio
-import threading
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -16,7 +15,12 @@ from typing import Any, Final, Self, TypeVar
 
 import anyio
 
-from trex_paxos.runtime.aio.loop_thread import LoopEndedError, LoopThread
+from trex_paxos.runtime.aio.loop_thread import (
+    Closable,
+    LoopEndedError,
+    LoopThread,
+    next_while_main_runs,
+)
 from trex_paxos.runtime.deliveries import Delivery
 from trex_paxos.voters.client.watch.addresses import Via, addresses_of
 from trex_paxos.voters.client.watch.follower import OUTAGE_S, PortFollower, WatchQuestion
@@ -25,8 +29,6 @@ from trex_paxos.voters.driver.errors import Unavailable
 
 AHEAD_MAX: Final = 64
 """Maximum number of deliveries that wait for the reader."""
-MAIN_ENDED_S: Final = 0.2
-"""A blocking watch ends within this many seconds after the main thread has ended."""
 
 _T = TypeVar("_T")
 _running: Final[set[asyncio.Task[None]]] = set()
@@ -171,7 +173,7 @@ def watch_of(
     return PrefixWatch(PortFollower(question, credentials_of(driver)), lambda: until_closed(driver))
 
 
-class BlockingWatch:
+class BlockingWatch(Closable):
     """A :class:`PrefixWatch` for threads, which follows already. Created by
     :meth:`BlockingClient.watch`. It also ends when the main thread has ended."""
 
@@ -195,12 +197,6 @@ class BlockingWatch:
         """As :attr:`PrefixWatch.keys_only`."""
         return self._watch.keys_only
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
     def close(self) -> None:
         """Close the connection, and end the iteration. Any thread may call it."""
         if not self._thread.inherited:
@@ -210,21 +206,15 @@ class BlockingWatch:
         return self
 
     def __next__(self) -> Delivery:
-        if (delivery := self._run(self._next)) is None:
+        if (delivery := self._run(lambda: next_while_main_runs(self._watch))) is None:
             raise StopIteration
         return delivery
-
-    async def _next(self) -> Delivery | None:
-        while threading.main_thread().is_alive():
-            with anyio.move_on_after(MAIN_ENDED_S):
-                return await anext(self._watch, None)
-        return None
 
     def _run(self, work: Callable[[], Coroutine[Any, Any, _T]]) -> _T | None:
         """The result of ``work``; None if the client is closed."""
         try:
             return self._thread.run(work)
-        except LoopEndedError as error:
+        except LoopEndedError:
             if self._thread.inherited:
-                raise Unavailable(str(error)) from error
+                raise
             return None

@@ -14,10 +14,13 @@ import math
 import os
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
+
+import anyio
 
 from trex_paxos.runtime.aio.forks import why_not_here
 
@@ -30,6 +33,8 @@ SIGNAL_S: Final = 0.5
 wait begins does not interrupt that wait."""
 CLOSE_S: Final = 30.0
 """The longest that :meth:`LoopThread.close` waits for the thread."""
+MAIN_ENDED_S: Final = 0.2
+"""Iterations in other threads end within this many seconds after the main thread has ended."""
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -43,11 +48,26 @@ class LoopEndedError(RuntimeError):
         self.begun = begun
 
 
+class Closable(ABC):
+    """A blocking object that is closed at the end of a ``with`` statement."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close it. A second call does nothing."""
+
+
 class LoopThread(Generic[T]):
     """A background event loop that holds the context manager ``opener()`` open.
 
     ``value`` is the result of entering it; the constructor raises if that fails. Any thread may use
     this object. ``what`` names the resource in messages. ``loop`` is a new event loop to use.
+    ``ended`` makes the :class:`LoopEndedError` that callers get, from the same arguments.
     """
 
     def __init__(
@@ -55,8 +75,10 @@ class LoopThread(Generic[T]):
         what: str,
         opener: Callable[[], AbstractAsyncContextManager[T]],
         loop: asyncio.AbstractEventLoop | None = None,
+        ended: Callable[..., LoopEndedError] = LoopEndedError,
     ) -> None:
         self._what = what
+        self._error = ended
         self._process = os.getpid()
         self._stop = asyncio.Event()
         self._ended = self._closed = False
@@ -96,7 +118,7 @@ class LoopThread(Generic[T]):
     def check(self) -> None:
         """Raise :class:`LoopEndedError` if called in a forked child."""
         if why := why_not_here(self._what, self._process):
-            raise LoopEndedError(why)
+            raise self._error(why)
 
     def run(self, work: Callable[[], Awaitable[R]]) -> R:
         """Run ``work`` on the loop and wait for its result. Raises its exception, the exception
@@ -118,9 +140,7 @@ class LoopThread(Generic[T]):
         self._calls.add(call)  # first: either this sees the end, or the end sees the call
         try:
             if self._ended:
-                raise self._failure or LoopEndedError(
-                    f"This {self._what} is closed. Open a new one."
-                )
+                raise self._failure or self._error(f"This {self._what} is closed. Open a new one.")
             try:
                 with suppress(RuntimeError):  # the loop has just ended, and so will the call
                     self._loop.call_soon_threadsafe(begin)
@@ -212,7 +232,7 @@ class LoopThread(Generic[T]):
         self._over.set()
 
     def _broken_off(self) -> LoopEndedError:
-        return LoopEndedError(
+        return self._error(
             f"The {self._what} was closed during this call. The call may have had its effect.",
             begun=True,
         )
@@ -230,6 +250,15 @@ class LoopThread(Generic[T]):
         finally:
             if self._tasks:
                 await asyncio.wait(tuple(self._tasks), timeout=CALLS_S)
+
+
+async def next_while_main_runs(items: AsyncIterator[R]) -> R | None:
+    """The next item; None at the end, and once the main thread has ended. So a thread that waits
+    for items does not keep the program alive."""
+    while threading.main_thread().is_alive():
+        with anyio.move_on_after(MAIN_ENDED_S):
+            return await anext(items, None)
+    return None
 
 
 async def _settle(call: Future[R], work: Callable[[], Awaitable[R]]) -> None:
