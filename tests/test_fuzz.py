@@ -130,7 +130,7 @@ KNOWN = {
     "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
     "voters/txnfile.py": "http.txn",
     "listeners/writes/parameters.py": "http.member",
-    "dashboard/cli/commands/watch_sql.py": None,  # JSON that its own listener made
+    "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",
     "dashboard/importers/conftool.py": "dashboard.conftool",

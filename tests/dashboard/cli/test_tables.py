@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trex_paxos.dashboard.cli import tables
-from trex_paxos.dashboard.cli.commands import watch_sql
+from trex_paxos.dashboard.cli.commands import sql
 
 ROWS = [
     {"id": "node-1", "address": None, "joined_slot": 7, "attributes": {"rack": "語 4"}},
@@ -84,4 +84,4 @@ def test_a_table_is_the_same_with_and_without_rich(rows, columns, encoding):
 
 
 def test_no_column_of_a_query_replaces_another():
-    assert watch_sql._unique(("a", "a", "a_2", "a")) == ["a", "a_3", "a_2", "a_4"]
+    assert sql._unique(("a", "a", "a_2", "a")) == ["a", "a_3", "a_2", "a_4"]

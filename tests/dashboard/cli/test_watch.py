@@ -7,18 +7,18 @@ import json
 import msgspec
 
 from trex_paxos.core.metadata.commands import BytesEntry, Change, Claim, ConfigEntry
-from trex_paxos.dashboard.cli.commands import watch_sql
+from trex_paxos.dashboard.cli.commands import watch
 
 
 def test_a_grant_is_worded():
     waits = Claim("lock", "a", 7, 3, False, 1, "", 0)
     granted = Change("claim", "7", waits, msgspec.structs.replace(waits, token=9))
-    assert watch_sql._change_words(9, granted) == "9 claim 7: lock 'a' waits -> lock 'a' token 9"
+    assert watch._change_words(9, granted) == "9 claim 7: lock 'a' waits -> lock 'a' token 9"
 
 
 def test_a_value_that_is_not_text():
     change = Change("config", "k", ConfigEntry("k", "v", 1), BytesEntry("k", None, 2, b"\xff\0"))
-    assert watch_sql._change_words(2, change) == "2 config k: 'v' -> (2 bytes, not text)"
-    told = json.loads(watch_sql._change_json(2, change))
+    assert watch._change_words(2, change) == "2 config k: 'v' -> (2 bytes, not text)"
+    told = json.loads(watch._change_json(2, change))
     assert told["old"] == {"key": "k", "value": "v", "slot": 1}
     assert told["new"] == {"key": "k", "value": None, "slot": 2, "value_base64": "/wA="}

@@ -1,0 +1,104 @@
+"""``trex sql``: one SELECT to a listener on this machine."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    Call,
+    ListenerDirectory,
+    ListenerName,
+    end,
+    given_text,
+    listener_socket,
+    on_cluster,
+)
+
+app = typer.Typer()
+
+
+@app.command()
+@on_cluster()
+def sql(
+    call: Call,
+    query: Annotated[
+        str, typer.Argument(metavar="SELECT", help="One SELECT; `-`: read it from standard input.")
+    ],
+    listener: ListenerName = None,
+    directory: ListenerDirectory = None,
+    at_least: Annotated[
+        int | None,
+        typer.Option(
+            "--at-least", envvar="TREX_AT_LEAST", min=0,
+            help="Wait until the listener has stored this slot, to see your own write.",
+        ),
+    ] = None,
+    read: Annotated[
+        Literal["local", "linearizable"],
+        typer.Option(
+            "--read", envvar="TREX_READ",
+            help="linearizable: include every write that was acknowledged before. It asks a "
+            "majority of the voters.",
+        ),
+    ] = "local",
+) -> None:  # fmt: skip
+    """Send one SELECT to a listener on this machine.
+
+    Tables: members, ring, config, leases, leased, locks, elections, voters, commits, history,
+    ballots, listener; for all rings: rings, ring_members, ring_ranges, ring_shares. The state at an
+    earlier slot: members_at(slot), config_at(slot), ring_members_at(slot), diff(a, b).
+    """
+    from trex_paxos.dashboard.cli import tables
+    from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
+    from trex_paxos.listeners.sql.unix_socket import query_socket
+
+    path = listener_socket(call, listener, directory)
+    try:
+        result = query_socket(
+            path,
+            given_text("SELECT", query) or "",
+            deadline_ms=max(1, round(call.deadline_s * 1000)),
+            at_least_slot=at_least,
+            read=read,
+        )
+    except SqlDeadlineError as error:
+        end(NO_QUORUM, str(error))
+    except SqlError as error:
+        end(REFUSED, str(error).splitlines()[0])
+    columns = _unique(result.columns)
+    rows: list[dict[str, object]] = [
+        {
+            column: _nested(value, kind) if call.as_json else value
+            for column, value, kind in zip(columns, row, result.types, strict=True)
+        }
+        for row in result.rows
+    ]
+    tables.show(rows, call.as_json, f"no rows ({', '.join(columns)})", verbatim=True)
+    typer.echo(f"as of slot {result.slot}, {result.lag} behind", err=True)
+
+
+def _unique(columns: tuple[str, ...]) -> list[str]:
+    """The names of columns; where SQL gave two the same name, the second gets a number."""
+    names: list[str] = []
+    for column in columns:
+        name, number = column, 1
+        while name in names or (number > 1 and name in columns):
+            number += 1
+            name = f"{column}_{number}"
+        names.append(name)
+    return names
+
+
+def _nested(value: object, kind: str) -> object:
+    if kind == "JSON" and isinstance(value, str):
+        import msgspec
+
+        try:
+            return msgspec.json.decode(value)
+        except (ValueError, RecursionError):
+            return value  # only DuckDB accepts it, for example when it is nested a thousand times
+    return value.hex() if isinstance(value, bytes) else value
