@@ -18,11 +18,10 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.access import Holder
 from trex_paxos.core.machine import METADATA, QueryFailed, message_of
 from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import LeaseExpire, encode_command
@@ -37,7 +36,6 @@ from trex_paxos.core.wire.messages import (
     Answer,
     Await,
     AwaitEnd,
-    ClientReply,
     Kind,
     LeaseQuery,
     Outcome,
@@ -52,6 +50,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.clients import bytes_of
+from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.lease_clock import LeaseClock
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
@@ -76,28 +75,6 @@ Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd
 """A request that is answered only after a later heartbeat round has been acknowledged."""
 Reply: TypeAlias = Callable[[bool, str], None]
 """Callback for an administrative request. It gets True and the result, or False and the reason."""
-
-
-class Caller(Protocol):
-    """The sender of a request, which waits for the reply."""
-
-    @property
-    def open(self) -> bool:
-        """Whether a reply can still reach the caller."""
-
-    @property
-    def holder(self) -> Holder:
-        """The holder of the certificate with which the request was sent."""
-
-    def reply(self, message: ClientReply) -> None:
-        """Send the caller a reply."""
-
-
-class Refuse(Protocol):
-    """A callback that refuses a request. The refusal also names the current leader."""
-
-    def __call__(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
-        """``reason`` is one of ``RefusalReason``."""
 
 
 def answer_query(

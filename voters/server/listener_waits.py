@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import Answer, AppliedWait, ListenerReport
-from trex_paxos.voters.server.leadership import Caller
+from trex_paxos.voters.server.callers import Caller
 
 WAITS_MAX: Final = 1024
 """Maximum number of waiting requests at one voter. Further ones are answered at once."""

@@ -38,15 +38,8 @@ from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
-from trex_paxos.voters.server.leadership import (
-    READS_MAX,
-    Caller,
-    Leadership,
-    Read,
-    Refuse,
-    Reply,
-    answer_query,
-)
+from trex_paxos.voters.server.callers import Caller, Refuse
+from trex_paxos.voters.server.leadership import READS_MAX, Leadership, Read, Reply, answer_query
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads

@@ -96,8 +96,9 @@ from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.admin.revocations import RevocationFile
 from trex_paxos.voters.server.archive_process import ArchiveChild
+from trex_paxos.voters.server.callers import Caller
 from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
-from trex_paxos.voters.server.leadership import Caller, Leadership
+from trex_paxos.voters.server.leadership import Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica

@@ -9,21 +9,29 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from trex_paxos.core.metadata.commands import BYTES_PREFIX, ConfigEntry, prefix_end
 from trex_paxos.core.metadata.kv.commands import TO_LAST
 from trex_paxos.core.metadata.ordered import Ordered
 
-if TYPE_CHECKING:
-    from trex_paxos.core.metadata.state import MetadataState
-
 HIDDEN: Final = ("ring-fetched/", "ring-plans/", "ring/", "trex/")
 """The prefixes of the cluster's own keys, ascending. This list is a part of level 4."""
 _HIDDEN_BYTES: Final = tuple(prefix.encode() for prefix in HIDDEN)
 _CODE_POINTS: Final = range(0x110000)
+
+
+class _Keys(Protocol):
+    """The part of ``MetadataState`` that is read here."""
+
+    @property
+    def config(self) -> Mapping[str, ConfigEntry]: ...
+    @property
+    def keys(self) -> Ordered[str]: ...
+    @property
+    def strays(self) -> frozenset[str]: ...
 
 
 def config_key(key: bytes) -> str | None:
@@ -59,7 +67,7 @@ def is_within(key: bytes, start: bytes, end: bytes) -> bool:
     return key == start if not end else start <= key and (end == TO_LAST or key < end)
 
 
-def entries_in(state: MetadataState, key: bytes, end: bytes) -> Iterator[tuple[bytes, ConfigEntry]]:
+def entries_in(state: _Keys, key: bytes, end: bytes) -> Iterator[tuple[bytes, ConfigEntry]]:
     """The keys of a range with their entries, ascending."""
     if not end:
         name = config_key(key)
@@ -71,7 +79,7 @@ def entries_in(state: MetadataState, key: bytes, end: bytes) -> Iterator[tuple[b
     return heapq.merge(found, _entries(state, [binary]))
 
 
-def count_in(state: MetadataState, key: bytes, end: bytes, enough: int = 1 << 62) -> int:
+def count_in(state: _Keys, key: bytes, end: bytes, enough: int = 1 << 62) -> int:
     """The number of keys in a range, without visiting each. It may stop above ``enough``."""
     if not end:
         return sum(1 for _ in entries_in(state, key, end))
@@ -82,7 +90,7 @@ def count_in(state: MetadataState, key: bytes, end: bytes, enough: int = 1 << 62
 
 
 def _entries(
-    state: MetadataState, spans: list[tuple[str, str | None]]
+    state: _Keys, spans: list[tuple[str, str | None]]
 ) -> Iterator[tuple[bytes, ConfigEntry]]:
     config = state.config
     for low, high in spans:

@@ -10,7 +10,7 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.commands import (
     prefix_end,
     text_bytes,
 )
+from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.ring import (
     SETTING_PREFIX,
     Ring,
@@ -33,10 +34,6 @@ from trex_paxos.core.metadata.ring import (
     settings_of,
     with_setting,
 )
-
-if TYPE_CHECKING:
-    from trex_paxos.core.metadata.ordered import Ordered
-    from trex_paxos.core.metadata.state import MetadataState
 
 RINGS_LEVEL: Final = 5
 """The feature level that named rings need."""
@@ -150,7 +147,20 @@ def specs_in(config: Mapping[str, ConfigEntry], keys: Iterable[str]) -> RingSpec
 # --- the rings of a state ----------------------------------------------------------------------
 
 
-def ring_specs(state: MetadataState) -> RingSpecs:
+class _Rings(Protocol):
+    """The part of ``MetadataState`` that is read here."""
+
+    @property
+    def config(self) -> Mapping[str, ConfigEntry]: ...
+    @property
+    def members(self) -> Mapping[str, Member]: ...
+    @property
+    def ids(self) -> Ordered[str]: ...
+    @property
+    def rings(self) -> RingSpecs: ...
+
+
+def ring_specs(state: _Rings) -> RingSpecs:
     """The named rings. States share this object until one of the rings' keys changes."""
     return state.rings
 
@@ -161,12 +171,12 @@ def ring_name_of(specs: RingSpecs, member_id: str) -> str:
     return specs.by_prefix[at].name if at >= 0 and member_id.startswith(specs.prefixes[at]) else ""
 
 
-def settings_in(state: MetadataState, name: str = "") -> RingSettings:
+def settings_in(state: _Rings, name: str = "") -> RingSettings:
     """The settings of a ring. Raises ``KeyError`` if there is none of this name."""
     return state.rings[name].settings if name else settings_of(state.config)
 
 
-def members_of(state: MetadataState, name: str = "", first: str = "") -> Iterator[Member]:
+def members_of(state: _Rings, name: str = "", first: str = "") -> Iterator[Member]:
     """The members of a ring in any state, by id from ``first`` on. Raises ``KeyError`` as
     :func:`settings_in`."""
     spans = spans_of(state.rings, name)
@@ -191,7 +201,7 @@ def spans_of(specs: RingSpecs, name: str) -> list[tuple[str, str]]:
     return [*spans, (start, "")]
 
 
-def infos_of(state: MetadataState) -> tuple[RingInfo, ...]:
+def infos_of(state: _Rings) -> tuple[RingInfo, ...]:
     """All rings, the default one first."""
     named = []
     for name, spec in state.rings.items():
@@ -219,7 +229,7 @@ def no_ring(name: str) -> str:
     )
 
 
-def ring_of(state: MetadataState, name: str = "") -> Ring:
+def ring_of(state: _Rings, name: str = "") -> Ring:
     """Build a ring from scratch (about 1 µs per token). Raises ``KeyError`` for an unknown name."""
     return built(settings_in(state, name), members_of(state, name))
 

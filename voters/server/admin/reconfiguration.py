@@ -46,7 +46,7 @@ from trex_paxos.core.wire.messages import (
     encode_value,
 )
 from trex_paxos.voters.net.address_book import AddressBook, why_no_seat
-from trex_paxos.voters.server.leadership import Caller, Refuse
+from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.status import wall_ms
 
 MOVED_S: Final = 10.0

@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -19,10 +19,8 @@ from trex_paxos.core.metadata.commands import Placement, encode_reply
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import placement, ring_key
 from trex_paxos.core.wire.messages import Answer, Query, RefusalReason
+from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.replica import Replica
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.server.leadership import Caller, Refuse
 
 RING_READS_MAX: Final = 8192
 """Maximum number of queries that wait for the ring. More are refused as busy."""

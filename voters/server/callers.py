@@ -1,0 +1,30 @@
+"""The sender of a request, as the parts of a voter that reply to it see it."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from trex_paxos.core.access import Holder
+from trex_paxos.core.wire.messages import ClientReply
+
+
+class Caller(Protocol):
+    """The sender of a request, which waits for the reply."""
+
+    @property
+    def open(self) -> bool:
+        """Whether a reply can still reach the caller."""
+
+    @property
+    def holder(self) -> Holder:
+        """The holder of the certificate with which the request was sent."""
+
+    def reply(self, message: ClientReply) -> None:
+        """Send the caller a reply."""
+
+
+class Refuse(Protocol):
+    """A callback that refuses a request. The refusal also names the current leader."""
+
+    def __call__(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
+        """``reason`` is one of ``RefusalReason``."""
