@@ -27,6 +27,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from typing import Final
 
 import msgspec
@@ -249,6 +250,8 @@ class Voter(OwnClients):
         self._next_second_s = 0.0
         self._next_report_s = 0.0
         self._tasks: list[asyncio.Task[None]] = []
+        self._ports = AsyncExitStack()
+        """Closes the ports that :meth:`bind` has opened, also if it failed at a later one."""
 
     # --- start and stop ---------------------------------------------------------------------
 
@@ -274,6 +277,7 @@ class Voter(OwnClients):
             lambda voter: self.inject(Ended(voter)),
             self._turn_now,
         )
+        self._ports.push_async_callback(self._transport.aclose)
         self._batcher = AcceptBatcher(self._send)
         self._publisher = Publisher(
             self._transport.publish,
@@ -298,6 +302,8 @@ class Voter(OwnClients):
         self._clients = await ClientServer.open(
             self.identity, entry, self._credentials, names, self.count, self._schedule
         )
+        self._ports.push_async_callback(self._clients.aclose)
+        self._ports.callback(self._clients.flush)
         self._clients.on_alone = self._on_alone
         self._clients.on_gone = self._forget
         self._clients.machine = self._seats.machine
@@ -353,18 +359,14 @@ class Voter(OwnClients):
         saves = is_clean and self._results is not None
         if saves:
             await self._apply_rest(until_s)
-        if hasattr(self, "_stream"):
+        if self._tick_timer is not None:  # it has started
             self._stream.close()
         self._applier.close()
         self._hasher.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        if hasattr(self, "_clients"):
-            self._clients.flush()
-            await self._clients.aclose()
-        if hasattr(self, "_transport"):
-            await self._transport.aclose()
+        await self._ports.aclose()
         self._loop.remove_reader(self._journal.wakeup_fd)
         if saves and self.failure is None:
             await self._writer.write_last(self.replica, until_s)
