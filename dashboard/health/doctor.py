@@ -65,6 +65,7 @@ class Reply(msgspec.Struct, frozen=True):
     took_ms: int
     why: str = ""
     archive: str = ""
+    silence: rules.Silence = "unknown"
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -164,7 +165,8 @@ class Evidence(msgspec.Struct, frozen=True):
             voter, status = reply.voter, reply.status
             answer = None if status is None else rules.from_status(status, newest, least)
             if voter not in self.heard or (answer is not None and answer.learns):
-                known[voter] = answer or rules.from_error(voter, f"does not answer: {reply.why}")
+                why = f"does not answer: {reply.why}"
+                known[voter] = answer or rules.from_error(voter, why, reply.silence)
         return rules.judge(rules.with_revoked(known.values(), self.revoked))
 
     @property
@@ -309,7 +311,7 @@ def _open(evidence: Evidence, reply: Reply) -> str:
     """What to do about a voter that sends heartbeats and does not answer over TCP."""
     if reply.voter not in evidence.heard_now:
         return _start(evidence, reply.voter)
-    if "certificate has expired" not in reply.why:
+    if reply.silence != "expired":
         return "Check the firewall, and client_port in the cluster file."
     reported = evidence.facts.reports[reply.voter].certificate_until_s
     return "" if reported else rules.RENEW  # if reported, the certificates check has it

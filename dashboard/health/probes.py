@@ -44,7 +44,8 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
 from trex_paxos.dashboard.health.revoked import missed_revocations, revoked_voters
-from trex_paxos.dashboard.health.status_report import why_silent
+from trex_paxos.dashboard.health.rules import Silence
+from trex_paxos.dashboard.health.status_report import silence_of, why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.catchup import COPY_FOUND, CatchupClient, CatchupError
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
@@ -137,10 +138,12 @@ async def gather(
         driver = Driver(there, credentials)
         began_s = time.monotonic()
         status, why = None, ""
+        silence: Silence = "unknown"
         try:
             status = await driver.status(voter, patience_s())
         except TrexError as error:
             why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
+            silence = silence_of(error)
         took_s = time.monotonic() - began_s
         if status is not None and status.time_ms:  # assume it answered half way through
             answered[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
@@ -154,7 +157,7 @@ async def gather(
                 archive = await _ask_archive(there, held, status, STATUS_S)
         elif status is None and voter in replies:
             return  # it was found elsewhere meanwhile
-        replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive)
+        replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive, silence)
 
     async def look() -> None:
         drops = _udp_drops()

@@ -11,7 +11,6 @@ possible next leader still has a majority that accepts writes.
 from __future__ import annotations
 
 import itertools
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, Literal, TypeAlias
@@ -41,6 +40,8 @@ START_S: Final = 1
 LEARNER: Final = "learner"
 """The role of a voter whose disk has no vote."""
 
+Silence: TypeAlias = Literal["refused", "expired", "unknown"]
+"""Why a voter did not answer: nothing listens at its port, or its certificate has expired."""
 HealthState: TypeAlias = Literal["healthy", "degraded", "no leader", "no quorum", "unknown"]
 
 
@@ -648,14 +649,13 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
     )
 
 
-def from_error(voter: int, why: str) -> Known:
+def from_error(voter: int, why: str, silence: Silence) -> Known:
     """The entry for a voter that did not answer. ``why`` continues "voter 3 …"."""
-    ended = "its certificate has expired" in why
     return Known(
         voter=voter,
         silent=why,
-        may_run=not ended and not re.search(r"refused(?! to answer)", why),
-        certificate_left_s=0 if ended else None,
+        may_run=silence == "unknown",
+        certificate_left_s=0 if silence == "expired" else None,
     )
 
 

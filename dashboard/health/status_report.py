@@ -3,6 +3,7 @@ statuses."""
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 
@@ -16,6 +17,7 @@ from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
 from trex_paxos.dashboard.health import divergence, feature_levels, rules
 from trex_paxos.dashboard.health.rules import Cause, Health
+from trex_paxos.runtime.credentials import TlsFault, tls_fault
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
@@ -31,10 +33,20 @@ def judge(
     known = [
         rules.from_status(each, newest, config.journal.free_bytes_min)
         if isinstance(each, Status)
-        else rules.from_error(voter, why_silent(voter, each))
+        else rules.from_error(voter, why_silent(voter, each), silence_of(each))
         for voter, each in found.items()
     ]
     return rules.judge(rules.with_revoked(known, revoked))
+
+
+def silence_of(error: Exception) -> rules.Silence:
+    """Why a voter did not answer, by the error of the connection that has caused ``error``."""
+    cause = error.__cause__ or error.__context__
+    while cause is not None and not isinstance(cause, OSError | Unavailable):
+        cause = cause.__cause__
+    if isinstance(cause, ssl.SSLCertVerificationError) and tls_fault(cause) is TlsFault.EXPIRED:
+        return "expired"
+    return "refused" if isinstance(cause, ConnectionRefusedError) else "unknown"
 
 
 def why_silent(voter: int, error: Exception) -> str:

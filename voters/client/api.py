@@ -440,8 +440,9 @@ class Client:
         try:
             return await self._revoking(data, [{lease}], ends_s - clock_s())
         except Rejected as error:
-            refusals = rows.Reason.DENIED, rows.Reason.LEVEL, rows.Reason.MALFORMED
-            if error.reason not in refusals and "needs feature level" not in error.detail:
+            # The command is well formed, so a leader can have "refused" it only for its level.
+            refusals = rows.Reason.DENIED, rows.Reason.LEVEL, rows.Reason.MALFORMED, "refused"
+            if error.reason not in refusals:
                 raise
             raise Unauthorized(
                 f"Lease {lease} was not revoked. Your certificate may revoke only a lease that "

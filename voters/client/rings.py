@@ -24,7 +24,8 @@ from trex_paxos.core.metadata.rings.specs import (
 )
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
-from trex_paxos.voters.driver.errors import Rejected
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client, Rows
@@ -61,6 +62,7 @@ class Rings:
         for key, value in values.items():
             if fault := key_fault(key, value, RINGS_LEVEL):
                 raise Rejected(Reason.INVALID, f"{key}: {fault}")
+        ends_s = self._ends_s(deadline_s)
         try:
             result = await self._client.txn(
                 compare=[when.config(key_of(name, PREFIX), exists=False)],
@@ -68,8 +70,7 @@ class Rings:
                 deadline_s=deadline_s,
             )
         except Rejected as error:
-            # The keys are valid, so only a lower level does not know them.
-            if _is_too_early(error) or "no such setting" in error.detail:
+            if await self._lacks_level(ends_s):
                 raise Rejected(
                     Reason.LEVEL,
                     f"Named rings need feature level {RINGS_LEVEL}, because older nodes would name "
@@ -84,6 +85,7 @@ class Rings:
     async def delete(self, name: str, *, deadline_s: float | None = None) -> Done:
         """Delete a ring with its settings. Rejected: not_found; invalid while it has members."""
         _check_name(name)
+        ends_s = self._ends_s(deadline_s)
         try:
             result = await self._client.txn(
                 compare=[when.config(key_of(name, PREFIX), exists=True)],
@@ -91,12 +93,24 @@ class Rings:
                 deadline_s=deadline_s,
             )
         except Rejected as error:
-            if _is_too_early(error):
+            if await self._lacks_level(ends_s):
                 raise unknown_ring(name) from error
             raise _of_ring(error, f"The ring {name} was not deleted") from error
         if not result.held:
             raise unknown_ring(name)
         return Done(result.slot)
+
+    def _ends_s(self, deadline_s: float | None) -> float:
+        return clock_s() + (self._client.driver.deadline_s if deadline_s is None else deadline_s)
+
+    async def _lacks_level(self, ends_s: float) -> bool:
+        """Whether the cluster is known to be below the level of named rings. The reason of a
+        rejection does not show that: it differs with the level and the leader's version."""
+        try:
+            await self._client.driver._reach_level(RINGS_LEVEL, "have rings", ends_s - clock_s())  # noqa: SLF001
+        except TrexError as error:
+            return isinstance(error, Rejected) and error.reason == Reason.LEVEL
+        return False
 
     async def list(
         self, *, linearizable: bool = True, deadline_s: float | None = None
@@ -131,11 +145,6 @@ def _check_name(name: str) -> None:
         raise TypeError(f"name must be str, not {name!r:.100}")
     if fault := name_fault(name):
         raise Rejected(Reason.INVALID, f"{name!r:.100} cannot be a named ring: {fault}")
-
-
-def _is_too_early(error: Rejected) -> bool:
-    """Whether the leader or the state machine refused a transaction for the feature level."""
-    return error.reason == Reason.LEVEL or "needs feature level" in error.detail
 
 
 def _of_ring(error: Rejected, what: str) -> Rejected:

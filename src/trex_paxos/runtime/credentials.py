@@ -11,6 +11,7 @@ import logging
 import os
 import ssl
 import time
+from enum import Enum
 from pathlib import Path
 from typing import Final
 
@@ -162,6 +163,41 @@ def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) 
     return holder_of(certificate, cluster_id)
 
 
+class TlsFault(Enum):
+    """Why a TLS connection failed. The value explains it, and says what to do."""
+
+    EXPIRED = "{} has expired. Renew it with `trex cert renew` where the authority is"
+    NOT_YET_VALID = "{} is not valid yet. Check the clocks of both machines"
+    UNTRUSTED = (
+        "the certificates come from different clusters. Check its address, and the folder of "
+        "your credentials"
+    )
+    NO_TLS = "it does not speak TLS. Check that it is a voter of this cluster"
+
+
+_VERIFY_FAULTS: Final = {9: TlsFault.NOT_YET_VALID, 10: TlsFault.EXPIRED}
+"""By OpenSSL's code for a certificate that this process has rejected."""
+_PROTOCOL_FAULTS: Final = {
+    "certificate expired": TlsFault.EXPIRED,
+    "alert bad certificate": TlsFault.NOT_YET_VALID,
+    "unknown ca": TlsFault.UNTRUSTED,
+    "wrong version number": TlsFault.NO_TLS,
+    "record layer failure": TlsFault.NO_TLS,
+}
+"""By a part of OpenSSL's name for any other error. Python does not pass its number on."""
+
+
+def _name_of(error: ssl.SSLError) -> str:
+    return f"{error.reason or error}".replace("_", " ").lower()
+
+
+def tls_fault(error: ssl.SSLError) -> TlsFault | None:
+    """The kind of a TLS error; None if it is of no known kind."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _VERIFY_FAULTS.get(error.verify_code, TlsFault.UNTRUSTED)
+    return next((each for name, each in _PROTOCOL_FAULTS.items() if name in _name_of(error)), None)
+
+
 def tls_trouble(error: BaseException) -> str:
     """A message that explains a TLS error and what to do, or "" for any other error.
 
@@ -171,18 +207,5 @@ def tls_trouble(error: BaseException) -> str:
     if not isinstance(error, ssl.SSLError):
         return ""
     refused_here = isinstance(error, ssl.SSLCertVerificationError)
-    reason = error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else ""
-    text = f"{reason or error.reason or error}".replace("_", " ").lower()
     whose = "its certificate" if refused_here else "it says that your certificate"
-    if "expired" in text:
-        return f"{whose} has expired. Renew it with `trex cert renew` where the authority is"
-    if "not yet valid" in text or "alert bad certificate" in text:
-        return f"{whose} is not valid yet. Check the clocks of both machines"
-    if refused_here or "unknown ca" in text:
-        return (
-            "the certificates come from different clusters. Check its address, and the folder of "
-            "your credentials"
-        )
-    if "wrong version number" in text or "record layer failure" in text:
-        return "it does not speak TLS. Check that it is a voter of this cluster"
-    return f"TLS: {text}"
+    return fault.value.format(whose) if (fault := tls_fault(error)) else f"TLS: {_name_of(error)}"

@@ -100,7 +100,7 @@ def view(tips, *, watched_ms=2_500, reports=(), after=None):
 def replies(*, without=(), **changes):
     """What each voter answers over TCP; those ``without`` refuse."""
     return tuple(
-        Reply(voter, None, 1, "Connection refused")
+        Reply(voter, None, 1, "Connection refused", silence="refused")
         if voter in without
         else Reply(voter, status(voter, **changes), 3)
         for voter in VOTERS
@@ -173,7 +173,13 @@ def test_without_quorum_the_exit_code_is_4_though_two_voters_answer():
         for voter in (1, 3)
     }
     answers = tuple(
-        Reply(v, status(v, role="polling", leader=0) if v in (1, 3) else None, 2, "refused")
+        Reply(
+            v,
+            status(v, role="polling", leader=0) if v in (1, 3) else None,
+            2,
+            "refused",
+            silence="refused",
+        )
         for v in VOTERS
     )
     found = evidence(view=view(tips, watched_ms=6_000), replies=answers)
@@ -544,7 +550,7 @@ def test_all_tools_name_a_link_that_is_cut_also_directly_after_a_handover():
             shown = reduce(shown, Tipped(at_ms, voter, now))
         shown = reduce(shown, Clock(at_ms))
     answers = tuple(
-        Reply(each.voter, None, 1, "Connection refused")
+        Reply(each.voter, None, 1, "Connection refused", silence="refused")
         if each.voter in (4, 5)
         else msgspec.structs.replace(
             each,
@@ -570,7 +576,7 @@ def test_all_tools_say_the_same_of_certificates_that_ended(ended):
     until_s = {each: NOW_MS // 1000 + 86_400 * (-2 if each in ended else 300) for each in VOTERS}
     tips = {each: tip(each, greets=True, certificate_until_s=until_s[each]) for each in VOTERS}
     answers = tuple(
-        Reply(each, None, 1, "its certificate has expired")
+        Reply(each, None, 1, "its certificate has expired", silence="expired")
         if each in ended
         else Reply(each, status(each, certificate_until_s=until_s[each], greets=True), 3)
         for each in VOTERS

@@ -48,6 +48,7 @@ class Cluster:
                 self.found[voter] = Unavailable(
                     f"voter {voter} at host:1 cannot be reached: Connection refused. Check it"
                 )
+                self.found[voter].__cause__ = ConnectionRefusedError()
                 continue
             heard = {each: CUT_MS if each in dead or (voter, each) in cuts else 40 for each in ids}
             status = msgspec.structs.replace(

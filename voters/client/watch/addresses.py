@@ -28,7 +28,7 @@ from trex_paxos.core.access import SCHEME, Grant, holder_of
 from trex_paxos.core.addresses import is_loopback
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, why_not_good
-from trex_paxos.runtime.credentials import Credentials, date, tls_trouble
+from trex_paxos.runtime.credentials import Credentials, TlsFault, date, tls_fault, tls_trouble
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.voters.driver.errors import Unauthorized
 
@@ -194,9 +194,9 @@ def _why_untrusted(
             f"{address.host}. If it is an etcd endpoint, use a host that it names, or issue it "
             f"again with `--for-etcd --host {address.host}`"
         )
-    reason = error.verify_message.rstrip(".")
-    if "expired" in reason or "not yet valid" in reason:
+    if tls_fault(error) is not TlsFault.UNTRUSTED:
         return tls_trouble(error)
+    reason = error.verify_message.rstrip(".")
     return (
         f"its certificate is not of this cluster, and is not trusted for {address.host} "
         f"({reason}). Check the address. SSL_CERT_FILE names an authority of your own"

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, NoReturn
 from trex_paxos.core.access import cut, why_unreadable
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
-from trex_paxos.runtime.credentials import tls_trouble
+from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.client.watch import etcd_port
@@ -237,11 +237,11 @@ def _plain(error: Exception, address: PortAddress) -> Exception:
     if isinstance(error, TimeoutError):
         return TimeoutError("it does not answer")
     if isinstance(error, ssl.SSLError):
-        why = tls_trouble(error)
-        if "does not speak TLS" in why:
+        fault = tls_fault(error)
+        if fault is TlsFault.NO_TLS:
             return ConfigError("it does not speak TLS. On this machine, write http://")
-        if "certificate" in why:
-            return ConfigError(why)
+        if fault or "CERTIFICATE" in (error.reason or ""):  # OpenSSL's names of further alerts
+            return ConfigError(tls_trouble(error))
     if isinstance(error, ConnectionRefusedError | FileNotFoundError):
         return OSError("nothing listens there")
     if isinstance(error, PermissionError):
