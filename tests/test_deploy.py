@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.versions import REQUIRED
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, VOTER
 from trex_paxos.version import VERSION
 
@@ -67,6 +68,13 @@ def test_units_are_sound_and_protected(unit, tmp_path):
 def test_listeners_limit_their_history(file):
     setting = r"^(Environment=TREX_LISTENER_HISTORY| +- --history)=2GiB$"
     assert re.search(setting, (DEPLOY / file).read_text(), re.MULTILINE)
+
+
+def test_the_image_installs_an_allowed_version_of_each_dependency():
+    lines = (DEPLOY / "constraints.txt").read_text().splitlines()
+    pinned = dict(line.split("==") for line in lines if not line.startswith("#"))
+    assert [name for name, each in REQUIRED.items() if pinned[name] not in each.specifier] == []
+    assert "--constraint /wheel/constraints.txt" in (DEPLOY / "Containerfile").read_text()
 
 
 def test_images_have_the_version_of_the_source():

@@ -14,6 +14,7 @@ import typer.main
 from typer.testing import CliRunner
 
 from tests.dashboard.cli.test_cli import Ran, fake, portal  # noqa: F401 - fixtures
+from tests.versions import REQUIRED
 from trex_paxos.dashboard.cli import __main__ as cli
 from trex_paxos.dashboard.cli import commands, tables
 from trex_paxos.dashboard.cli.commands import voters
@@ -105,6 +106,14 @@ def parameters(command):
 
 
 @pytest.mark.slow
+def test_no_later_typer_is_allowed_than_the_one_whose_internals_are_tested():
+    """``conversion``, ``suggestions`` and ``commands`` override parts that typer may change. Raise
+    the bound in pyproject.toml when the tests of this folder pass with the new version."""
+    major, minor = map(int, typer.__version__.split(".")[:2])
+    assert typer.__version__ in REQUIRED["typer"].specifier
+    assert f"{major}.{minor + 1}" not in REQUIRED["typer"].specifier
+
+
 def test_every_parameter_takes_and_refuses_what_it_does_in_typer(tmp_path):
     (tmp_path / "closed").touch(0)
     texts = [
