@@ -21,7 +21,7 @@ from trex_paxos.core.wire.messages import Kind, StatusRequest, Submit
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import BlockingListener
 from trex_paxos.runtime.aio.loop_thread import LoopEndedError, LoopThread
-from trex_paxos.voters import connect, connect_blocking
+from trex_paxos.voters import Unavailable, connect, connect_blocking
 
 pytestmark = pytest.mark.anyio
 DEADLINE_S = 60
@@ -271,6 +271,20 @@ for uvloop in (True, False):
     async with started(tmp_path, text, folder(fake.config), code) as process:
         output = b"".join([part async for part in process.stdout])
         assert (await process.wait(), output) == (0, b"asked\nunavailable\n" * 2)
+
+
+async def test_each_block_of_a_closed_client_is_unavailable_and_still_a_runtime_error(fake):
+    def use():
+        with connect_blocking(fake.config, folder(fake.config)) as client:
+            blocks = [client.election("a", "me"), client.lock("a"), client.read_lock("a")]
+            blocks += [client.semaphore("a", 2), client.registered("a")]
+            blocks += [client.lease(5_000), client.keep_alive(1, 5_000)]
+        for block in blocks:
+            with pytest.raises(Unavailable, match="is closed") as raised, block:
+                pytest.fail("it was entered")
+            assert isinstance(raised.value, RuntimeError)
+
+    await anyio.to_thread.run_sync(use)
 
 
 def test_what_a_thread_has_not_left_is_left_when_the_loop_ends():

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.wire.messages import Ballot, Era, Eras, PeerView, Seat, Status
@@ -17,6 +18,8 @@ from trex_paxos.dashboard.cli import tables
 from trex_paxos.dashboard.cli.commands import voters
 from trex_paxos.dashboard.health import status_report
 from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.dashboard.health.status_report import silence_of
+from trex_paxos.voters import connect
 from trex_paxos.voters.driver.errors import Unavailable
 
 FULL = {"free_bytes": 1 << 20}
@@ -251,3 +254,14 @@ def test_replacing_a_voter_is_advised_only_while_a_majority_runs(changes, leads,
         assert ("docs/recovery.md" in said) is not can_replace
     assert ("writes fail already" in shown) is (judged.writes is False)
     assert ("no other may fail" in shown) is (judged.writes is not False)
+
+
+@pytest.mark.anyio
+async def test_a_refused_connection_is_known_by_its_cause_and_not_by_words():
+    async with FakeCluster(3, patient=True) as fake:
+        await fake.stop(2)
+        async with connect(fake.config, folder(fake.config)) as client:
+            error = (await client.driver.statuses())[2]
+    error.args = ("other words",)
+    assert silence_of(error) == "refused"
+    assert silence_of(Unavailable("refused: its certificate has expired")) == "unknown"
