@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import (
     Change,
@@ -151,7 +152,7 @@ class _Rings(Protocol):
     """The part of ``MetadataState`` that is read here."""
 
     @property
-    def config(self) -> Mapping[str, ConfigEntry]: ...
+    def config(self) -> Map[str, ConfigEntry]: ...
     @property
     def members(self) -> Mapping[str, Member]: ...
     @property
