@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import (
     Done,
@@ -26,6 +27,7 @@ from trex_paxos.voters import do, when
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.errors import Rejected, TrexError
+from trex_paxos.voters.machines import machine_of
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client, Rows
@@ -107,10 +109,10 @@ class Rings:
         """Whether the cluster is known to be below the level of named rings. The reason of a
         rejection does not show that: it differs with the level and the leader's version."""
         try:
-            await self._client.driver._reach_level(RINGS_LEVEL, "have rings", ends_s - clock_s())  # noqa: SLF001
-        except TrexError as error:
-            return isinstance(error, Rejected) and error.reason == Reason.LEVEL
-        return False
+            leader = await self._client.driver.find_leader(ends_s - clock_s())
+        except TrexError:
+            return False
+        return leader.level < RINGS_LEVEL and machine_of(leader) != OWN_MACHINE
 
     async def list(
         self, *, linearizable: bool = True, deadline_s: float | None = None

@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -515,12 +516,18 @@ def test_a_voter_that_just_started_has_not_looked_at_its_disk_yet():
     assert line.level == "ok" and "0 B" not in line.words
 
 
+def unavailable(reply: Reply) -> Unavailable:
+    """The driver's error for a voter that did not answer."""
+    expired = ssl.SSLCertVerificationError()
+    expired.verify_code = 10
+    error = Unavailable(f"voter {reply.voter} cannot be reached: {reply.why}")
+    error.__cause__ = {"expired": expired, "refused": ConnectionRefusedError()}.get(reply.silence)
+    return error
+
+
 def three_tools(shown, answers):
     """What the status, the doctor and the dashboard say of the same facts."""
-    found = {
-        each.voter: each.status or Unavailable(f"voter {each.voter} cannot be reached: {each.why}")
-        for each in answers
-    }
+    found = {each.voter: each.status or unavailable(each) for each in answers}
     judged = status_report.judge(CLUSTER, found)
     diagnosis = doctor.examine(evidence(view=shown, replies=answers))
     status_says = " ".join(status_report.status_words(found, judged))
