@@ -28,7 +28,7 @@ NO_RECORDINGS = (
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Options: which worlds the simulation plays, and how many; the loop that coroutines run on."""
+    """Add the options: which seeds the simulation runs, how many, and the event loop."""
     group = parser.getgroup("simulation")
     group.addoption("--seed", type=int, default=0, help="first seed of the swarm")
     group.addoption("--runs", type=int, default=0, help="how many seeds (0: as the test says)")
@@ -76,7 +76,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish() -> None:
-    """Thousands of tests live to the end: the collector need not look at them again and again."""
+    """Thousands of test objects live to the end, so the garbage collector may skip them."""
     gc.freeze()
 
 
@@ -107,7 +107,7 @@ def signals_stay_unblocked() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def anyio_backend(request: pytest.FixtureRequest) -> tuple[str, dict[str, bool]]:
-    """Coroutines run on asyncio, plain or with uvloop, as the product does where there is one."""
+    """Coroutines run on asyncio, with or without uvloop."""
     return "asyncio", {"use_uvloop": request.config.getoption("--loop") == "uvloop"}
 
 

@@ -16,18 +16,18 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent
 DIST = ROOT / "dist"
 STRANGE = ("PYTHONPATH", "TREX_CONFIG", "TREX_CREDENTIALS")
-"""What would let an installation find something else than its own."""
+"""The variables that could make an installation import other code than its own."""
 
 
 def build(into: Path) -> list[Path]:
-    """The two files, made of what is in the checkout."""
+    """Build the two files from the checkout."""
     command = [sys.executable, "-m", "build", "--outdir", str(into), str(ROOT)]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     return sorted(into.glob(f"trex_paxos-{version()}*"))
 
 
 def version() -> str:
-    """As the checkout says."""
+    """The version in the checkout."""
     from trex_paxos.version import VERSION
 
     return VERSION

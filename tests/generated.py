@@ -23,7 +23,7 @@ COMMON = (
     "| `--deadline` | `TREX_DEADLINE` | Give up after this many seconds. |",
     "| `--json` | `TREX_JSON` | Print an array of objects. |",
 )
-"""Options that have one meaning wherever they are."""
+"""Options that mean the same in every command."""
 EMPTY = '""'
 DOCS = Path(__file__).parent.parent / "docs"
 
@@ -61,7 +61,7 @@ def commands() -> str:
 
 
 def _leaves(path: str, command: Any) -> Iterator[tuple[str, Any]]:
-    """The commands in ``command``, which typer made, and what is typed for them."""
+    """The subcommands of the typer command ``command``, each with its command line."""
     if not hasattr(command, "commands"):
         yield path, command
         return
@@ -94,12 +94,12 @@ def _line(text: str) -> str:
 
 
 PARTS = {"monitoring.md": tables, "configuration.md": settings, "cli.md": commands}
-"""By page: what stands between its two marks."""
+"""The generated text of each page, which stands between its two markers."""
 BEGIN, END = "<!-- made by `just docs` -->\n", "<!-- end -->\n"
 
 
 def page(name: str) -> str:
-    """What the page ``name`` should be."""
+    """The expected text of the page ``name``."""
     before, rest = (DOCS / name).read_text().split(BEGIN)
     _, after = rest.split(END)
     return f"{before}{BEGIN}\n{PARTS[name]()}\n{END}{after}"

@@ -1,4 +1,4 @@
-"""Programs whose start does not wait long for what is missing: tests that wait for its end."""
+"""Programs that give up their start quickly if something is missing, for tests of that failure."""
 
 from __future__ import annotations
 
@@ -15,5 +15,5 @@ runpy.run_module(sys.argv.pop(1), run_name="__main__")
 
 
 def impatient(module: str, *arguments: object, flags: tuple[str, ...] = ()) -> list[str]:
-    """The command that runs ``module`` with such a start."""
+    """The command that runs ``module`` in this way."""
     return [sys.executable, *flags, "-c", IMPATIENT, module, *map(str, arguments)]

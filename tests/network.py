@@ -1,4 +1,4 @@
-"""A network of a test's own, where interfaces may come and go. Needs root."""
+"""A network namespace for one test, in which it can add and remove interfaces. Needs root."""
 
 from __future__ import annotations
 
@@ -37,8 +37,7 @@ def own_network() -> Iterator[None]:
 
 
 def make_interface(address: str) -> None:
-    """Make the interface ``v0`` with that address, or make it again: for the kernel it is another
-    one then."""
+    """Create the interface ``v0`` with that address. If it exists, replace it with a new one."""
     subprocess.run(["ip", "link", "del", "v0"], check=False, capture_output=True)
     ip("link add v0 type veth peer name v1")
     ip(f"address add {address}/24 dev v0")

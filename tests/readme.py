@@ -25,7 +25,7 @@ def shell_blocks() -> list[str]:
 
 
 def run_block(block: str, cwd: Path, **environment: str) -> str:
-    """Run a block as a person would type it; its output. Fails with it."""
+    """Run a block in a shell, and return its output. The test fails if the block does."""
     shell = subprocess.Popen(
         ["bash", "-euo", "pipefail", "-c", block],
         cwd=cwd,

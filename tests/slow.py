@@ -1,4 +1,4 @@
-"""A loop that has more to do than what is tested."""
+"""An event loop that seems to be busy with other work."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ TURN_S = 0.05
 
 
 class SlowTurns:
-    """The running loop, but each time it is asked what time it is, TURN_S went by: to what it
-    calls, each of its turns seems to take at least so long."""
+    """The running loop, with a clock that advances by TURN_S at each reading. So each turn seems to
+    take at least that long."""
 
     def __init__(self):
         self._loop = asyncio.get_running_loop()

@@ -14,7 +14,7 @@ from trex_paxos.dashboard.cli.commands import cluster
 PASSES_MAX = 1000
 PASS_S = 0.005
 PATIENCE_S = 120.0
-"""How long a busy machine may take for what an idle one does at once."""
+"""The deadline for work that is instant on an idle machine, but slow on a busy one."""
 
 
 def _settled(app) -> bool:
@@ -37,13 +37,13 @@ def _settled(app) -> bool:
 
 @pytest.fixture(autouse=True)
 def voters_are_given_time(monkeypatch):
-    """Where they all answer, a busy machine must not make one look silent."""
+    """If all voters answer, a busy machine must not make one look silent."""
     monkeypatch.setattr(cluster, "STATUS_S", PATIENCE_S)
 
 
 @pytest.fixture(autouse=True)
 def pilots_wait_until_settled(monkeypatch):
-    """``Pilot.pause``, ``press`` and ``click`` end when the screen shows what they led to."""
+    """Make ``Pilot.pause``, ``press`` and ``click`` wait until the screen shows their effect."""
     wait_for_messages = Pilot._wait_for_screen
 
     async def wait(pilot, timeout=PATIENCE_S):

@@ -27,8 +27,8 @@ _PIECE = re.compile(
 
 
 class Screen:
-    """As much of a terminal as places text: cursor, clearing, lines. No colours, no scrolling back.
-    What is cut off in the middle of a sequence waits for the rest."""
+    """The part of a terminal that places text: cursor, clearing, lines. It has no colours and no
+    scrollback. An incomplete escape sequence waits for its rest."""
 
     def __init__(self, width: int, height: int) -> None:
         self.width, self.height = width, height
@@ -115,7 +115,7 @@ class Terminal:
         self._settings = termios.tcgetattr(theirs)
         self._ours, self._theirs = ours, theirs
         self._decode = codecs.getincrementaldecoder("utf-8")("replace").decode
-        # These two would be believed rather than the terminal.
+        # These two would override the terminal's size.
         here = {name: value for name, value in os.environ.items() if name not in _SIZES}
         self.process = subprocess.Popen(
             [*map(str, command)],
@@ -162,7 +162,7 @@ class Terminal:
             self._read(min(left_s, 0.2))
 
     def wait(self, timeout_s: float = 20) -> int:
-        """Wait for its end; its exit code. What it still says is read."""
+        """Wait for the program to end, read its remaining output, and return its exit code."""
         deadline_s = time.monotonic() + timeout_s
         while self.process.poll() is None:
             assert time.monotonic() < deadline_s, f"it does not end:\n{self.screen.text}"

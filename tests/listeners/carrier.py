@@ -19,7 +19,7 @@ from trex_paxos.runtime.net.fanout import Fanout
 
 
 def source_of(listener: Listener) -> Source:
-    """Where the bytes of ``listener`` come from."""
+    """The source from which ``listener`` receives the stream."""
     source = listener._replica.source
     assert isinstance(source, Source)
     return source
@@ -58,7 +58,7 @@ class Carrier(Backbone):
                 fanout.carry((data,), own=True)
 
     def _relays(self) -> tuple[str, ...]:
-        """Whom a full archive names."""
+        """The addresses to which a full archive redirects."""
         known = {report.instance: report.helps for report in self.reports if report.helps}
         for report in self.reports:
             if report.leaving:
@@ -66,7 +66,7 @@ class Carrier(Backbone):
         return tuple(random.sample(list(known.values()), min(4, len(known))))
 
     def _up(self, datagrams, _own) -> None:
-        for data in datagrams:  # the voters' own ears are on the repair port
+        for data in datagrams:  # the voters themselves listen on the repair port
             super().send_raw(data, repair_port=True)
 
     async def _archive(

@@ -17,7 +17,7 @@ def full_from(size_bytes: int) -> None:
 
 
 def with_room() -> None:
-    """From now on there is room again."""
+    """From now on files may grow again."""
     _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (hard, hard))
 

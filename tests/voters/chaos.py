@@ -56,7 +56,7 @@ class Node:
 
 
 class Chaos:
-    """One run. All that is random comes from ``seed``."""
+    """One run. All randomness comes from ``seed``."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
@@ -170,7 +170,7 @@ class Chaos:
     # --- the nodes
 
     def read(self, name):
-        """A node reads on, and does what the plans ask of it."""
+        """A node reads more of the log, and does what the plans ask of it."""
         node = self.nodes[name]
         if node.paused or name not in self.machine.state.members:
             return
@@ -240,7 +240,7 @@ class Chaos:
     # --- operators
 
     async def change(self):
-        """Somebody begins a change, or goes on with one, or cancels it."""
+        """A client begins, continues or cancels a change."""
         plans = self.client().plans
         config = self.machine.state.config
         begun = [name for name in self.names if f"ring-plans/{name}" in config]
@@ -273,7 +273,7 @@ class Chaos:
             self.counts[f"{what}: unknown"] += 1
 
     def by_hand(self):
-        """Somebody changes the ring past all plans, and repairs the store at once."""
+        """A client changes the ring without a plan, and repairs the store at once."""
         members = self.machine.state.members
         name = self.random.choice(self.names)
         if name not in members:
@@ -311,7 +311,7 @@ class Chaos:
             await asyncio.sleep(0)
 
     async def release(self):
-        """One of those that wait has its turn."""
+        """Give one waiting task its turn."""
         ready = [mine for mine, is_ready in self.parked if is_ready()]
         if ready:
             self.random.choice(ready).set_result(None)
@@ -379,7 +379,7 @@ class Chaos:
 
 
 def play(seed, turns=3000):
-    """One run; returns what happened how often."""
+    """One run. Returns the count of each kind of event."""
 
     async def run():
         chaos = Chaos(seed)
