@@ -85,6 +85,17 @@ async def test_a_lower_level_says_how_to_raise_it(here):  # noqa: F811 - the fix
             assert caught.value.reason == "level"
 
 
+async def test_below_level_4_a_writer_with_prefixes_may_revoke_no_lease(here):  # noqa: F811
+    async with connect(here.cluster, issue(here.cluster, CACHE), deadline_s=SOON_S) as client:
+        lease = (await client.grant(60_000)).slot
+        (voter,) = here.running.values()
+        machine = voter.replica.machine
+        machine.state = replace(machine.state, level=3)
+        with pytest.raises(Unauthorized, match="Let it expire") as caught:
+            await client.revoke(lease)
+        assert caught.value.__cause__.reason == "refused"
+
+
 async def test_an_older_voter_has_only_the_default_ring(here, monkeypatch):  # noqa: F811
     def older(data):
         question = c.decode_question(data)
