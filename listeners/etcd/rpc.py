@@ -57,6 +57,8 @@ class RpcCaller(NamedTuple):
     url: str
     readable: Readable = None
     """It is set by ``api.gate``."""
+    connection: object = None
+    """The same for all calls of one connection. Connections take turns at long work."""
 
     @property
     def name(self) -> str:

@@ -25,15 +25,19 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.listeners.changes import ChangeLog, Reset, SlotChanges, Subscription, Window
-from trex_paxos.listeners.etcd.rpc import RpcError
+from trex_paxos.listeners.etcd.rpc import RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store.answers import answer_write
 from trex_paxos.listeners.etcd.store.events import key_value
 from trex_paxos.listeners.etcd.store.history import KeyHistory
-from trex_paxos.listeners.etcd.store.slices import Slicer
+from trex_paxos.listeners.etcd.store.slices import Sliced, Slicer
 from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.testing.cluster import open_cluster
 
 KEYS = (b"a", b"b", b"c", b"\xff")
+
+
+async def whole(work: Sliced[Any]) -> Any:
+    return await Slicer(1).run(RpcCaller(None, ""), lambda: work)
 
 
 class ScriptedFollower:
@@ -122,10 +126,10 @@ async def check(history: KeyHistory, states: list[MetadataState]) -> int:
                 assert message.prev_kv == before.get(event.key, messages.KeyValue())
         if events and history.reaches(slot - 1):
             assert states[slot - 1].revision <= kept[slot].previous < slot
-        assert shown(await Slicer(1).run(history.state_at(slot))) == after
+        assert shown(await whole(history.state_at(slot))) == after
     if history.first > 2:
         with pytest.raises(RpcError, match="compacted"):
-            await Slicer(1).run(history.state_at(history.first - 2))
+            await whole(history.state_at(history.first - 2))
     return len(kept)
 
 
@@ -167,7 +171,7 @@ async def test_a_write_whose_slot_a_snapshot_skipped_has_timed_out(later: int) -
     work = answer_write(
         history, messages.PutRequest(key=b"a", prev_kv=True), put, KvDone(3, 3), None
     )
-    assert await refusal(Slicer(1).run(work)) == (14, "request timed out")
+    assert await refusal(whole(work)) == (14, "request timed out")
 
 
 def events_of(here: Here) -> list[tuple[int, bytes, bool, bool]]:

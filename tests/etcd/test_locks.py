@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
 from tests.etcd.here import PATIENT_S, endpoint_of, open_here
+from tests.etcd.lagging import paused
 from tests.etcd.test_leases import error_of, grant
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.api import inboxes, locks
@@ -154,9 +156,69 @@ async def test_a_cancelled_second_call_leaves_the_queue_but_not_the_lock(here):
     again.cancel()
     first, second = await waiting(here, 2), await waiting(here, 2)
     second.cancel()
-    assert await error_of(first) == EXPIRED
+    first.cancel()
+    await until_queue(here, 1)
+
+
+@pytest.mark.parametrize("method", ["Lock", "Campaign"])
+@pytest.mark.parametrize("sees_all_at_once", [False, True])
+async def test_a_call_goes_on_when_its_twin_at_another_endpoint_is_cancelled(
+    here, method, sees_all_at_once
+):
+    await granted(here, 1, 2)
+    await here.call(method, name=b"q", lease=1)
+    call = await waiting(here, 2, method)
     await settle(here)
-    assert await queue(here) == [1]
+    async with endpoint_of(here.cluster) as there, AsyncExitStack() as stack:
+        if sees_all_at_once:
+            await stack.enter_async_context(paused(here))
+        (await waiting(there, 2, method)).cancel()
+        await until_deleted(there, b"q/2")
+        await there.call("Unlock", key=b"q/1")
+    await call
+    assert await queue(here) == [2]
+
+
+async def until_deleted(at, key):
+    """Wait until ``key``, which was written twice, is gone or has been created again."""
+    async with asyncio.timeout(PATIENT_S):
+        while any(each.version > 1 for each in (await at.call("Range", key=key)).kvs):
+            pass
+
+
+async def test_a_call_that_never_saw_its_key_joins_again(here):
+    await granted(here, 1, 2)
+    await here.call("Lock", name=b"q", lease=1)
+    async with endpoint_of(here.cluster) as there:
+        async with paused(here):
+            call = asyncio.create_task(here.call("Lock", name=b"q", lease=2))
+            await until_queue(there, 1, 2)
+            (await waiting(there, 2)).cancel()
+            await until_queue(there, 1)
+        await until_queue(there, 1, 2)
+        await there.call("Unlock", key=b"q/1")
+    assert (await call).key == b"q/2"
+
+
+async def test_a_forgotten_call_does_not_take_a_released_lock_again(here):
+    await granted(here, 1, 2)
+    await here.call("Lock", name=b"q", lease=1)
+    forgotten = await waiting(here, 2)
+    async with endpoint_of(here.cluster) as there, paused(here):
+        await there.call("Unlock", key=b"q/1")
+        await there.call("Unlock", key=(await there.call("Lock", name=b"q", lease=2)).key)
+    assert await error_of(forgotten) == (Code.UNAVAILABLE, locks.KEY_DELETED)
+    assert await queue(here) == []
+
+
+async def test_a_waiter_ends_when_its_key_is_deleted_or_its_shared_lease_ends(here):
+    await granted(here, 1, 2, 3)
+    await here.call("Lock", name=b"q", lease=1)
+    calls = [await waiting(here, lease) for lease in (2, 3, 3)]
+    await settle(here)
+    await here.call("Unlock", key=b"q/2")
+    await here.call("LeaseRevoke", ID=3)
+    assert [await error_of(each) for each in calls] == [EXPIRED] * 3
 
 
 @pytest.mark.parametrize(("method", "error"), [("Lock", EXPIRED), ("Campaign", NOT_LEADER)])

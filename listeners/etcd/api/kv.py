@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
 
 from trex_paxos.core.metadata.commands import Reason
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvOperation, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import config_key
 from trex_paxos.core.metadata.kv.transitions import lease_named
+from trex_paxos.core.metadata.rows import value_of
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store import answers, errors, requests
 from trex_paxos.listeners.etcd.store.events import key_value
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
-from trex_paxos.listeners.etcd.store.ranges import field_start, joined
+from trex_paxos.listeners.etcd.store.ranges import Parts, field_start, joined
 from trex_paxos.listeners.etcd.store.readable import check_key, check_txn
-from trex_paxos.listeners.etcd.store.slices import Slicer
+from trex_paxos.listeners.etcd.store.slices import Sliced
 from trex_paxos.listeners.etcd.wire import messages
+
+SMALL_BYTES: Final = 4096
+"""A value or a transaction up to this size is handled without waiting for a turn."""
 
 
 def handlers(keyspace: Keyspace) -> Handlers:
@@ -34,7 +42,7 @@ class _KvService:
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self._history = keyspace.history
-        self._slicer = Slicer(keyspace.request_s)
+        self._slicer = keyspace.slicer
         self._header = -1, b""
         """The last revision that was answered with, and the encoded field of its header."""
 
@@ -49,6 +57,8 @@ class _KvService:
         entry = state.config.get(config_key(key) or "")
         if entry is None:
             return self._header_at(state.revision)
+        if len(value_of(entry)) > SMALL_BYTES:
+            return await self._read_in(state, request, read, caller)
         found = messages.RangeResponse(kvs=[key_value(state, key, entry)], count=1)
         data: bytes = found.SerializeToString()
         return self._header_at(state.revision) + data
@@ -74,7 +84,9 @@ class _KvService:
         return await self._write(request, command, caller)
 
     async def txn(self, request: Proto, caller: RpcCaller) -> bytes:
-        plan = requests.TxnPlan(request)
+        check = partial(requests.TxnPlan, request)
+        is_small = request.ByteSize() <= SMALL_BYTES
+        plan = check() if is_small else await self._slicer.step(caller, check)
         check_txn(caller.readable, plan.command, plan.reads)
         if not plan.writes:
             return await self._read(request, plan.command, plan.reads, caller)
@@ -108,8 +120,13 @@ class _KvService:
         # Another endpoint may have told a revision that is not here yet.
         if state is None or any(each.revision > state.revision for each in reads):
             state = await keyspace.linearizable()
-        work = answers.answer_read(self._history, state, request, command, caller.readable)
-        return await self._slicer.run(joined(self._header_at(state.revision), work))
+        return await self._read_in(state, request, command, caller)
+
+    async def _read_in(
+        self, state: MetadataState, request: Proto, command: KvOperation, caller: RpcCaller
+    ) -> bytes:
+        work = partial(answers.answer_read, self._history, state, request, command, caller.readable)
+        return await self._answer(state.revision, work, caller)
 
     async def _write(
         self,
@@ -124,10 +141,17 @@ class _KvService:
             done = await keyspace.write(command, caller)
             if answers.needs_keys(request, done):
                 await keyspace.applied(done.slot, ends_s - time.monotonic())
-                work = answers.answer_write(history, request, command, done, caller.readable)
+                work = partial(
+                    answers.answer_write, history, request, command, done, caller.readable
+                )
             else:
-                work = answers.answer_without_keys(history, request, done)
-            return await self._slicer.run(joined(self._header_at(done.revision), work))
+                work = partial(answers.answer_without_keys, history, request, done)
+            return await self._answer(done.revision, work, caller)
+
+    async def _answer(
+        self, revision: int, work: Callable[[], Sliced[Parts]], caller: RpcCaller
+    ) -> bytes:
+        return await self._slicer.run(caller, lambda: joined(self._header_at(revision), work()))
 
     def _header_at(self, revision: int) -> bytes:
         """The header, encoded as the first field of a response."""

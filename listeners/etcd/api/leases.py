@@ -79,13 +79,17 @@ class LeaseService:
     async def leases(self, _request: Proto, caller: RpcCaller) -> bytes:
         """LeaseLeases. With a limit on reading, it lists those that hold a readable key."""
         state, readable = await self._keyspace.linearizable(), caller.readable
-        response = messages.LeaseLeasesResponse(header=self._keyspace.header(state.revision))
-        leases: Iterable[Lease] = state.leases.values()
-        if readable is not None:
-            leases = (each for each in leases if any(_keys_on(state, each, readable)))
-        for etcd_id in sorted(lease.etcd_id for lease in leases):
-            response.leases.add(ID=etcd_id)
-        return _bytes(response)
+
+        def listed() -> bytes:
+            response = messages.LeaseLeasesResponse(header=self._keyspace.header(state.revision))
+            leases: Iterable[Lease] = state.leases.values()
+            if readable is not None:
+                leases = (each for each in leases if any(_keys_on(state, each, readable)))
+            for etcd_id in sorted(lease.etcd_id for lease in leases):
+                response.leases.add(ID=etcd_id)
+            return _bytes(response)
+
+        return await self._keyspace.slicer.step(caller, listed)
 
     async def time_to_live(self, request: Proto, caller: RpcCaller) -> bytes:
         """LeaseTimeToLive."""
@@ -105,7 +109,8 @@ class LeaseService:
             response.TTL = max(0, left_ms - 1) // 1000  # as in etcd, never the whole time
             response.grantedTTL = _ttl_s(lease)
             if request.keys:
-                response.keys.extend(sorted(_keys_on(state, lease, caller.readable)))
+                keys = _keys_on(state, lease, caller.readable)
+                await keyspace.slicer.step(caller, lambda: response.keys.extend(sorted(keys)))
         return _bytes(response)
 
     def _driver(self) -> Driver:

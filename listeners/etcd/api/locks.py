@@ -6,19 +6,22 @@ that was created first holds the lock, or leads.
 
 Calls with the same lease share one key. Each of them writes it, and a cancelled call deletes it
 only if no later call has. Otherwise a late deletion could take the lock from a client that has
-asked again at another endpoint.
+asked again at another endpoint. If the cancelled call was the last to write the key, an earlier
+one may still wait by it. That one then joins the queue again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple, TypeAlias
 
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvDelete, KvGrant, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import entries_in
+from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.etcd.api.chores import Chores
 from trex_paxos.listeners.etcd.api.inboxes import KeyInboxes
@@ -27,12 +30,17 @@ from trex_paxos.listeners.etcd.store import errors
 from trex_paxos.listeners.etcd.store.events import key_value
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.store.readable import check_key
+from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS
 from trex_paxos.listeners.etcd.wire import messages
 
 SESSION_TTL_S: Final = 60
 """The time to live of the lease that a caller without one gets. Nobody renews it."""
 LEAVE_AGAIN_S: Final = 1.0
 """The pause before another try to delete the key of a cancelled call, in seconds."""
+KEY_DELETED: Final = "the key of this call was deleted, but its lease is alive. Call again"
+
+_Rank: TypeAlias = tuple[int, bytes]
+"""The revision that created a key, and the key. A queue is in this order."""
 
 
 def handlers(keyspace: Keyspace, chores: Chores) -> Handlers:
@@ -104,9 +112,9 @@ class LockService:
         """Leader."""
         _check_queue(request.name, caller)
         state = await self._keyspace.linearizable()
-        if (first := _first(state, request.name)) is None:
+        if (first := await self._find(min, state, request.name, caller)) is None:
             raise RpcError(Code.UNKNOWN, "election: no leader")
-        return self._encoded(messages.LeaderResponse, state.revision, kv=first)
+        return self._encoded(messages.LeaderResponse, state.revision, kv=_at(state, first))
 
     async def observe(self, stream: RpcStream, caller: RpcCaller) -> None:
         """Observe: the leader, then each of its values, then the next leader. A client that does
@@ -118,8 +126,11 @@ class LockService:
         sent = None
         while True:
             await stream.unblocked()
+            first = await self._find(min, self._keyspace.state, request.name, caller)
             state = self._keyspace.state
-            kv, revision = _first(state, request.name), state.revision
+            kv, revision = first and _at(state, first), state.revision
+            if kv is None and any(entries_in(state, *_range_of(request.name))):
+                continue  # the queue has changed during the search
             with self._inboxes.of(request.name + b"/" if kv is None else kv.key) as inbox:
                 while not stream.blocked:
                     if kv is not None and kv != sent:
@@ -144,43 +155,82 @@ class LockService:
         """Join a queue, and wait to be its first. Returns the place and the revision that created
         its key. If the key is deleted before, the error has the text ``lost``."""
         _check_queue(request.name, caller)
-        joining = self._chores.start(self._join(request.name, request.lease, value, caller))
-        try:
-            place = await asyncio.shield(joining)
-            created = await self._wait(place)
-        except BaseException:
-            self._chores.start(self._leave(joining, caller))
-            raise
-        if not created:
-            raise RpcError(Code.UNKNOWN, lost)
-        return place, created
+        lease, joined = request.lease, False
+        while True:
+            joining = self._chores.start(self._join(request.name, lease, value, caller))
+            try:
+                with _as_etcds_client(lost if joined else None):
+                    place = await asyncio.shield(joining)
+                created = await self._wait(place, caller)
+            except BaseException:
+                self._chores.start(self._leave(joining, caller))
+                raise
+            if created == 0:
+                raise RpcError(Code.UNKNOWN, lost)
+            if created is not None:
+                return place, created
+            lease, joined = place.lease, True
 
     async def _join(self, name: bytes, lease: int, value: bytes, caller: RpcCaller) -> _QueuePlace:
-        with _as_etcds_client():
-            lease = lease or (await self._keyspace.write(KvGrant(SESSION_TTL_S), caller)).lease
-            key = b"%b/%x" % (name, lease)
-            done = await self._keyspace.write(KvPut(key, value, lease), caller)
+        lease = lease or (await self._keyspace.write(KvGrant(SESSION_TTL_S), caller)).lease
+        key = b"%b/%x" % (name, lease)
+        done = await self._keyspace.write(KvPut(key, value, lease), caller)
         return _QueuePlace(name, key, lease, done.slot)
 
-    async def _wait(self, place: _QueuePlace) -> int:
+    async def _wait(self, place: _QueuePlace, caller: RpcCaller) -> int | None:
         """Wait until no older key is in the queue. Returns the revision that created the key of
-        ``place``, or 0 as soon as that key is gone."""
+        ``place``; 0 as soon as that key is lost; or None if the call must join again.
+
+        It does so only if the key was still behind another one. Otherwise its client may have held
+        and released the lock by another call, and would never learn that it holds it again."""
         keyspace = self._keyspace
         state = await keyspace.applied(place.slot, keyspace.request_s)
-        is_fresh = True
+        created, is_fresh = place.slot, True
         while (mine := _entry(state, place.key)) is not None and mine.created <= place.slot:
-            queue = entries_in(state, *_range_of(place.name))
-            older = [(entry.created, key) for key, entry in queue if entry.created < mine.created]
-            if older:  # waiting for the one before, not for the holder, wakes one call at a time
-                with self._inboxes.of(place.key, max(older)[1]) as inbox:
-                    del state, queue, older  # many calls may wait for long, each with another state
-                    await inbox.take()
+            created = mine.created
+            if ahead := await self._find(max, state, place.name, caller, before=created):
                 state, is_fresh = keyspace.state, False
+                if _at(state, ahead) is None or _at(state, (created, place.key)) is None:
+                    continue
+                # Waiting for the one before, not for the holder, wakes one call at a time.
+                with self._inboxes.of(place.key, ahead[1]) as inbox:
+                    del state  # many calls may wait for long, each with another state
+                    while (event := await inbox.take()) is not None and event.new is not None:
+                        pass
+                if event is not None and event.key == place.key:
+                    return None if event.old is not None and event.old.slot > place.slot else 0
+                state = keyspace.state
             elif is_fresh:
-                return mine.created
+                return created
             else:  # this endpoint may be behind, and the lease may have ended long ago
                 state, is_fresh = await keyspace.linearizable(), True
-        return 0
+        if not lease_named(state, place.lease):
+            return 0
+        if await self._find(max, state, place.name, caller, before=created):
+            return None
+        raise RpcError(Code.UNAVAILABLE, KEY_DELETED)
+
+    async def _find(
+        self,
+        best: Callable[[list[_Rank]], _Rank],
+        state: MetadataState,
+        name: bytes,
+        caller: RpcCaller,
+        before: int = 1 << 63,
+    ) -> _Rank | None:
+        """The ``best`` of the keys in a queue that were created ``before`` a revision."""
+        queue = entries_in(state, *_range_of(name))
+        found: list[_Rank] = []
+
+        def has_more() -> bool:
+            some = [(entry.created, key) for key, entry in islice(queue, SLICE_ROWS)]
+            if older := found + [each for each in some if each[0] < before]:
+                found[:] = [best(older)]
+            return len(some) == SLICE_ROWS
+
+        while await self._keyspace.slicer.step(caller, has_more):
+            pass
+        return found[0] if found else None
 
     async def _leave(self, joining: asyncio.Task[_QueuePlace], caller: RpcCaller) -> None:
         """Delete the key of a call that has failed. It tries until the cluster has answered."""
@@ -220,10 +270,11 @@ def _entry(state: MetadataState, key: bytes) -> ConfigEntry | None:
     return next((entry for _, entry in entries_in(state, key, b"")), None)
 
 
-def _first(state: MetadataState, name: bytes) -> Proto | None:
-    """The ``KeyValue`` of the first in a queue."""
-    found = min(entries_in(state, *_range_of(name)), key=lambda each: each[1].created, default=None)
-    return None if found is None else key_value(state, *found)
+def _at(state: MetadataState, rank: _Rank) -> Proto | None:
+    """The ``KeyValue`` of a key in a queue; None if it has been deleted, even if it is back."""
+    created, key = rank
+    entry = _entry(state, key)
+    return key_value(state, key, entry) if entry is not None and entry.created == created else None
 
 
 def _leader_of(request: Proto) -> Proto:
@@ -244,11 +295,12 @@ def _if(leader: Proto, operation: KvPut | KvDelete) -> KvTxn:
 
 
 @contextmanager
-def _as_etcds_client() -> Iterator[None]:
-    """In etcd these calls go through its own client, which loses the code of a missing lease."""
+def _as_etcds_client(text: str | None = None) -> Iterator[None]:
+    """In etcd these calls go through its own client, which loses the code of a missing lease.
+    ``text`` replaces that of its error."""
     try:
         yield
     except RpcError as error:
         if error.code == Code.NOT_FOUND:
-            raise RpcError(Code.UNKNOWN, error.text) from None
+            raise RpcError(Code.UNKNOWN, text or error.text) from None
         raise

@@ -24,6 +24,7 @@ from trex_paxos.listeners.etcd.rpc import Code, Proto, Readable, RpcCaller, RpcE
 from trex_paxos.listeners.etcd.store import errors
 from trex_paxos.listeners.etcd.store.history import KeyHistory
 from trex_paxos.listeners.etcd.store.readable import readable_by
+from trex_paxos.listeners.etcd.store.slices import Slicer
 from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.listeners.writes.rights import shared_prefixes
@@ -63,6 +64,7 @@ class Keyspace:
         """Asks the leader for the time of a lease while there is no :attr:`driver`."""
         self.history: Final = history
         self.request_s = request_s
+        self.slicer: Final = Slicer(request_s)
         self._replica = replica_of(listener)
         self.cluster_id: Final = _id_of(self._replica.cluster_id)
         self.member_id: Final = _id_of(name.encode())

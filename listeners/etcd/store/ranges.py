@@ -99,6 +99,8 @@ def read_range(
         yield
     if request.count_only:
         return [messages.RangeResponse(count=count).SerializeToString()]
+    if min(limit or count, count) > SLICE_ROWS:
+        yield  # at once, because a read that must wait for a place loses its first slice
     found: Iterator[_Found] = chain.from_iterable(entries_in(state, *span) for span in spans)
     matches = count
     bounds = (

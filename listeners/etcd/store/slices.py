@@ -1,17 +1,29 @@
-"""Long work in slices, so that other calls and the watchers are served in between."""
+"""Long work in slices, so that renewals, small calls and the watchers are served in between.
+
+All calls together work for about TURN_S in one turn of the event loop. The other slices wait, and
+their connections take turns. So a connection gains nothing by sending many calls at once.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
-from typing import Final, TypeAlias, TypeVar
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import AsyncExitStack
+from time import perf_counter
+from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakValueDictionary
 
+from trex_paxos.listeners.etcd.rpc import RpcCaller
 from trex_paxos.listeners.etcd.store.errors import timed_out
 
 SLICE_ROWS: Final = 2048
 """About this many keys or events are handled in one slice: a few milliseconds."""
+TURN_S: Final = 0.003
+"""No further slice begins in a turn of the event loop whose slices have taken this many seconds."""
 LONG_AT_ONCE: Final = 3
-"""Maximum number of calls that are past their first slice. It bounds their memory."""
+"""Maximum number of calls that are past their first slice, each of another connection. It bounds
+their memory."""
 
 T = TypeVar("T")
 Sliced: TypeAlias = Generator[None, None, T]
@@ -19,29 +31,75 @@ Sliced: TypeAlias = Generator[None, None, T]
 
 
 class Slicer:
-    """Runs sliced work. Work that ends in its first slice never waits."""
+    """Runs the slices of all calls. While the turn has time left, a slice runs without waiting."""
 
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
         self._places = asyncio.Semaphore(LONG_AT_ONCE)
+        self._long: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+        """By connection: held by its one call that has a place, or is next to get one."""
+        self._waiting: dict[object, deque[tuple[Callable[[], Any], asyncio.Future[Any]]]] = {}
+        """The slices by connection. The first connection is next."""
+        self._left_s = TURN_S
+        self._is_turn_open = False
 
-    async def run(self, work: Sliced[T]) -> T:
-        """The result of ``work``. Raises "request timed out" if it gets no place in time."""
-        try:
-            next(work)
+    async def step(self, caller: RpcCaller, work: Callable[[], T]) -> T:
+        """The result of ``work``, which is one slice."""
+        if self._left_s > 0:
+            return self._timed(work)
+        done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(caller.connection, deque()).append((work, done))
+        return await done
+
+    async def run(self, caller: RpcCaller, begin: Callable[[], Sliced[T]]) -> T:
+        """The result of the work that ``begin`` makes; it may be begun twice. Raises "request timed
+        out" if it needs a place, and gets none in time."""
+        work = begin()
+
+        def advance() -> tuple[T] | None:
+            try:
+                return next(work)
+            except StopIteration as end:
+                return (end.value,)
+
+        if result := await self.step(caller, advance):
+            return result[0]
+        own = self._long.setdefault(caller.connection, asyncio.Lock())
+        if own.locked() or self._places.locked():
+            work = begin()  # any number of calls may wait, so they must not keep their first slice
+        async with AsyncExitStack() as held:
+            held.callback(work.close)
             try:
                 async with asyncio.timeout(self._wait_s):
-                    await self._places.acquire()
+                    await held.enter_async_context(own)
+                    await held.enter_async_context(self._places)
             except TimeoutError:
                 raise timed_out() from None
-            try:
-                while True:
-                    await asyncio.sleep(0)
-                    next(work)
-            finally:
-                self._places.release()
-        except StopIteration as end:
-            result: T = end.value
-            return result
+            while not result:
+                await asyncio.sleep(0)
+                result = await self.step(caller, advance)
+            return result[0]
+
+    def _timed(self, work: Callable[[], T]) -> T:
+        if not self._is_turn_open:
+            self._is_turn_open = True
+            asyncio.get_running_loop().call_soon(self._next_turn)
+        began_s = perf_counter()
+        try:
+            return work()
         finally:
-            work.close()
+            self._left_s -= perf_counter() - began_s
+
+    def _next_turn(self) -> None:
+        self._is_turn_open, self._left_s = False, TURN_S
+        while self._waiting and self._left_s > 0:
+            connection = next(iter(self._waiting))
+            slices = self._waiting.pop(connection)
+            work, done = slices.popleft()
+            if slices:
+                self._waiting[connection] = slices
+            if not done.cancelled():
+                try:
+                    done.set_result(self._timed(work))
+                except Exception as error:  # noqa: BLE001 - its call raises it
+                    done.set_exception(error)

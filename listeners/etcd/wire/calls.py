@@ -324,7 +324,7 @@ class OpenCall(abc.ABC):
         that ``is_exempt`` runs however many are open."""
         board, self._needs_leader = self._board, needs_leader
         try:
-            caller = RpcCaller(board.admit(self.visitor), url)
+            caller = RpcCaller(board.admit(self.visitor), url, connection=self.transport)
             self.who, handler = caller.name, self._handler()
             self._take_place(is_exempt=is_exempt)
             if timeout is not None:

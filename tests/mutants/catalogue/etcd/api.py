@@ -75,8 +75,8 @@ MUTANTS = (
         "etcd-lock-by-the-last-write",
         "the key that was created first holds",
         LOCKS,
-        "if entry.created < mine.created]",
-        "if entry.slot < mine.slot]",
+        "[(entry.created, key) for",
+        "[(entry.slot, key) for",
         "etcd/test_locks.py::test_the_oldest_key_holds_whoever_wrote_it",
     ),
     one(
@@ -94,5 +94,13 @@ MUTANTS = (
         "    if created < place.slot:\n",
         "    if False:\n",
         "etcd/test_locks.py::test_a_cancelled_second_call_leaves_the_queue_but_not_the_lock",
+    ),
+    one(
+        "etcd-lock-taken-again-unseen",
+        "a call whose key may have held the lock does not join again",
+        LOCKS,
+        "raise RpcError(Code.UNAVAILABLE, KEY_DELETED)",
+        "return None",
+        "etcd/test_locks.py::test_a_forgotten_call_does_not_take_a_released_lock_again",
     ),
 )

@@ -140,8 +140,8 @@ MUTANTS = (
         "lock",
         "a lock needs its whole queue",
         "api/locks",
-        "_check_queue(request.name, caller)\n        joining",
-        "joining",
+        "_check_queue(request.name, caller)\n        lease, joined",
+        "lease, joined",
         QUEUE,
     ),
     _of(
