@@ -61,8 +61,8 @@ MUTANTS = (
         "determinism-sees-old-data-in-sqlite",
         "the unused bytes of a database are not in its snapshot",
         "src/trex_paxos/service/state.py",
-        "scrubbing(data)",
-        "(data,)",
+        "if codec else scrubbing(data)",
+        "if codec else (data,)",
         f"{TESTS}::test_right_classes_pass",
     ),
 )
