@@ -22,7 +22,7 @@ import os
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -95,7 +95,7 @@ from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.detours import Detours
 from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
-from trex_paxos.listeners.source.receiver import Source
+from trex_paxos.listeners.source.receiver import LED_MS, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import command_id
@@ -112,6 +112,8 @@ SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS
 STOP_DEADLINE_S: Final = 5.0
 """How long stopping waits for the applied slots to be stored, in seconds. The next start fetches
 the rest again."""
+LEADER_S: Final = 0.2
+"""How long a new listener listens for a leader before it asks a majority how far the log goes."""
 EVIDENCE_FILE: Final = "contradiction.json"
 """The file that a listener writes to its directory when it stops because voters contradicted each
 other."""
@@ -140,6 +142,17 @@ class _Jump(msgspec.Struct, frozen=True):
     """Whether the snapshot replaces slots that could also have been fetched."""
     service: str
     """The name of the snapshot's machine if that is a service; else ""."""
+
+
+class Handover(msgspec.Struct, frozen=True):
+    """What a listener knows when it starts a child: its newest ``slot``, and the ``seats`` of the
+    voters. Both may be newer than the files from which the child begins."""
+
+    slot: int = 0
+    seats: tuple[Seat, ...] = ()
+
+
+NO_HANDOVER: Final = Handover()
 
 
 class Lateness:
@@ -227,6 +240,7 @@ class ListenerReplica:
         observer: Observer | None,
         workers: Workers,
         service: ServiceMachine | None = None,
+        handover: Handover = NO_HANDOVER,
     ) -> None:
         self._name = name
         self._directory = directory
@@ -242,11 +256,11 @@ class ListenerReplica:
         self.has_ended = False
         """Whether the replica has stopped."""
         self._listeners: list[ReplicaCallbacks] = []
-        self._voters = Voters(cluster)
+        self._voters = Voters(cluster, told=handover.seats)
         self._observer = observer
         self._workers = workers
         self._learner = msgspec.structs.replace(
-            options.learner, name=name, voters=cluster.voter_ids, seed=seed
+            options.learner, name=name, voters=self._voters.ids, seed=seed
         )
         self.service: Final = service
         self.may_apply = service is None
@@ -282,10 +296,13 @@ class ListenerReplica:
         self.differences: Final = Differences(name, replica, states=service is not None)
         self._plans = KeptPlans()
         self._plans_changed = False
-        self.first_tip: int | None = None
-        """The first tip that was received."""
+        self.ready_slot: int | None = None
+        """A slot that includes every write acknowledged before the start. Only a leader or a
+        majority can name one: any other voter may lag."""
+        self._least_slot = handover.slot
+        self._asking = anyio.CancelScope()
         self.ready: Final = anyio.Event()
-        """Set once the replica has reached :attr:`first_tip`."""
+        """Set once the replica has reached :attr:`ready_slot`."""
         self._wake_ms: int | None = None
         self._arrived: deque[LearnerEvent | _Jump] = deque()
         self._wanted: CatchupFrom | None = None
@@ -323,6 +340,8 @@ class ListenerReplica:
                 directory,
             )
         self.source.begin(replica.applied, replica.chain)
+        if handover.seats and isinstance(network, Signed):
+            network.use(self._voters)
         self._use_eras()
 
     def ring(self, name: str) -> Ring:
@@ -465,8 +484,6 @@ class ListenerReplica:
         if self.may_apply:
             self._learn(StreamIn(sender, message, self.now_ms()))
             self._detours.heard_s = time.monotonic()
-            if self.first_tip is None:
-                self.first_tip = message.tip_slot
 
     def _on_heartbeat(self, sender: int, message: StreamTip) -> None:
         digest = message.digest
@@ -478,9 +495,26 @@ class ListenerReplica:
         if message.leading or (digest.machine and message.tip_slot):  # others may be on a new disk
             self._on_machine(digest.machine)
         self._on_stream(sender, message)
+        has_majority = digest.quorum_age_ms < LED_MS or len(digest.heard_ms) == 1
+        if message.leading and has_majority and self.may_apply:
+            # What a new leader proposes again may have been acknowledged by the one before.
+            self._be_ready_at(max(message.tip_slot, digest.proposed))
         self.differences.hear(digest.agreed)
         if self._observer is not None:
             self._observer.heard(sender, message)
+
+    async def _ask_majority(self) -> None:
+        """Find :attr:`ready_slot` by a read barrier, unless a leader is heard first."""
+        with self._asking, suppress(anyio.ClosedResourceError):
+            await anyio.sleep(LEADER_S)
+            self._be_ready_at(await self.barrier.passed())
+            self.source.wake()
+
+    def _be_ready_at(self, slot: int) -> None:
+        """Keep the lowest of such slots: what a lost leader has proposed may never be fixed."""
+        slot = max(slot, self._least_slot)
+        self.ready_slot = slot if self.ready_slot is None else min(self.ready_slot, slot)
+        self._asking.cancel()
 
     def _on_machine(self, name: str) -> None:
         """A voter that holds the cluster's data runs the machine ``name``; "": no service. Raises
@@ -568,7 +602,7 @@ class ListenerReplica:
         kept.tip = max(kept.tip, tip)
         self.lateness.moved(applied, tip, self.now_ms)
         self._slots.reached(applied)
-        if self.first_tip is not None and applied >= self.first_tip and not self.ready.is_set():
+        if self.ready_slot is not None and applied >= self.ready_slot and not self.ready.is_set():
             self.ready.set()
             log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
         plans_changed, self._plans_changed = self._plans_changed, False
@@ -692,8 +726,6 @@ class ListenerReplica:
                         return HelperFailed(helper, self.now_ms())
                     if sender <= VOTER_ID_MAX or answer.values:  # else both may be lost
                         self._detours.heard_s = time.monotonic()
-                    if self.first_tip is None:
-                        self.first_tip = answer.tip.slot
                 return CatchupIn(helper, answer, self.now_ms())
             case SnapshotOffer():
                 if answer.machine:
@@ -735,7 +767,7 @@ class ListenerReplica:
                 self._end(error)
                 tasks.cancel_scope.cancel()
 
-        storage, scopes = self.storage, tuple(anyio.CancelScope() for _ in range(6))
+        storage, scopes = self.storage, tuple(anyio.CancelScope() for _ in range(7))
         try:
             await self._joined.wait()
             async with anyio.create_task_group() as tasks:
@@ -746,6 +778,8 @@ class ListenerReplica:
                 tasks.start_soon(guarded, self._serve_listeners, scopes[2])
                 tasks.start_soon(guarded, self.barrier.run, scopes[3])
                 tasks.start_soon(guarded, self.differences.run, scopes[5])
+                if self.asks_voters:
+                    tasks.start_soon(guarded, self._ask_majority, scopes[6])
                 if storage is not None and storage.backfill is not None:
                     tasks.start_soon(guarded, storage.backfill.run, scopes[4])
                 await self._over.wait()
@@ -788,6 +822,7 @@ async def open_listener_replica(
     options: ListenerOptions,
     observer: Observer | None,
     service: ServiceMachine | None = None,
+    handover: Handover = NO_HANDOVER,
 ) -> AsyncIterator[ListenerReplica]:
     """Open a replica, with a store if ``directory`` is given. The caller must run it. ``public``
     are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
@@ -832,6 +867,7 @@ async def open_listener_replica(
             observer=observer,
             workers=workers,
             service=service,
+            handover=handover,
         )
     finally:
         if store is not None:

@@ -6,14 +6,19 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import Final
 
 import anyio
 
-from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.listeners.children.launcher import decode_setup
+from trex_paxos.listeners.listener import Listener, replica_for
 from trex_paxos.listeners.options import ListenerOptions
+from trex_paxos.listeners.replica import NO_HANDOVER, Handover
 from trex_paxos.listeners.source.network import SourceError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.logs import log_event, log_to_stderr
@@ -25,6 +30,18 @@ NICE: Final = 3
 With a much higher value, health probes would go unanswered on a busy machine."""
 FOLLOWER: Final = ListenerOptions(helps=False, reports=False)
 """The options of a child's follower, with which it does not count as a listener."""
+
+
+@asynccontextmanager
+async def open_follower(cluster: ClusterConfig, folder: Path, name: str) -> AsyncIterator[Listener]:
+    """The child's own copy of the state. It knows the voters that its listener knew at this start,
+    and is not ready below the slot that its listener had."""
+    handover = decode_setup(sys.argv[2], Handover) if sys.argv[2:] else NO_HANDOVER
+    async with (
+        replica_for(cluster, folder, name=name, options=FOLLOWER, handover=handover) as replica,
+        (follower := Listener(name, None, replica)).running(),
+    ):
+        yield follower
 
 
 def asked_to_end(take: Callable[[bytes], None] | None = None) -> asyncio.Event:

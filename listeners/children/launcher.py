@@ -15,6 +15,8 @@ from typing import Final, TypeVar
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.listeners.listener import Listener, replica_of
+from trex_paxos.listeners.replica import Handover
 from trex_paxos.runtime.http.binding import HttpOptions, Site, bound
 from trex_paxos.runtime.supervisor import Supervisor
 
@@ -47,6 +49,11 @@ def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
         arguments = (MODULE if setup.writer is None else WRITING_MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
+
+
+async def keep_running(child: Supervisor, listener: Listener) -> None:
+    """Run ``child`` until cancelled. At each start it is handed what ``listener`` knows then."""
+    await child.run(lambda: [encode_setup(Handover(listener.applied, replica_of(listener).seats))])
 
 
 def encode_setup(setup: msgspec.Struct) -> str:

@@ -17,7 +17,7 @@ import anyio
 import msgspec
 
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals
-from trex_paxos.listeners.children.child import FOLLOWER, asked_to_end, run_child, started
+from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
@@ -27,9 +27,9 @@ from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.calls import Switchboard
 from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.etcd.writer import EtcdWriter
-from trex_paxos.listeners.listener import DeadlineError, open_listener
+from trex_paxos.listeners.listener import DeadlineError, replica_of
 from trex_paxos.runtime.supervisor import reporter
-from trex_paxos.voters.driver.driver import open_driver
+from trex_paxos.voters.driver.driver import also_try, open_driver
 
 
 def _state(endpoint: EtcdEndpoint, writer: EtcdWriter) -> EtcdState:
@@ -79,13 +79,14 @@ async def _run(setup: EtcdSetup) -> None:
     cluster, name = setup.cluster, setup.name
     options = EndpointOptions(advertise=setup.advertise, history_bytes=setup.history_mib << 20)
     async with (
-        open_listener(cluster, setup.credentials, name=name, options=FOLLOWER) as listener,
+        open_follower(cluster, setup.credentials, name) as listener,
         open_driver(cluster, setup.credentials) as reader,
         open_endpoint(listener, None, options) as endpoint,
         anyio.create_task_group() as tasks,
     ):
         keyspace = endpoint.keyspace
         keyspace.reader = reader
+        also_try(reader, lambda: replica_of(listener).seats)
         writer = EtcdWriter(keyspace, cluster, setup.writer)
         await tasks.start(writer.run)
         if tls is not None:  # else the clients that wait at the socket would be refused

@@ -15,7 +15,7 @@ class EtcdWriter(FolderWriter):
     """Keeps a driver with the newest usable credentials of ``folder`` in ``keyspace``."""
 
     def __init__(self, keyspace: Keyspace, cluster: ClusterConfig, folder: Path) -> None:
-        super().__init__(keyspace, cluster, folder, "etcd", "etcd's clients")
+        super().__init__(keyspace, keyspace.listener, cluster, folder, "etcd", "etcd's clients")
         self._keyspace = keyspace
 
     @property
@@ -26,5 +26,6 @@ class EtcdWriter(FolderWriter):
             return EtcdState.BAD_CREDENTIALS if self._trouble else EtcdState.ONLY_READS
         if time.time() >= holder.not_after_s or holder.serial in self._keyspace.listener.revoked():
             return EtcdState.BAD_CREDENTIALS
-        is_reader = holder.grant.role in ("reader", "listener")
-        return EtcdState.ONLY_READS if is_reader else EtcdState.SERVES
+        if holder.grant.role in ("reader", "listener"):
+            return EtcdState.ONLY_READS
+        return EtcdState.CUT_OFF if self.is_cut_off() else EtcdState.SERVES

@@ -54,10 +54,12 @@ Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 
 
 class Writes(NamedTuple):
-    """What a service that writes adds: the ``watch`` for all its reads, and further operations."""
+    """What a service that writes adds: the ``watch`` for all its reads, further operations, and
+    whether they cannot reach the leader."""
 
     watch: Watch
     served: Sequence[tuple[Operation, Answer]] = ()
+    is_cut_off: Callable[[], bool] = bool
 
 
 async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:

@@ -18,14 +18,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from typing import TypeAlias
 
+from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
 from trex_paxos.core.monitoring.vitals import decode_vitals
-from trex_paxos.listeners.children.child import FOLLOWER, asked_to_end, run_child, started
+from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.listener import Listener, open_listener, replica_of
+from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
 from trex_paxos.runtime.http.binding import proofs
 from trex_paxos.runtime.http.credentials import Tls, Tokens
@@ -73,10 +74,12 @@ async def guarded(
 
 async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     monitor, site = Monitor(), setup.site
+    writes: Writes | None = None
 
     def take(line: bytes) -> None:
         with suppress(ValueError):  # the listener may still run an older version
-            monitor.vitals = decode_vitals(line)
+            vitals = decode_vitals(line)
+            monitor.vitals = replace(vitals, cut_off=writes.is_cut_off()) if writes else vitals
 
     over = asked_to_end(take)
     async with AsyncExitStack() as stack:
@@ -86,10 +89,9 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
         if site.fd >= 0:
             sock = socket.socket(fileno=site.fd)
             listener = await stack.enter_async_context(
-                open_listener(setup.cluster, setup.credentials, name=setup.name, options=FOLLOWER)
+                open_follower(setup.cluster, setup.credentials, setup.name)
             )
             held = proofs(site, sock, setup.cluster, setup.credentials)
-            writes = None
             if open_writes is not None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
             await stack.enter_async_context(guarded(listener, setup, sock, *held, monitor, writes))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import io
 import logging
 import random
 import tempfile
@@ -97,13 +98,16 @@ def values_good(values: tuple[bytes, ...]) -> bool:
 
 
 class _Download:
-    """A partly downloaded snapshot: its bytes in an unnamed temporary file, and their digest."""
+    """A partly downloaded snapshot: its bytes and their digest. The bytes are in an unnamed file
+    in ``directory``, or without one in memory: there may be no folder to write to."""
 
     def __init__(self, offer: SnapshotOffer, directory: Path | None) -> None:
         self.offer = offer
         self.offset = 0
         self.digest = hashlib.blake2b(digest_size=32)
-        self.file: IO[bytes] = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - kept open
+        self.file: IO[bytes] = io.BytesIO()
+        if directory is not None:
+            self.file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - kept open
 
     def add(self, data: bytes) -> None:
         self.file.write(data)
@@ -297,7 +301,7 @@ class CatchupClient(CatchupConnection):
             )
             self._by_files = (client, trust)
         client, trust = self._by_files
-        trust.use(trust.voters)  # keys.toml may have changed
+        trust.use(Voters(self._cluster, told=self._trust.voters.told))  # keys.toml may be newer
         return client
 
     async def newest(self, voter: int, first: int) -> CatchupAnswer:

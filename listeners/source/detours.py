@@ -113,7 +113,7 @@ class Detours:
             return None
         others = [
             voter
-            for voter in voters.cluster.voter_ids
+            for voter in voters.listed
             if voter not in voters.ids or isinstance(errors[voter], KeysError)
         ]
         if not others:

@@ -4,6 +4,8 @@ The listener's files also list voters, and may be older or newer than its positi
 the log has named a voter, only the log decides whether it votes and with which key. For any other
 voter the files apply, because a listener that starts with current files first reads slots from
 times with other voters. If none of these voters answers, see ``detours``.
+
+A listener's child also has the voters that its listener has told it. They count as its files do.
 """
 
 from __future__ import annotations
@@ -21,22 +23,29 @@ from trex_paxos.core.wire.messages import Eras, Genesis, Seat
 
 class Voters(msgspec.Struct, frozen=True, dict=True):
     """A set of voters. ``seats`` are those of the current and the coming era, newest last.
-    ``named`` has the ids of all voters that the log has named so far."""
+    ``named`` has the ids of all voters that the log has named so far. ``told`` are the seats
+    that a child got from its listener."""
 
     cluster: ClusterConfig
     seats: tuple[Seat, ...] = ()
     named: frozenset[int] = frozenset()
+    told: tuple[Seat, ...] = ()
 
     def after(self, eras: Eras, genesis: Genesis) -> Voters:
         """The voters after the log was read from ``genesis`` up to ``eras``."""
         seats = eras.now.seats + (eras.coming.seats if eras.coming is not None else ())
         named = self.named.union(genesis.voters, (seat.id for seat in seats))
-        return Voters(self.cluster, seats, named)
+        return Voters(self.cluster, seats, named, self.told)
+
+    @property
+    def listed(self) -> tuple[int, ...]:
+        """The ids of the voters that are known without the log."""
+        return tuple(dict.fromkeys((*(seat.id for seat in self.told), *self.cluster.voter_ids)))
 
     @functools.cached_property
     def ids(self) -> tuple[int, ...]:
         """The ids of the voters to receive from and to ask, in ascending order."""
-        from_files = (voter for voter in self.cluster.voter_ids if voter not in self.named)
+        from_files = (voter for voter in self.listed if voter not in self.named)
         return tuple(sorted({*from_files, *(seat.id for seat in self.seats)}))
 
     def archives(self, voter: int) -> tuple[tuple[str, int], ...]:
@@ -44,7 +53,7 @@ class Voters(msgspec.Struct, frozen=True, dict=True):
         file's comes last; it helps if voters moved while they could not record that in the log."""
         from_log = [
             (seat.host, seat.archive_port)
-            for seat in reversed(self.seats)
+            for seat in reversed(self.told + self.seats)
             if seat.id == voter and not why_no_host(seat.host) and 0 < seat.archive_port < 1 << 16
         ]
         from_files = [
@@ -56,7 +65,8 @@ class Voters(msgspec.Struct, frozen=True, dict=True):
         """The valid pairs of voter and signing key; ``public`` has the keys from keys.toml. A voter
         whose disk is being replaced has two keys."""
         from_log = {(seat.id, seat.key or public.get(seat.id, b"")) for seat in self.seats}
-        from_files = {(voter, key) for voter, key in public.items() if voter not in self.named}
+        listed = (*public.items(), *((seat.id, seat.key) for seat in self.told))
+        from_files = {(voter, key) for voter, key in listed if voter not in self.named}
         return {(voter, key) for voter, key in from_log | from_files if len(key) == KEY_BYTES}
 
 

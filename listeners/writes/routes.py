@@ -168,11 +168,12 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
     """The writes of the service of ``listener``, while the block lasts."""
     assert setup.writer is not None
     sender = WriteSender(listener)
-    writer = FolderWriter(sender, setup.cluster, setup.writer, "http.write", "clients of HTTP")
+    writer = FolderWriter(
+        sender, listener, setup.cluster, setup.writer, "http.write", "clients of HTTP"
+    )
     async with anyio.create_task_group() as tasks:
         await tasks.start(writer.run)
         async with aclosing(OnceOnly(setup.sql.with_name(receipts.FILE))) as once:
-            yield Writes(
-                sender.watch, WriteService(sender, once, setup.cluster.cluster_id).served()
-            )
+            served = WriteService(sender, once, setup.cluster.cluster_id).served()
+            yield Writes(sender.watch, served, writer.is_cut_off)
         writer.stop()

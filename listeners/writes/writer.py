@@ -1,9 +1,11 @@
-"""The client with which a listener's child writes. It follows the files of its credentials."""
+"""The client with which a listener's child writes. It follows the files of its credentials, and
+the voters that the child's follower reads in the log."""
 
 from __future__ import annotations
 
 import logging
 import os
+import time
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -13,13 +15,17 @@ import anyio.abc
 from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
+from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.voters.driver.driver import Driver, open_driver
+from trex_paxos.voters.driver.connection_state import ConnectionState
+from trex_paxos.voters.driver.driver import Driver, also_try, open_driver
 
 LOOK_S: Final = 1.0
 """Interval between checks for new credentials, in seconds."""
+CUT_OFF_LOOKS: Final = 10
+"""A driver is cut off after so many checks in a row at which only the follower heard a leader."""
 
 
 class DriverUser(Protocol):
@@ -34,11 +40,19 @@ class FolderWriter:
     log events begin with ``topic``. ``clients`` names those for whom it writes."""
 
     def __init__(
-        self, user: DriverUser, cluster: ClusterConfig, folder: Path, topic: str, clients: str
+        self,
+        user: DriverUser,
+        follower: Listener,
+        cluster: ClusterConfig,
+        folder: Path,
+        topic: str,
+        clients: str,
     ) -> None:
         self.holder: Holder | None = None
         """The certificate of the driver."""
         self._user = user
+        self._replica = replica_of(follower)
+        self._missed = 0
         self._topic = topic
         self._clients = clients
         self._logger = logging.getLogger(f"trex.{topic}")
@@ -60,7 +74,18 @@ class FolderWriter:
             task_status.started()
             while await self._pause(LOOK_S):
                 await self._look(drivers)
+                self._look_for_leader()
             self._replaced.set()
+
+    def is_cut_off(self) -> bool:
+        """Whether the cluster has a leader that the driver cannot reach."""
+        return self._missed >= CUT_OFF_LOOKS
+
+    def _look_for_leader(self) -> None:
+        driver = self._user.driver  # reading its state makes it stay with the leader
+        misses = driver is not None and driver.state is not ConnectionState.CONNECTED
+        is_led = time.monotonic() - self._replica.led_s < 2 * LOOK_S
+        self._missed = self._missed + 1 if misses and is_led else 0
 
     def stop(self) -> None:
         """Close the driver and its session."""
@@ -108,8 +133,8 @@ class FolderWriter:
     async def _drive(self, *, task_status: anyio.abc.TaskStatus[None]) -> None:
         """Run a new driver until the next has replaced it, and its own calls have ended."""
         user = self._user
-        cluster = self._cluster if user.driver is None else user.driver.cluster
-        async with open_driver(cluster, self._folder) as user.driver:
+        async with open_driver(self._cluster, self._folder) as user.driver:
+            also_try(user.driver, lambda: self._replica.seats)
             self._replaced.set()
             replaced = self._replaced = anyio.Event()
             task_status.started()

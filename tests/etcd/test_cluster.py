@@ -5,17 +5,22 @@ from __future__ import annotations
 import json
 import re
 
+import anyio
 import httpx
 import pytest
 import typer
 
 from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.test_leases import error_of
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.listeners.etcd.api import cluster
 from trex_paxos.listeners.etcd.rpc import Code
 from trex_paxos.listeners.etcd.store import keyspace
 from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
+from trex_paxos.listeners.etcd.writer import EtcdWriter
+from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.voters.driver import dispatcher
 
 
 @pytest.fixture
@@ -76,3 +81,38 @@ async def test_the_pages_and_the_status_with_and_without_a_leader(here, monkeypa
         assert (response.status_code, json.loads(response.text)["health"]) == (503, "false")
     status = await here.call("Status")
     assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
+
+
+@pytest.mark.slow
+async def test_an_endpoint_whose_writes_do_not_reach_the_leader_is_not_healthy(here, monkeypatch):
+    monkeypatch.setattr("trex_paxos.listeners.writes.writer.LOOK_S", 0.1)
+    monkeypatch.setattr("trex_paxos.listeners.writes.writer.CUT_OFF_LOOKS", 2)
+    monkeypatch.setattr(cluster, "HEALTH_S", PATIENT_S)
+    is_closed, link_to = True, dispatcher._link_to
+
+    async def through_a_firewall(*arguments):
+        if is_closed:
+            raise dispatcher._LinkLost("the client port is closed")
+        return await link_to(*arguments)
+
+    async def until(state):
+        with anyio.fail_after(PATIENT_S):
+            while writer.state is not state:
+                await anyio.sleep(0.01)
+
+    monkeypatch.setattr(dispatcher, "_link_to", through_a_firewall)
+    config, _ = read_cluster(here.cluster.config_path)
+    writer = EtcdWriter(here.keyspace, config, here.cluster.credentials())
+    url = f"http://{await here.serve()}"
+    async with (
+        httpx.AsyncClient(base_url=url, trust_env=False, timeout=PATIENT_S) as web,
+        anyio.create_task_group() as tasks,
+    ):
+        await tasks.start(writer.run)
+        await until(EtcdState.CUT_OFF)
+        here.keyspace.request_s = 0.2
+        assert (await web.get("/health")).status_code == 503
+        is_closed, here.keyspace.request_s = False, PATIENT_S
+        assert (await web.get("/health")).status_code == 200
+        await until(EtcdState.SERVES)
+        writer.stop()

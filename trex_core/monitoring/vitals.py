@@ -124,8 +124,13 @@ class EtcdState(enum.IntEnum):
     SILENT = 4
     LOW_LEVEL = 5
     BAD_CREDENTIALS = 6
+    CUT_OFF = 7
 
 
+_CUT_OFF: Final = (
+    "cannot write, because it does not reach the leader",
+    "Run `trex doctor` on its machine: the voters' client ports must be open to it.",
+)
 ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
     EtcdState.STARTS: ("has not caught up yet", "It does so by itself, as its listener does."),
     EtcdState.SILENT: (
@@ -140,6 +145,7 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
         "cannot write, because its credentials are expired, revoked or damaged",
         "Issue them again with `trex cert issue`, and copy them to its machine.",
     ),
+    EtcdState.CUT_OFF: _CUT_OFF,
 }
 """For each state in which an endpoint is not ready: what follows "it", and what to do."""
 
@@ -199,6 +205,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The slot at which it was first seen to differ from the voters; 0: it does not differ."""
     etcd: EtcdVitals | None = None
     """The newest report of its etcd endpoint, if it has one."""
+    cut_off: bool = False
+    """Whether writes over HTTP cannot reach the leader. The process that serves them sets it."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals
@@ -269,11 +277,15 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
     behind = f"it is at slot {vitals.applied} of {vitals.tip}"
     if vitals.ready:
         behind = f"it has lacked slots for {vitals.behind_ms / 1000:.0f} s, now {lacks}"
+    elif not lacks:
+        behind = f"no leader or majority has confirmed that slot {vitals.applied} is the newest"
     yield Check("applied", "" if vitals.ready and vitals.behind_ms <= BEHIND_MS else behind)
     yield Check("store", vitals.store_error or "")
     why = NO_METADATA if vitals.machine == OWN_MACHINE else ""
     since = vitals.differs_since
     yield Check("state", f"it {listener_words(since)}" if since else why)
+    if vitals.cut_off:
+        yield Check("writes", "its HTTP service {}. {}".format(*_CUT_OFF))
     if vitals.etcd is not None:
         trouble = ETCD_TROUBLES.get(vitals.etcd.state_at(vitals.at_s))
         yield Check("etcd", "its etcd endpoint {}. {}".format(*trouble) if trouble else "")

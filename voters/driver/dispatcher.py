@@ -25,7 +25,7 @@ from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, StatusRequest
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.connection import NEVER_S, _Link, _link_to, _LinkLost, _TurnedAway
+from trex_paxos.voters.driver.connection import _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Dialer
@@ -197,7 +197,7 @@ class Dispatcher:
             idle_s = (
                 pacing.random.uniform(0, pacing.look_s) if self._cut_off else pacing.look_idle_s
             )
-            with anyio.move_on_after(idle_s if self._contact.look_at else NEVER_S) as waited:
+            with anyio.move_on_after(idle_s) as waited:
                 await self._woken()
             if waited.cancelled_caught:
                 return False

@@ -149,6 +149,11 @@ def contact_of(driver: Driver) -> Contact:
     return driver._contact  # noqa: SLF001 - as above
 
 
+def also_try(driver: Driver, seats: Callable[[], Iterable[Seat]]) -> None:
+    """Have ``driver`` also look for voters at ``seats()``, which a listener reads in the log."""
+    driver._topology.told = seats  # noqa: SLF001 - as above
+
+
 def check_usable(driver: Driver) -> None:
     """Raise Unavailable unless ``driver`` is open in this process and this event loop."""
     contact_of(driver).check_process()

@@ -6,10 +6,11 @@ starting point: one running voter from it is enough.
 
 from __future__ import annotations
 
-from itertools import chain
+from collections.abc import Callable, Iterable
 
 import msgspec
 
+from trex_paxos.core.addresses import why_no_host
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.wire.messages import (
@@ -63,12 +64,27 @@ class Topology:
         """The newest eras that a voter has reported; None before the first report."""
         self.level = 0
         """The highest feature level of the cluster that a voter has reported."""
-        self.places = file.voters
-        """All addresses at which a voter may be, in this order: those in the log for the current
-        and the coming era, those that the voters report themselves, those in the cluster file."""
+        self.told: Callable[[], Iterable[Seat]] = tuple
+        """Gives seats that are known from elsewhere."""
+        self._places = file.voters
+        """In this order: the addresses in the log for the current and the coming era, those that
+        the voters report themselves, those in the cluster file."""
         self._reported: dict[tuple[int, int], Seat] = {}
         """The seats that voters report for themselves, by id and incarnation."""
         self._avoided_until: dict[VoterEntry, float] = {}
+
+    @property
+    def places(self) -> tuple[VoterEntry, ...]:
+        """All addresses at which a voter may be, the most likely first."""
+        told = (
+            VoterEntry(seat.id, seat.host, seat.peer_port, seat.client_port, seat.archive_port, "")
+            for seat in self.told()
+            if not why_no_host(seat.host)
+        )
+        places: dict[tuple[int, str, int], VoterEntry] = {}
+        for entry in (*self._places, *told):
+            places.setdefault((entry.id, entry.host, entry.client_port), entry)
+        return tuple(places.values())
 
     def update(self, status: Status) -> None:
         """Take the current voters and their addresses from ``status``, unless it is outdated."""
@@ -93,12 +109,8 @@ class Topology:
         except ValueError:
             return  # none of them is in the file, and they report no address
         self.eras, self.cluster, self._reported = eras, now, reported
-        places: dict[tuple[int, str, int], VoterEntry] = {}
-        for entry in chain.from_iterable(
-            cluster.voters for cluster in (now, *coming, *found, self._file)
-        ):
-            places.setdefault((entry.id, entry.host, entry.client_port), entry)
-        self.places = tuple(places.values())
+        clusters = (now, *coming, *found, self._file)
+        self._places = tuple(entry for cluster in clusters for entry in cluster.voters)
 
     def mismatch(self, status: Status) -> Mismatch | None:
         """None if the voter with ``status`` runs the machine that this client needs."""

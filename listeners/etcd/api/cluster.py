@@ -22,6 +22,8 @@ from trex_paxos.listeners.etcd.rpc import (
 )
 from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace
 from trex_paxos.listeners.etcd.wire import messages
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 
 VERSION: Final = "3.5.21"
 """The version of etcd that an endpoint reports. Patroni parses it, so it has only numbers. Below
@@ -111,12 +113,18 @@ class ClusterService:
         return self._encoded(messages.DefragmentResponse)
 
     async def health(self, _request: Proto, _caller: RpcCaller) -> bytes:
-        """``/health``: whether a linearizable read succeeds."""
+        """``/health``: whether a linearizable read succeeds, and writes reach the leader."""
+        keyspace = self._keyspace
         try:
-            async with asyncio.timeout(None if self._keyspace.has_leader else HEALTH_S):
-                await self._keyspace.linearizable()
-        except (RpcError, TimeoutError) as error:
+            async with asyncio.timeout(None if keyspace.has_leader else HEALTH_S):
+                await keyspace.linearizable()
+                driver = keyspace.driver
+                if driver is not None and grant_held_by(driver).role in ("writer", "admin"):
+                    await driver.settled_slot(keyspace.request_s)
+        except (RpcError, TrexError, TimeoutError) as error:
             reason = error.text if isinstance(error, RpcError) else "RAFT NO LEADER"
+            if isinstance(error, Unauthorized):
+                reason = "the voters refuse the credentials with which it writes"
             body = msgspec.json.encode({"health": "false", "reason": reason})
             raise RpcError(Code.UNAVAILABLE, body.decode()) from None
         return b'{"health":"true","reason":""}'

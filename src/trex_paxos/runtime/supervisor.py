@@ -74,8 +74,9 @@ class Supervisor:
         pipe = self._process.stdin if self._process is not None else None
         return None if pipe is None or pipe.is_closing() else pipe
 
-    async def run(self) -> None:
-        """Run the child until cancelled, and restart it whenever it exits."""
+    async def run(self, newest: Callable[[], Sequence[str]] = tuple) -> None:
+        """Run the child until cancelled, and restart it whenever it exits. ``newest`` gives further
+        arguments at each start."""
         restart_s = RESTART_S_MIN
         loop = asyncio.get_running_loop()
         pass_to_children(self._fds)
@@ -84,7 +85,7 @@ class Supervisor:
             embedded = not logs_to_stderr()
             child = await asyncio.create_subprocess_exec(
                 sys.executable,
-                *("-P", "-m", *self._arguments),
+                *("-P", "-m", *self._arguments, *newest()),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE if embedded else None,

@@ -9,6 +9,38 @@ REPLICA = "listeners/replica.py"
 
 MUTANTS = (
     one(
+        "ready-by-any-voter",
+        "only a leader or a majority makes a listener ready",
+        REPLICA,
+        "if message.leading and has_majority and self.may_apply:",
+        "if has_majority and self.may_apply:",
+        "listeners/test_ready.py::test_a_heartbeat_counts_only_from_a_leader_with_a_majority[follower]",
+    ),
+    one(
+        "ready-by-a-deposed-leader",
+        "a leader that no majority answers makes no listener ready",
+        REPLICA,
+        "if message.leading and has_majority and self.may_apply:",
+        "if message.leading and self.may_apply:",
+        "listeners/test_ready.py::test_a_heartbeat_counts_only_from_a_leader_with_a_majority[deposed]",
+    ),
+    one(
+        "ready-before-the-leader-has-recovered",
+        "a listener is not ready below what a new leader proposes again",
+        REPLICA,
+        "max(message.tip_slot, digest.proposed)",
+        "message.tip_slot",
+        "listeners/test_ready.py::test_a_heartbeat_counts_only_from_a_leader_with_a_majority[new]",
+    ),
+    one(
+        "child-ready-below-its-listener",
+        "a child is not ready below the slot of its listener",
+        REPLICA,
+        "        slot = max(slot, self._least_slot)\n",
+        "",
+        "listeners/test_ready.py::test_a_child_is_not_ready_below_its_listener",
+    ),
+    one(
         "jump-without-claims",
         "a jump tells subscribers all that differs",
         CHANGES,
