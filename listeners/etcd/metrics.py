@@ -9,9 +9,10 @@ from typing import Final
 from trex_paxos.core.monitoring.vitals import Histogram
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.wire.messages import METHODS
+from trex_paxos.runtime.http.errors import RefusedError
 
 _REFUSALS: Final = {
-    Code.PERMISSION_DENIED: {"a web page": "web_page", "": "permission"},
+    Code.PERMISSION_DENIED: {"": "permission"},
     Code.RESOURCE_EXHAUSTED: {"space exceeded": "quota", "larger than max": "request_bytes"},
     Code.INVALID_ARGUMENT: {
         "request is too large": "request_bytes",
@@ -46,6 +47,9 @@ class CallCounts:
 
 def _reason(error: RpcError) -> str:
     """The name of the limit or rule that has refused a call; "" for any other error."""
+    refusal = error.__context__  # that of the port's guard
+    if isinstance(refusal, RefusedError) and refusal.reason in ("foreign_host", "foreign_origin"):
+        return "web_page"
     for words, name in _REFUSALS[error.code].items():
         if words in error.text:
             return name

@@ -29,6 +29,7 @@ from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_child
 from trex_paxos.listeners.etcd.metrics import CallCounts
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
+from trex_paxos.runtime.http.errors import RefusedError
 
 pytestmark = pytest.mark.e2e
 SOON_S = 60.0
@@ -203,6 +204,14 @@ def test_refusals_are_counted_by_their_limit_and_callers_choose_no_label():
     assert counts.refused == {"quota": 1, "streams": 1}
     assert {method for method, _ in counts.calls} == {"Put", "Watch", "unknown"}
     assert list(counts.durations) == ["Put"]
+
+
+@pytest.mark.parametrize("reason", ["foreign_host", "foreign_origin"])
+def test_a_web_page_is_counted_by_the_reason_of_the_guard(reason):
+    counts, error = CallCounts(), RpcError(Code.PERMISSION_DENIED, "any words")
+    error.__context__ = RefusedError(403, reason, "any words")
+    counts.ended("/etcdserverpb.KV/Put", error, 0.001)
+    assert counts.refused == {"web_page": 1}
 
 
 def test_bad_options_are_refused_before_the_child_starts(cluster, ports):
