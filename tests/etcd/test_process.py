@@ -108,7 +108,7 @@ def test_it_follows_its_credentials_is_restarted_and_has_metrics(cluster, ports)
         until(lambda: put(web).is_success)
         assert native.get("colour").value == "green"
         for headers in ({"host": "example.com"}, {"origin": "http://example.com"}):
-            assert "a web page" in put(web, headers=headers).json()["message"]
+            assert put(web, headers=headers).status_code == 403
         assert put(web, b"k" * 1025).status_code == 400
         for line in (
             'trex_etcd_refused_total{reason="web_page"} 2.0',
