@@ -10,7 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, Literal, NamedTuple
 
-from trex_paxos.listeners.sql.names import COLLATIONS, FUNCTIONS, SCHEMAS, TABLE_FUNCTIONS, TABLES
+from trex_paxos.listeners.sql.names import (
+    COLLATIONS,
+    DISTANCES,
+    FUNCTIONS,
+    SCHEMAS,
+    TABLE_FUNCTIONS,
+    TABLES,
+)
 
 _QUERIES: Final = frozenset(("SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"))
 _SOURCES: Final = frozenset(
@@ -53,7 +60,15 @@ def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlis
             name = node["function_name"].lower()
             if name not in functions and not name.startswith(COLLATIONS):
                 return Unlisted("function", name)
+            schema = (node.get("catalog") or node.get("schema", "")).lower()
+            if name in DISTANCES and schema in SCHEMAS:  # it would bypass the macro
+                return Unlisted("function", f"{schema}.{name}")
     return None
+
+
+def distances_in(tree: object) -> frozenset[str]:
+    """The DISTANCES that a parsed query calls."""
+    return DISTANCES & {node.get("function_name", "").lower() for node in _nodes(tree)}
 
 
 def could_be_file(name: str) -> bool:

@@ -53,6 +53,12 @@ SLEEPS: Final = _names("pg_sleep sleep_ms")
 """The FUNCTIONS that are refused with DuckDB 1, which cannot interrupt them. A query could keep its
 place, and keep the store from closing, for as long as it liked."""
 
+DISTANCES: Final = _names("""
+    damerau_levenshtein editdist3 jaro_similarity jaro_winkler_similarity levenshtein
+""")
+"""The FUNCTIONS that compare each byte of a text with each of another, mostly without looking for
+an interrupt. A query gets them as macros that limit the lengths."""
+
 COLLATIONS: Final = ("collate_", "icu_collate_")
 """Prefixes of the functions that make a sort key, one for each language."""
 

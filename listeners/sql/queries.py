@@ -11,7 +11,7 @@ any other statement         only a single statement of type SELECT is passed to 
 files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
 changed settings            ``lock_configuration=true``; set by the store
 state between requests      each query has its own connection, which is closed afterwards
-a query that never ends     it is interrupted at its deadline
+a query that never ends     it is interrupted at its deadline; edit distances get only short texts
 a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
                             joins and aggregates, but not a single huge string or list
                             (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
@@ -47,7 +47,7 @@ from trex_paxos.runtime.aio.thread_pool import Workers, tell
 
 if TYPE_CHECKING:
     import duckdb
-from trex_paxos.listeners.sql.allowed import Unlisted, could_be_file, first_unlisted
+from trex_paxos.listeners.sql.allowed import Unlisted, could_be_file, distances_in, first_unlisted
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
 
@@ -58,6 +58,8 @@ BRACKETS_MAX: Final = 64
 """Maximum number of brackets, ``( [ {``, that are open at once in a query. DuckDB's parser needs
 cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand. Its
 binder needs a gigabyte and seconds for nested lists, and cannot be interrupted."""
+DISTANCE_MAX: Final = 1_000_000
+"""Largest product of the lengths, in bytes, of two texts whose distance a query computes."""
 ROWS_MAX: Final = 200_000
 """Maximum number of rows in one result."""
 RESULT_BYTES_MAX: Final = 32 << 20
@@ -237,6 +239,16 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     unlisted = first_unlisted(statements, functions)
     if unlisted is not None:
         raise _refusal(connection, unlisted)
+    for name in distances_in(statements):
+        connection.execute(_limited_distance(name))
+
+
+def _limited_distance(name: str) -> str:
+    """The SQL of a macro that hides the function ``name`` in one connection."""
+    why = f"{name}: the product of the lengths of the texts is over {DISTANCE_MAX}. Use left()"
+    first = f"CASE WHEN strlen(a) * strlen(b) > {DISTANCE_MAX} THEN error('{why}') ELSE a END"
+    forms = (f"(a, b{more}) AS system.main.{name}({first}, b{more})" for more in ("", ", cutoff"))
+    return f"CREATE OR REPLACE TEMP MACRO {name}{', '.join(forms)}"
 
 
 def _first_words(sql: str) -> str:

@@ -13,7 +13,7 @@ from tests.listeners.feed import CLUSTER_ID, Feed
 from tests.listeners.sql.test_sql import contents, run
 from trex_paxos.core.metadata.commands import LEVEL, ConfigPut, LevelRaise, MemberJoin
 from trex_paxos.listeners.sql.allowed import first_unlisted
-from trex_paxos.listeners.sql.names import COLLATIONS, FUNCTIONS, TABLE_FUNCTIONS, TABLES
+from trex_paxos.listeners.sql.names import COLLATIONS, DISTANCES, FUNCTIONS, TABLE_FUNCTIONS, TABLES
 from trex_paxos.listeners.sql.queries import SqlInvalidError, SqlRefusedError, SqlTooLargeError
 from trex_paxos.listeners.store.database import Store
 
@@ -248,6 +248,7 @@ ORDINARY = (
     " WINDOW w AS (ORDER BY slot) QUALIFY rank() OVER w = 1"),
     ("SELECT grouping(kind), count(*), percentile_cont(0.5) WITHIN GROUP (ORDER BY slot),"
     " histogram(slot) FROM commits GROUP BY ROLLUP (kind)"),
+    "SELECT jaro_similarity('ab', 'ac', 0.5), jaro_winkler_similarity('ab', 'ac', 0.5)",
     "SELECT max(COLUMNS('slot')) FROM commits USING SAMPLE 1",
     "PIVOT commits ON kind IN ('open') USING count(*)", "UNPIVOT config ON key, value",
     "FROM commits a ASOF JOIN history b ON a.slot >= b.slot POSITIONAL JOIN range(1)",
@@ -276,3 +277,33 @@ def test_a_pivot_without_its_values_is_refused_with_advice(store):
     with pytest.raises(SqlRefusedError, match="A PIVOT must list its values"):
         run(store, "FROM (PIVOT members ON zone USING count(*))")
     run(store, "FROM (PIVOT members ON zone IN ('a', 'b') USING count(*))")
+
+
+@pytest.mark.parametrize("name", sorted(DISTANCES))
+def test_a_distance_takes_only_texts_that_it_compares_soon(store, name):
+    """DuckDB cannot interrupt these, and long texts take hours."""
+    for sql in (
+        f"SELECT {name}(key, 'kk'), key.{name}(NULL) FROM config",
+        f"SELECT {name}({{0}}, {{0}})",
+    ):
+        sql = sql.format("repeat('a', 1000)")  # noqa: PLW2901
+        assert list(run(store, sql).rows) == catalog(store, sql)
+    for call in (
+        "{0}({1}, {1})",
+        '"{2}"({1}, {1})',
+        "({1}).{0}({1})",
+        "[{0}(x, x) FOR x IN [{1}]]",
+    ):
+        with pytest.raises(SqlInvalidError, match="the product of the lengths"):
+            run(store, "SELECT " + call.format(name, "repeat('a', 1001)", name.upper()))
+    for schema in (
+        "system",
+        "Main",
+        "system.main",
+        "store.main",
+        "pg_catalog",
+        "temp",
+        "temp.main",
+    ):
+        with pytest.raises((SqlRefusedError, SqlInvalidError)):
+            run(store, f"SELECT {schema}.{name}(repeat('a', 1001), repeat('a', 1001))")
