@@ -10,6 +10,7 @@ import base64
 import inspect
 import json
 import re
+import tomllib
 from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final, Literal, TypeVar, get_args
@@ -28,8 +29,11 @@ from trex_paxos.core.metadata.commands import (
     TxnDone,
     text_or_bytes,
 )
-from trex_paxos.runtime.files import check_depth
+from trex_paxos.runtime.files import check_depth, check_toml, syntax_of
 from trex_paxos.voters import do, when
+
+TOML_PARTS_MAX: Final = 100_000
+"""Maximum number of tables, lists and dots in TOML: 16 for each comparison and operation."""
 
 T = TypeVar("T", bound=msgspec.Struct)
 TXN_FILE_BYTES_MAX: Final = 16 << 20
@@ -124,16 +128,21 @@ def txn_schema() -> dict[str, object]:
 
 def read_txn(text: str, what: str = "FILE") -> TxnFile:
     """Parse ``text``, which messages call ``what``. Raises :class:`FileError`."""
-    is_json = text.lstrip().startswith("{")  # TOML never begins like this
+    is_json = re.match(r"(?:\s|#.*)*+[{/]", text)  # TOML never begins like this
     try:
-        check_depth(text)
-        found = msgspec.json.decode(text) if is_json else msgspec.toml.decode(text)
+        if is_json:
+            check_depth(text)
+        else:
+            check_toml(text, TOML_PARTS_MAX)
+        found = msgspec.json.decode(text) if is_json else tomllib.loads(text)
         _check_lengths(found)
         if is_json:  # JSON keeps the last of two equal names, which would drop comparisons
             json.loads(text, object_pairs_hook=_each_once)
     except FileError:
         raise
     except (ValueError, RecursionError) as error:
+        if is_json and re.search("/[/*]", syntax_of(text.replace("#", "//"))):
+            raise FileError(f"{what} is no JSON: it has a comment. Remove it") from error
         raise FileError(f"{what} is no {'JSON' if is_json else 'TOML'}: {error}") from error
     parts = _converted(found, _RawTransaction, "")
     if parts == _RawTransaction():

@@ -23,11 +23,19 @@ from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX, KEY_BYTES_MAX, te
 from trex_paxos.dashboard.keyfiles import env_properties
 from trex_paxos.dashboard.keyfiles.values import Bare, Table
 from trex_paxos.dashboard.keyfiles.values import FileFaultError as FileFaultError  # noqa: PLC0414
-from trex_paxos.runtime.files import TOO_DEEP, check_depth, input_name, read_file, syntax_of
+from trex_paxos.runtime.files import (
+    TOO_DEEP,
+    check_depth,
+    check_toml,
+    input_name,
+    read_file,
+    syntax_of,
+)
 
 FORMATS: Final = ("toml", "json", "yaml")
 """The formats that can be written."""
 READ_FORMATS: Final = (*FORMATS, "env", "properties")
+TOML_PARTS_MAX: Final = 10 * CONFIG_KEYS_MAX
 FILE_BYTES_MAX: Final = 512 << 20
 """Maximum size of a file: twice the largest state, so that its export in base64 fits."""
 _SUFFIXES: Final = {f".{each}": each for each in READ_FORMATS} | {".yml": "yaml"}
@@ -272,7 +280,7 @@ def _json_text(value: object, key: str) -> str:
 
 
 def _toml(text: str) -> Table:
-    check_depth(text)
+    check_toml(text, TOML_PARTS_MAX)
     try:
         return Table(tomllib.loads(text, parse_float=Bare).items())
     except tomllib.TOMLDecodeError as error:

@@ -172,6 +172,15 @@ def check_depth(text: str) -> None:
             raise ValueError(TOO_DEEP)
 
 
+def check_toml(text: str, parts_max: int) -> None:
+    """As :func:`check_depth`, and limit the tables: the parser needs up to 1 kB for each."""
+    if sum(map(syntax_of(text).count, "[{.")) > parts_max:
+        raise ValueError(
+            f"it has more than {parts_max:,} tables, lists and dots. Split it, or write it as JSON"
+        )
+    check_depth(text)
+
+
 # --- writing ------------------------------------------------------------------------------------
 
 
