@@ -128,6 +128,29 @@ def test_a_program_may_have_modules_of_these_names(tmp_path, package):
     assert run(tmp_path, "main.py") == "on_save mine open_listener"
 
 
+EDITABLE = {
+    "by a path": "sys.path.append('mine')",
+    "by a finder": "class Finder:\n"
+    "    find_spec = lambda name, *_: PathFinder.find_spec(name, ['mine'])\n"
+    "sys.meta_path.append(Finder)",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("install", EDITABLE)
+def test_an_editable_install_of_these_names_comes_before_the_aliases(tmp_path, install):
+    (tmp_path / "mine" / "dashboard").mkdir(parents=True)
+    (tmp_path / "mine" / "dashboard" / "__init__.py").write_text("from .pages import title")
+    (tmp_path / "mine" / "dashboard" / "pages.py").write_text("title = 'mine'")
+    (tmp_path / "mine" / "listeners.py").write_text("title = 'too'")
+    code = (
+        f"import sys\nfrom importlib.machinery import PathFinder\n{EDITABLE[install]}\n"
+        "import dashboard, listeners, voters\n"
+        "print(dashboard.title, listeners.title, voters.__name__)"
+    )
+    assert run(tmp_path, "-c", code) == "mine too trex_paxos.voters"
+
+
 @pytest.mark.slow
 def test_children_do_not_run_what_lies_in_the_current_folder(tmp_path):
     """The standard library imports ``queue``; so would every program that is started here."""

@@ -55,24 +55,35 @@ def stand_for(alias: str) -> None:
         assert spec is not None
         runpy.run_module(ALIASES[spec.name], run_name=alias, alter_sys=True)
         return
-    users = _users_folder(alias)
+    users = _users_own(alias)
     if users is not None:
-        sys.modules[alias] = module_from_spec(users)
+        sys.modules[alias] = module = module_from_spec(users)
+        if users.loader is not None:
+            users.loader.exec_module(module)
         return
     if _AliasFinder not in sys.meta_path:
         sys.meta_path.insert(0, _AliasFinder)
     sys.modules[alias] = import_module(ALIASES[alias])
 
 
-def _users_folder(alias: str) -> ModuleSpec | None:
-    """The user's own package ``alias`` if it has no ``__init__.py``: Python prefers any module to
-    such a folder, even one that comes later on ``sys.path``."""
-    ours = str(Path(str(sys.modules[alias].__file__)).parent)
-    found = PathFinder.find_spec(alias, [each for each in sys.path if each != ours])
-    if found is None or found.origin or not found.submodule_search_locations:
-        return None
-    has_code = any(next(Path(each).glob("*.py"), None) for each in found.submodule_search_locations)
-    return found if has_code else None
+def _users_own(alias: str) -> ModuleSpec | None:
+    """The user's own module or package ``alias``, which Python has passed over: an editable install
+    comes later on ``sys.path`` or ``sys.meta_path``, and a folder may lack ``__init__.py``."""
+    path = [each for each in sys.path if not _is_ours(PathFinder.find_spec(alias, [each]))]
+    for finder in sys.meta_path:
+        found = finder.find_spec(alias, path if finder is PathFinder else None)
+        if found is None or _is_ours(found):
+            continue
+        folders = found.submodule_search_locations or ()
+        if found.origin or any(next(Path(each).glob("*.py"), None) for each in folders):
+            return found
+    return None
+
+
+def _is_ours(found: ModuleSpec | None) -> bool:
+    """Whether ``found`` is an alias too, in a checkout or in any installation of TRex."""
+    file = Path(found.origin or "") if found else Path()
+    return file.is_file() and f"from {__name__} import".encode() in file.read_bytes()
 
 
 def _package(alias: str) -> ModuleType | None:
