@@ -33,7 +33,6 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
 from trex_paxos.core.wire.messages import Kind, Value, encode_value
-from trex_paxos.dashboard.admin.authority import make_authority
 from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.dev.state_check import StateCheck
@@ -42,6 +41,7 @@ from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.sharded import machine_for
 from trex_paxos.testing.archive import ArchiveTask
+from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.group import VoterGroup
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
@@ -96,8 +96,8 @@ class InProcessCluster:
         *,
         check_state: bool = True,
     ) -> None:
-        self.config_path: Final = config_path
-        """The cluster file. The credentials are beside it, where every program looks for them."""
+        self._config_path = config_path
+        self._loop = asyncio.get_running_loop()
         self.deadline_s: Final = deadline_s
         self._config = read_cluster(config_path)
         self.voter_ids: Final = self._config[0].voter_ids
@@ -111,6 +111,12 @@ class InProcessCluster:
         self._clients: list[Client] = []
         self._numbers = itertools.count(1)
         self._is_closed = False
+
+    @property
+    def config_path(self) -> Path:
+        """The cluster file. The credentials are beside it, where every program looks for them."""
+        self._check_loop()
+        return self._config_path
 
     def credentials(self, name: str = ADMIN) -> Path:
         """The credentials folder of ``name``: "admin", "listener", "voter-1", ..."""
@@ -308,6 +314,14 @@ class InProcessCluster:
     def _check_open(self) -> None:
         if self._is_closed:
             raise RuntimeError("This cluster is closed. Open a new one.")
+        self._check_loop()
+
+    def _check_loop(self) -> None:
+        if not (self._is_closed or self._loop.is_running()) and asyncio._get_running_loop():  # noqa: SLF001
+            raise RuntimeError(
+                "This cluster belongs to another event loop, which is not running, so its voters "
+                "cannot answer. Open it in the loop of the test, or use open_cluster_blocking"
+            )
 
     def _raise_fault(self) -> None:
         """Raise what the check of the state has found, once."""
@@ -432,7 +446,14 @@ async def open_cluster(
             cluster_file("test", hosts, block.ports, mode="unicast", timing=TIMING, journal=JOURNAL)
         )
         config, base = read_cluster(path)
-        make_authority(base, config)
+        loop = asyncio.get_running_loop()
+        before_s = loop.time()
+        make_timeless_authority(base, config)
+        if isinstance(loop, asyncio.BaseEventLoop) and loop.time() == before_s:
+            raise RuntimeError(
+                "The clock of this event loop stands still, so no voter could be elected. Give "
+                "freeze_time the argument real_asyncio=True, or use open_cluster_blocking"
+            )
         format_voters(path, config)
         cluster = InProcessCluster(
             path, machine or MetadataMachine, service, deadline_s, check_state=check_state
