@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import functools
 import inspect
+import os
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -230,8 +231,16 @@ class Call(NamedTuple):
 
     def read_groups(self) -> list[GroupFile]:
         """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
+        from trex_paxos.core.cluster import ConfigError
+        from trex_paxos.runtime.files import is_stream
         from trex_paxos.voters.shards.groups import find_groups
 
+        for file in self.groups:
+            if not (os.path.isfile(file) or is_stream(file)):  # noqa: PTH113 - it never raises
+                raise ConfigError(
+                    f"cannot read the cluster file {file}. Give --group once for each group's "
+                    "file, or put `:` between the files in TREX_GROUP"
+                )
         if len(self.groups) < 2:
             return find_groups(self.groups or [self.config or "cluster.toml"], self.credentials)
         return find_groups(self.groups, self.folders or None)

@@ -3,13 +3,14 @@
 import datetime as dt
 import enum
 from collections import defaultdict, deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from typing import Any, NamedTuple, TypedDict
 from uuid import UUID
 
 import attrs
 import msgspec
+import pydantic
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -150,3 +151,18 @@ def test_the_depth_is_bounded_also_for_a_cycle():
     for value in (Node(node), {"a": node}, cycle):
         with pytest.raises(ValueError, match="more than 32 deep"):
             check_depth(value)
+
+
+class Model(pydantic.BaseModel):
+    x: int
+
+
+@pytest.mark.parametrize("annotation", [Point, Model, Model | None, dict[str, int], deque[int]])
+def test_malformed_json_on_a_command_line_is_called_so(annotation):
+    with pytest.raises(ValueError, match="JSON is malformed: trailing comma"):
+        Codec(annotation).parse('{"x": 1,}')
+
+
+def test_a_field_that_may_hold_anything_is_named():
+    with pytest.raises(TypeError, match=r"in Bag\.things, list may hold anything"):
+        Codec(make_dataclass("Bag", [("things", list)]))

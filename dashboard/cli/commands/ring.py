@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -74,7 +75,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
         {"member": member, "ranges": count, "share": f"{keys / 2**64:.4%}"}
         for member, (count, keys) in sorted(owned.items())
     ]
-    call.show(rows, "The ring has no members")
+    call.show(rows, "" if rows else await _no_members(client, name))
     shares = [
         owned[each.id][1] / each.weight
         for each in members
@@ -83,6 +84,18 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
     if len(shares) > 1 and not call.as_json:
         with output():
             typer.echo("\n" + _evenness(name or "", placed, max(shares) / min(shares)))
+
+
+async def _no_members(client: Client, name: str | None) -> str:
+    """The message for an empty ring, with the rings that the user may have meant."""
+    from trex_paxos.voters.driver.errors import TrexError
+
+    text = f"The ring {name} has no members" if name else "The default ring has no members"
+    with suppress(TrexError):  # it is only a hint
+        rings = await client.rings.list(linearizable=False)
+        if others := [each.name for each in rings if each.name and each.members]:
+            text += f". Choose one that has some with --ring: {', '.join(others)}"
+    return text
 
 
 def _evenness(name: str, placed: Ring, ratio: float) -> str:
@@ -163,7 +176,7 @@ async def ring_owner(client: Client, key: Key, name: RingName = None, local: Loc
     """Show which member owns KEY, and which members hold its replicas."""
     placed = await client.owner(key, ring=name or "", linearizable=not local)
     if not placed.replicas:
-        end(REFUSED, "The ring has no members")
+        end(REFUSED, await _no_members(client, name))
     row: dict[str, object] = {
         "key": key,
         "token": placed.token,

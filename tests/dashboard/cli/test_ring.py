@@ -101,3 +101,12 @@ def test_a_file_of_keys_makes_and_prunes_rings_by_the_same_rules(client, tmp_pat
     assert "has members" in Ran(*prune).err
     client.leave("a/1")
     assert Ran(*prune).code == 0 and len(client.rings.list()) == 1
+
+
+def test_an_empty_ring_names_those_with_members(client):  # noqa: F811 - the fixture
+    for name in ("cache", "empty"):
+        client.rings.create(name, prefix=f"{name}/")
+    client.join("cache/a")
+    hint = "has no members. Choose one that has some with --ring: cache\n"
+    assert Ran("ring").err == Ran("ring", "owner", "k").err == f"The default ring {hint}"
+    assert Ran("ring", "--ring", "empty").err == f"The ring empty {hint}"

@@ -208,6 +208,9 @@ def test_calls_are_routed_and_bad_input_is_refused(pair, monkeypatch):
     assert trex("call", "add", "ann", 1, "--config", a.config_path).out == "6\n"
     elsewhere = trex("call", "add", "ann", 1, "--config", b.config_path)
     assert elsewhere.code == 4 and "did not name" in elsewhere.err
+    monkeypatch.setenv("TREX_GROUP", f"{a.config_path},{b.config_path}")
+    commas = trex("call", "total")
+    assert commas.code == 1 and "put `:` between the files in TREX_GROUP" in commas.err
     monkeypatch.delenv("TREX_GROUP")
     monkeypatch.setenv("TREX_CREDENTIALS", f"{a.credentials()}:{b.credentials()}")
     assert trex("call", "add", "ann", 1, "--group", "staff", *named(a, b)).out == "7staff\n"
