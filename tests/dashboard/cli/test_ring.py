@@ -108,5 +108,6 @@ def test_an_empty_ring_names_those_with_members(client):  # noqa: F811 - the fix
         client.rings.create(name, prefix=f"{name}/")
     client.join("cache/a")
     hint = "has no members. Choose one that has some with --ring: cache\n"
-    assert Ran("ring").err == Ran("ring", "owner", "k").err == f"The default ring {hint}"
+    assert Ran("ring").err == f"The default ring {hint}"
+    assert Ran("ring", "owner", "k").err == f"trex: The default ring {hint}"
     assert Ran("ring", "--ring", "empty").err == f"The ring empty {hint}"
