@@ -6,6 +6,7 @@ A real voter starts a process for it. That takes longer than a whole test may.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from trex_paxos.core.cluster import address_mark
@@ -32,7 +33,7 @@ class ArchiveTask(ArchiveChild):
         if self._server is not None:
             self._server.take(decode_settings(line))
 
-    async def run(self) -> None:
+    async def run(self, newest: Callable[[], Sequence[str]] = tuple) -> None:  # noqa: ARG002
         """Serve until cancelled."""
         setup, cluster = self._setup, self._setup.cluster
         cluster_id, entry = cluster.cluster_id_bytes, cluster.voter(setup.voter)
