@@ -63,10 +63,11 @@ async def test_the_oldest_key_holds_whoever_wrote_it(here):
     await here.put(b"q0")
     second, third = await waiting(here, 0x5B), await waiting(here, -0x1C)
     await here.put(b"q/9a", b"again", lease=0x9A)
+    repeated = await waiting(here, 0x5B)
     await settle(here)
-    assert not second.done()
+    assert (second.done(), repeated.done()) == (False, False)
     await here.call("Unlock", key=b"q/9a")
-    assert (await second).key == b"q/5b"
+    assert (await second).key == (await repeated).key == b"q/5b"
     assert (await here.call("Lock", name=b"q", lease=0x5B)).key == b"q/5b"
     await settle(here)
     assert not third.done()
@@ -154,6 +155,8 @@ async def test_a_cancelled_second_call_leaves_the_queue_but_not_the_lock(here):
     again = asyncio.create_task(here.call("Lock", name=b"q", lease=1))
     await asyncio.sleep(0)
     again.cancel()
+    await settle(here)
+    assert await queue(here) == [1]
     first, second = await waiting(here, 2), await waiting(here, 2)
     second.cancel()
     first.cancel()

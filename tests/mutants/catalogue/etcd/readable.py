@@ -60,8 +60,8 @@ MUTANTS = (
         "read-in-write",
         "a read beside a write is cut",
         "api/kv",
-        "done, caller.readable)",
-        "done, None)",
+        "done, caller.readable",
+        "done, None",
         f"{READS}[True]",
     ),
     _of(
