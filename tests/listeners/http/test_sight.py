@@ -31,7 +31,6 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http import app, resources, service, watch
-from trex_paxos.listeners.http.parameters import Anything
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 
@@ -214,8 +213,9 @@ async def test_no_route_shows_anything_hidden_and_a_new_one_is_closed(
 ):
     backbone.append(engine(LevelRaise(3)), rows(*SEEN, *HIDDEN))
     whole = next(each for each in resources.RESOURCES if each.path == "/v1/ring")
-    new = resources.Resource("/v1/new", Anything, *whole[2:5])
+    new = resources.Resource("/v1/new", *whole[1:5])
     monkeypatch.setattr(app, "RESOURCES", (*resources.RESOURCES, new))
+    monkeypatch.setitem(app._KEEP_TO_SIGHT, "GET", (*app._KEEP_TO_SIGHT["GET"], new.path))
     statuses = {}
     async with limited(backbone, tmp_path) as here:
         for path, methods in (await here.web.ask("/v1/openapi.json")).json["paths"].items():

@@ -266,10 +266,19 @@ async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
 
     monkeypatch.setattr(source, "wait", waits)
     await until(tree.backbone, lambda: len(source._inbox) == 10)
-    before = held.applied
+    before, heard, passed_on = held.applied, held.counters["carried"], []
+    carry = source._fanout.carry
+
+    def carries(datagrams, *, own):
+        passed_on.extend(datagrams)
+        carry(datagrams, own=own)
+
+    monkeypatch.setattr(source._fanout, "carry", carries)
     for _ in range(20):
         last = write(tree.backbone)
         await tree.all_apply(last)
+    # The others would also get these slots later, by catch-up or from another relay.
+    assert len(passed_on) >= held.counters["carried"] - heard > 0
     assert held.applied <= before + 10
     assert held.counters["dropped_inbox_full"]
     assert source._fanout.followers, "nobody left it for that"

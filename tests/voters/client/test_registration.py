@@ -198,7 +198,7 @@ async def test_the_id_of_another_is_never_taken(here, monkeypatch):
 
 
 async def test_it_waits_while_another_has_its_id_and_does_not_remove_that_one(here):
-    async with limited(here) as client:
+    async with client_of(here) as admin, limited(here) as client:
         async with client.registered(ID, ttl_ms=LONG_MS) as kept:
             await client.update(ID, lease=0)
             await kept.wait_lost(deadline_s=SOON_S)
@@ -206,8 +206,11 @@ async def test_it_waits_while_another_has_its_id_and_does_not_remove_that_one(he
                 await kept.wait_joined(deadline_s=0.05)
             await client.leave(ID)
             await kept.wait_joined(deadline_s=SOON_S)
+            await admin.join("other/1", lease=kept.lease)
+            with pytest.raises(Unauthorized):  # so at its end it has to remove the member by name
+                await client.revoke(kept.lease)
             await client.update(ID, lease=0)
-        assert (await client.member(ID)).lease == 0
+        assert [each.lease for each in await admin.members() if each.id == ID] == [0]
 
 
 async def test_a_member_that_changes_hands_during_the_move_is_left_alone(here, monkeypatch, clock):

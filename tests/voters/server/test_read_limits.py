@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.commands import ClaimPut, ConfigRange, ConfigRange
 from trex_paxos.core.metadata.kv.commands import KvCompare, KvTxn
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.wire.messages import Levels, ListenerLevel, Query
-from trex_paxos.voters import Unauthorized, connect, do
+from trex_paxos.voters import TrexError, Unauthorized, connect, do
 from trex_paxos.voters.server import voter
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.replica import Replica
@@ -128,8 +128,9 @@ async def test_a_member_joins_its_own_ring_and_sees_no_other(here):
             assert (await billing.owner("key", ring="billing")).replicas == ("billing/1",)
             assert [each.name for each in await billing.rings.list()] == ["billing"]
             for name in ("secrets", "absent"):
-                with pytest.raises(Unauthorized, match=f"a ring named '{name}'"):
+                with pytest.raises(TrexError, match=f"ring named '{name}'") as refused:
                     await billing.owner("key", ring=name)
+                assert refused.type is Unauthorized
         assert not await admin.members(ring="billing")
         with pytest.raises(Unauthorized, match="'ring-plans/billing/', which a plan needs"):
             await billing.plans.join("billing/2")

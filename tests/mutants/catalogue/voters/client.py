@@ -35,7 +35,6 @@ MUTANTS = (
         "compare=[when.member(self._id, lease=lease)]",
         "compare=[]",
         "voters/client/test_registration.py::test_it_waits_while_another_has_its_id_and_does_not_remove_that_one",
-        dies_of="AttributeError",
     ),
     one(
         "registration-forgets-unknown-join",
