@@ -9,7 +9,6 @@ each one presents with the list.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
@@ -21,6 +20,7 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.wire.messages import RevokeRequest, Status
 from trex_paxos.runtime.credentials import Credentials, other_end
+from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.connection import answer_of, ask_voter
 from trex_paxos.voters.driver.errors import TrexError, Unavailable
@@ -139,7 +139,7 @@ async def revoked_voters(
 async def _serial(cluster: ClusterConfig, credentials: Credentials, voter: int) -> str:
     """The serial number of the certificate that a voter presents."""
     entry = cluster.voter(voter)
-    _, writer = await asyncio.open_connection(entry.host, entry.client_port, ssl=credentials.client)
+    _, writer = await open_tls(entry.host, entry.client_port, credentials.client)
     try:
         return other_end(writer.get_extra_info("ssl_object"), cluster.cluster_id_bytes).serial
     finally:

@@ -262,6 +262,8 @@ class PeerLink(asyncio.Protocol):
                 log(logging.WARNING, "voter.peer.unknown", **fields)
             return False
         except (OSError, TimeoutError) as error:
+            self.close()  # at a timeout, uvloop may drop a finished handshake and tell nobody
+            self.connection_lost(None)
             trouble = tls_trouble(error)
             self._refused = isinstance(error, ConnectionRefusedError)
             self._count("peer_tcp.tls_refused" if trouble else "peer_tcp.connect_failed")

@@ -30,6 +30,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, why_not_good
 from trex_paxos.runtime.credentials import Credentials, TlsFault, date, tls_fault, tls_trouble
 from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.driver.errors import Unauthorized
 
 VARIABLE: Final = "TREX_VIA"
@@ -162,7 +163,7 @@ async def _handshake(
     address: PortAddress, context: ssl.SSLContext, cluster_id: bytes
 ) -> tuple[Streams, Grant | None]:
     """A TLS connection, and the server's grant; None if its certificate is of no cluster."""
-    reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
+    reader, writer = await open_tls(address.host, address.port, context)
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""
     try:

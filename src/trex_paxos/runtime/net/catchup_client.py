@@ -28,6 +28,7 @@ from trex_paxos.core.wire.frames import (
 from trex_paxos.core.wire.messages import CatchupMessage
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.sockets import resolved
+from trex_paxos.runtime.net.tls_streams import open_tls
 
 CONNECT_S: Final = 2.0
 """Seconds to resolve one address, connect to it and finish the TLS handshake."""
@@ -43,7 +44,7 @@ async def connect_checked(
     """Open a TLS connection, and return it with the holder of the server's certificate. Raises
     ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if that is rejected."""
     async with asyncio.timeout(timeout_s):
-        reader, writer = await asyncio.open_connection(await resolved(host), port, ssl=context)
+        reader, writer = await open_tls(await resolved(host), port, context)
     try:
         holder = other_end(writer.get_extra_info("ssl_object"), cluster_id)
         if why := check(holder):

@@ -1,0 +1,29 @@
+"""Opening a TLS connection as a pair of asyncio streams."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+
+
+async def open_tls(
+    host: str, port: int, context: ssl.SSLContext
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Like ``asyncio.open_connection``, but safe to cancel at any moment.
+
+    On a busy machine the handshake can end before the connecting task runs again. If that task was
+    cancelled, uvloop closes the socket without telling its TLS layer, which then writes to the
+    socket and logs a fatal error. Aborting the connection tells it.
+    """
+    reader = asyncio.StreamReader()
+    made: list[asyncio.StreamWriter] = []
+    protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: made.append(writer))
+    try:
+        await asyncio.get_running_loop().create_connection(
+            lambda: protocol, host, port, ssl=context
+        )
+    except BaseException:
+        if made:
+            made.pop().transport.abort()
+        raise
+    return reader, made.pop()
