@@ -314,6 +314,8 @@ class _StreamProbe:
         self.trouble = ""
         self.counters: Counter[str] = Counter()
         self._source: Source | None = None
+        self._listened_ms = self._since_ms
+        """The time up to which it has listened."""
 
     def _opened(self, voters: tuple[int, ...]) -> Opened:
         opened = Opened.of(self._since_ms, self._cluster, "live")
@@ -348,6 +350,8 @@ class _StreamProbe:
                     tasks.start_soon(source.follow, frozenset)
                     while anyio.current_time() < until_s:
                         await source.wait(until_s)
+                        late_s = max(0.0, anyio.current_time() - until_s)
+                        self._listened_ms = self._now_ms() - int(late_s * 1000)
                         while (heard := source.take()) is not None:
                             self._take(*heard)
                     self.way = source.way
@@ -385,8 +389,9 @@ class _StreamProbe:
         return frozenset(each.voter for each in self._view.voters if each.heard_ms is not None)
 
     def view(self) -> View:
-        """The view as of now."""
-        return reduce(self._view, Clock(self._now_ms()))
+        """The view as of the end of listening. Other probes may take seconds longer, and a voter is
+        not silent while nobody listens."""
+        return reduce(self._view, Clock(max(self._listened_ms, self._view.now_ms)))
 
 
 # --- this machine ---------------------------------------------------------------------------------

@@ -509,6 +509,19 @@ def test_a_voter_that_runs_did_not_just_die_and_one_that_stopped_did():
     assert any("stopped a moment ago" in each.words for each in lines), lines
 
 
+async def test_voters_have_not_stopped_because_another_probe_outlasts_the_listening(nobody):
+    cluster = parse_cluster(nobody.read_text())
+    held = probes.Credentials(folder(cluster), cluster.cluster_id_bytes)
+    probe = probes._StreamProbe(cluster, held, "unicast")
+    began_ms = probe.view().now_ms
+    await probe.listen(0.05)
+    assert probe.view().now_ms >= began_ms + 40, "a voter that stops meanwhile falls silent"
+    for voter in cluster.voter_ids:
+        probe._take(voter, tip(voter))
+    probe._since_s -= 5  # the time that a slow voter or disk takes
+    assert evidence(view=probe.view()).heard_now == cluster.voter_ids
+
+
 def test_a_voter_that_just_started_has_not_looked_at_its_disk_yet():
     new = {"free_bytes": 0, "uptime_s": 0}
     answers = tuple(Reply(v, status(v, **(new if v == 3 else {})), 3) for v in VOTERS)
