@@ -21,7 +21,7 @@ from textual.app import App, ComposeResult, SystemCommand
 from textual.binding import Binding, BindingType
 from textual.driver import Driver
 from textual.screen import Screen
-from textual.widgets import ContentSwitcher, Footer, Static
+from textual.widgets import ContentSwitcher, Static
 from textual.worker import Worker, WorkerCancelled, WorkerFailed, WorkerState
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
@@ -39,6 +39,7 @@ from trex_paxos.dashboard.tui.tabs.overview import Overview
 from trex_paxos.dashboard.tui.tabs.sql import SqlPane
 from trex_paxos.dashboard.tui.widgets import confirm
 from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, explain
+from trex_paxos.dashboard.tui.widgets.footer import FittedFooter
 from trex_paxos.dashboard.tui.widgets.header import (
     Tabs,
     Top,
@@ -174,7 +175,7 @@ class DashApp(App[None]):
             pane.id = f"pane-{at}"
         with ContentSwitcher(initial="pane-0", id="panes"):
             yield from panes
-        yield Footer(show_command_palette=True)
+        yield FittedFooter()
         yield Static(id="small")
 
     def on_mount(self) -> None:

@@ -27,7 +27,7 @@ from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
 from trex_paxos.listeners.listener import Listener
 
 COLUMNS: Final = (
-    Column("key", "key", 26, grows=18),
+    Column("key", "key", 26, grows=10),
     Column("keys", "keys", 7, right=True),
     Column("value", "value", 16, rank=1, grows=PREVIEW_CHARS),
 )

@@ -298,7 +298,10 @@ selected. A click on the band selects its owner.
     def _draw_summary(self) -> None:
         placement = self._placement
         members = placement.members if self._state.rings else self._state.members
-        known = plural(len(members), "member")
+        # An empty layout of an older state says nothing about the ring.
+        is_told = bool(placement.members) or current(placement, self._state, self._ring_name)
+        self._left.visible = self._detail.visible = is_told
+        known = plural(len(members), "member") if members or is_told else ""
         states = [
             (f"{SIGNS[state]} {count(placement.states[state])} {state}", STYLES_OF_STATES[state])
             for state in STATES

@@ -29,14 +29,14 @@ COLUMNS: Final = (
     Column("sign", "", 1),
     Column("voter", "id", 2, grows=1, right=True),
     Column("role", "role", 9),
-    Column("promised", "promised", 9, grows=2),
+    Column("promised", "promised", 8, grows=3),
     Column("accepted", "accepted", 10, rank=3, right=True),
     Column("fixed", "fixed", 10, right=True),
     Column("applied", "applied", 10, rank=2, right=True),
     Column("journal", "journal", 9, rank=4, right=True),
     Column("p50", "fsync p50", 9, rank=5, right=True),
-    Column("p99", "fsync p99", 9, rank=1, right=True),
-    Column("heard", "last heard", 10, grows=2, right=True),
+    Column("p99", "fsync p99", 10, rank=1, right=True),
+    Column("heard", "heard", 10, grows=2, right=True),
     Column("address", "address", 7, rank=6),
     Column("version", "version", 8, rank=7, grows=4, right=True),
     Column("snapshot", "snapshot", 10, rank=8, right=True),
@@ -143,7 +143,7 @@ class Overview(Pane):
 **The voters.** One row each. *promised* is the highest ballot it will listen to: lower ones it
 refuses. *accepted* is the highest slot it holds on its disk, *fixed* the highest it knows to be
 decided for ever, *applied* how far its state is. *fsync* is how long its disk takes to make a vote
-durable: commits wait for the quickest majority of these. *last heard* over a second and a half is
+durable: commits wait for the quickest majority of these. *heard* over a second and a half is
 unusual: every voter speaks each 900 ms, the leader each 80. *address*, in a wide window, is where
 clients reach it.
 

@@ -78,17 +78,17 @@ def right_sides(
     positions: list[Line] = [
         ((f"{words} ", "key"), (" " if old[0] else "", ""), old) for words in replay
     ]
-    lines: list[Line] = [(name, *line) for line in positions]
-    return (*lines, *(positions[-1:] or [(name, old)]), (old,))
+    lines: list[Line] = [(name, *line) for line in positions[:2]]
+    return (*lines, *(positions[1:] or [(name, old)]), (old,))
 
 
 def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[str, ...]:
-    """The state of a replay, with and without the file name: "REPLAY file 00:12/00:31 ×2". The
+    """The state of a replay, in ever shorter forms of "REPLAY file 00:12/00:31 ×2". The
     speed reads "paused" if it is 0."""
     played, whole = (f"{ms // 60_000:02}:{ms // 1000 % 60:02}" for ms in progress)
     rate = "paused" if speed <= 0 else f"×{speed:g}"
-    where = f"{played}/{whole} {rate}"
-    return (f"REPLAY {cut(visible(name), 24)} {where}", f"REPLAY {where}")
+    where, file = f"{played}/{whole} {rate}", cut(visible(name), 24)
+    return (f"REPLAY {file} {where}", f"REPLAY {where}", f"REPLAY {played} {rate}")
 
 
 class Top(Lines):
@@ -130,7 +130,7 @@ class Tabs(Lines):
         for tabs in (labels, self._short(labels)):
             for right in self._rights:
                 gap = width - width_of(tabs) - width_of(right)
-                if gap >= -1:  # both end with a space, and the last one may be cut off
+                if gap > 0:
                     self.put(((*tabs, (" " * gap, ""), *right),))
                     return
         self.put((tuple(labels),))

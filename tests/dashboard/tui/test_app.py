@@ -319,7 +319,10 @@ async def test_the_footer_of_a_replay_shows_how_to_quit_at_80_columns():
             with anyio.fail_after(90):
                 while not all(word in stage.text().splitlines()[-1] for word in (key, "palette")):
                     await pilot.pause()
-            assert "q Quit" in stage.text().splitlines()[-1]
+            footer = stage.text().splitlines()[-1]
+            assert "q Quit" in footer
+            for each in pilot.app.query("FooterKey"):
+                assert f"{each.key_display} {each.description}" in footer, "no key is cut"
 
 
 @pytest.mark.slow

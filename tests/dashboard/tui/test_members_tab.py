@@ -530,3 +530,15 @@ def test_the_layout_of_each_ring_follows_changes_in_both_directions(name):
         assert list(layout.ring.ranges()) == list(ring_of(state, name).ranges())
         assert (layout.holdings, layout.leaving) == (afresh.holdings, afresh.leaving)
         assert list(layout.members) == [member.id for member in members_of(state, name)]
+
+
+async def test_rings_that_are_being_worked_out_are_not_called_empty():
+    stage = Stage(MembersPane(), state=with_rings())
+    async with stage.run_test(size=(80, 24)):
+        stage.draw()
+        stage.pane._draw()  # as at a resize
+        assert words(stage, "summary").strip() == "working out the ring cache…"
+        assert not stage.query_one(RingPicture).visible and not stage.query_one(".detail").visible
+        await stage.workers.wait_for_complete()
+        assert f"{len(stage.pane.placement.members)} members" in words(stage, "summary")
+        assert stage.query_one(RingPicture).visible and stage.query_one(".detail").visible

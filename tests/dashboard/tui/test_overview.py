@@ -481,7 +481,7 @@ async def test_at_80_columns_the_least_telling_go_and_none_is_cut():
             "fixed",
             "applied",
             "fsync p99",
-            "last heard",
+            "heard",
         ):
             assert column in heading
         assert "version" not in heading
