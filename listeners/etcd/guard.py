@@ -37,7 +37,7 @@ def admitting(
             if refusal.reason == "not_ready":
                 raise etcd_error(Code.UNAVAILABLE, str(refusal)) from None
             if refusal.reason in ("foreign_host", "foreign_origin"):
-                raise RpcError(Code.PERMISSION_DENIED, str(refusal)) from None
+                raise RpcError(Code.PERMISSION_DENIED, str(refusal), "web_page") from None
             raise denied() from None
 
     return admit

@@ -32,17 +32,19 @@ class Code(enum.IntEnum):
 
 
 class RpcError(Exception):
-    """Ends a call with a status. ``text`` is sent as it is: clients compare whole strings."""
+    """Ends a call with a status. ``text`` is sent as it is: clients compare whole strings.
+    ``reason`` names the limit or rule that has refused the call, for the metrics."""
 
-    def __init__(self, code: Code, text: str) -> None:
+    def __init__(self, code: Code, text: str, reason: str = "") -> None:
         super().__init__(code, text)
         self.code = code
         self.text = text
+        self.reason = reason
 
 
-def etcd_error(code: Code, text: str) -> RpcError:
+def etcd_error(code: Code, text: str, reason: str = "") -> RpcError:
     """An error with the prefix that etcd gives to its own."""
-    return RpcError(code, f"etcdserver: {text}")
+    return RpcError(code, f"etcdserver: {text}", reason)
 
 
 Readable: TypeAlias = tuple[bytes, ...] | None

@@ -24,12 +24,14 @@ from tests.e2e.harness import config_of, wait_until_gone
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.commands import RejectedResult
+from trex_paxos.core.metadata.kv.transitions import KEY_LIMIT
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_child
 from trex_paxos.listeners.etcd.metrics import CallCounts
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.listeners.etcd.store import errors
 
 pytestmark = pytest.mark.e2e
 SOON_S = 60.0
@@ -194,24 +196,17 @@ def test_the_doctor_sees_an_endpoint_and_does_not_count_its_follower(cluster, po
 
 def test_refusals_are_counted_by_their_limit_and_callers_choose_no_label():
     counts = CallCounts()
-    for path, code, text in (
-        ("/etcdserverpb.KV/Put", Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
-        ("/etcdserverpb.Watch/Watch", Code.RESOURCE_EXHAUSTED, "4096 open calls (STREAMS_MAX)"),
-        ("/etcdserverpb.KV/Put", Code.INVALID_ARGUMENT, "unknown value (MINE_MAX)"),
-        ("/mine/Own", Code.UNIMPLEMENTED, ""),
+    for path, error in (
+        ("/etcdserverpb.KV/Put", errors.of("quota")),
+        ("/etcdserverpb.KV/Put", errors.rejected(RejectedResult("invalid", KEY_LIMIT))),
+        ("/etcdserverpb.Watch/Watch", errors.denied()),
+        ("/etcdserverpb.KV/Put", errors.invalid("unknown value (MINE_MAX)")),
+        ("/mine/Own", RpcError(Code.UNIMPLEMENTED, "")),
     ):
-        counts.ended(path, RpcError(code, text), 0.001)
-    assert counts.refused == {"quota": 1, "streams": 1}
+        counts.ended(path, error, 0.001)
+    assert counts.refused == {"quota": 1, "key_bytes": 1, "permission": 1}
     assert {method for method, _ in counts.calls} == {"Put", "Watch", "unknown"}
     assert list(counts.durations) == ["Put"]
-
-
-@pytest.mark.parametrize("reason", ["foreign_host", "foreign_origin"])
-def test_a_web_page_is_counted_by_the_reason_of_the_guard(reason):
-    counts, error = CallCounts(), RpcError(Code.PERMISSION_DENIED, "any words")
-    error.__context__ = RefusedError(403, reason, "any words")
-    counts.ended("/etcdserverpb.KV/Put", error, 0.001)
-    assert counts.refused == {"web_page": 1}
 
 
 def test_bad_options_are_refused_before_the_child_starts(cluster, ports):

@@ -246,7 +246,7 @@ class Admin:
             except Unavailable as error:
                 first = first or error  # the first address is the current one, if that is known
                 if not places:
-                    raise first from None
+                    raise first from first.__cause__
             except asyncio.CancelledError:
                 self._contact.cancelled(request)
                 raise

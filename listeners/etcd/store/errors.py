@@ -6,15 +6,17 @@ import logging
 from typing import Final
 
 from trex_paxos.core.metadata.commands import Reason, RejectedResult
+from trex_paxos.core.metadata.kv.transitions import KEY_LIMIT, OPERATIONS_LIMIT, ROWS_LIMIT
 from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.runtime.logs import log_event
 
 LOG: Final = logging.getLogger("trex.etcd")
 
-_REJECTIONS: Final = {
+_LIMITS: Final = {KEY_LIMIT: "key_bytes", ROWS_LIMIT: "txn_rows", OPERATIONS_LIMIT: "txn_ops"}
+_REJECTIONS: Final[dict[str, tuple[Code, str] | tuple[Code, str, str]]] = {
     Reason.COMPACTED: (Code.OUT_OF_RANGE, "mvcc: required revision has been compacted"),
     Reason.FUTURE: (Code.OUT_OF_RANGE, "mvcc: required revision is a future revision"),
-    Reason.QUOTA: (Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+    Reason.QUOTA: (Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded", "quota"),
     Reason.LEASE_NOT_FOUND: (Code.NOT_FOUND, "requested lease not found"),
     Reason.EXISTS: (Code.FAILED_PRECONDITION, "lease already exists"),
     Reason.NOT_FOUND: (Code.INVALID_ARGUMENT, "key not found"),
@@ -34,7 +36,7 @@ def rejected(result: RejectedResult) -> RpcError:
     if result.reason in _REJECTIONS:
         return of(result.reason)
     code = Code.UNAVAILABLE if result.reason == Reason.LEVEL else Code.INVALID_ARGUMENT
-    return etcd_error(code, result.detail)
+    return etcd_error(code, result.detail, _LIMITS.get(result.detail, ""))
 
 
 def compacted() -> RpcError:
@@ -57,6 +59,6 @@ def no_leader() -> RpcError:
     return etcd_error(Code.UNAVAILABLE, "no leader")
 
 
-def invalid(text: str) -> RpcError:
+def invalid(text: str, reason: str = "") -> RpcError:
     """The request is wrong."""
-    return etcd_error(Code.INVALID_ARGUMENT, text)
+    return etcd_error(Code.INVALID_ARGUMENT, text, reason)

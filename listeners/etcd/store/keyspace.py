@@ -202,7 +202,7 @@ def error_of(error: TrexError) -> RpcError:
         log_event(errors.LOG, logging.WARNING, "etcd.write.denied", {"why": str(error)})
         return errors.denied()
     if isinstance(error, TooLarge):
-        return errors.invalid("request is too large")
+        return errors.invalid("request is too large", "request_bytes")
     if isinstance(error, Rejected) and not isinstance(error, Failed):
         return etcd_error(Code.UNAVAILABLE, str(error))
     return errors.no_leader() if error.retry_safe else errors.timed_out()

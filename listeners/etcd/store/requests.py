@@ -16,6 +16,7 @@ from trex_paxos.core.metadata.kv.commands import (
     KvRead,
     KvTxn,
 )
+from trex_paxos.core.metadata.kv.transitions import OPERATIONS_LIMIT
 from trex_paxos.listeners.etcd.rpc import Proto
 from trex_paxos.listeners.etcd.store.errors import invalid
 from trex_paxos.listeners.etcd.store.ranges import SORT_ORDERS, SORT_TARGETS
@@ -37,7 +38,7 @@ _TARGETS: Final[tuple[tuple[Literal["version", "created", "slot", "value", "leas
 def check_size(request: Proto) -> None:
     """Refuse a write that is too large."""
     if request.ByteSize() > REQUEST_BYTES_MAX:
-        raise invalid("request is too large")
+        raise invalid("request is too large", "request_bytes")
 
 
 def read_of(request: Proto) -> KvRead:
@@ -96,9 +97,7 @@ class TxnPlan:
         self._compares += len(compare)
         most = TXN_OPERATIONS_MAX
         if max(self._operations, self._compares) > 2 * most:  # the state machine counts exactly
-            raise invalid(
-                f"a branch of a transaction has at most {most} operations and {most} comparisons"
-            )
+            raise invalid(OPERATIONS_LIMIT, "txn_ops")
         return KvTxn(
             tuple([_compare_of(each) for each in compare]),
             tuple([self._operation(each, depth) for each in success]),

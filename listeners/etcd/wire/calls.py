@@ -82,7 +82,7 @@ status, and how many seconds it took."""
 def too_large(size: int) -> RpcError:
     """The error that gRPC itself gives for a request above ``MESSAGE_BYTES_MAX``."""
     text = f"grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})"
-    return RpcError(Code.RESOURCE_EXHAUSTED, text)
+    return RpcError(Code.RESOURCE_EXHAUSTED, text, "request_bytes")
 
 
 def seconds_of(timeout: str) -> float:
@@ -140,10 +140,13 @@ class ByteBudget:
     """Bytes that all calls together may hold. Above the limit, the calls of the caller that holds
     most are ended, on its greediest connection first: so it cannot make another one fail."""
 
-    def __init__(self, limit: int, what: str, advice: str) -> None:
+    def __init__(self, limit: int, name: str, what: str, advice: str) -> None:
         self.total = 0
         self._limit = limit
-        self._text = f"more than {limit >> 20} MiB of {what}, most of them yours: {advice}"
+        self._reason = name.lower()
+        self._text = (
+            f"more than {limit >> 20} MiB of {what} ({name}_MAX), most of them yours: {advice}"
+        )
         self._held: dict[OpenCall, int] = {}
 
     def hold(self, call: OpenCall, size: int) -> None:
@@ -163,7 +166,7 @@ class ByteBudget:
         for call in sorted(
             self._held, key=lambda c: (-shares[c.who], -shares[c.transport], -self._held[c])
         ):
-            call.end(RpcError(Code.RESOURCE_EXHAUSTED, self._text))
+            call.end(RpcError(Code.RESOURCE_EXHAUSTED, self._text, self._reason))
             if self.total <= self._limit * 7 // 8:  # so that this is not done for each frame
                 return
 
@@ -186,12 +189,14 @@ class Switchboard:
         self._emptied = asyncio.Event()
         self.received = ByteBudget(
             RECEIVED_BYTES_MAX,
-            "requests are in progress (RECEIVED_BYTES_MAX)",
+            "RECEIVED_BYTES",
+            "requests are in progress",
             "send fewer at once",
         )
         self.queued = ByteBudget(
             QUEUED_BYTES_MAX,
-            "responses are unread (QUEUED_BYTES_MAX)",
+            "QUEUED_BYTES",
+            "responses are unread",
             "read them, or ask for less",
         )
 
@@ -345,9 +350,9 @@ class OpenCall(abc.ABC):
             self._place = place
             self._shares.add(place, 1)
         elif not is_exempt:
-            name = "CALLS_MAX" if self.visitor.is_grpc else "JSON_CALLS_MAX"
-            text = f"this endpoint has {limit} open calls ({name}): end some, or use another"
-            raise RpcError(Code.RESOURCE_EXHAUSTED, text)
+            name = "CALLS" if self.visitor.is_grpc else "JSON_CALLS"
+            text = f"this endpoint has {limit} open calls ({name}_MAX): end some, or use another"
+            raise RpcError(Code.RESOURCE_EXHAUSTED, text, name.lower())
 
     def _handler(self) -> Unary | Streaming:
         if self._board.is_stopping:

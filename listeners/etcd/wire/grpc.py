@@ -402,7 +402,7 @@ class GrpcConnection(asyncio.Protocol):
             return RpcError(Code.UNIMPLEMENTED, _NO_COMPRESSION)
         if len(self._calls) >= STREAMS_MAX:
             text = f"this connection has {STREAMS_MAX} open calls (STREAMS_MAX): end some"
-            return RpcError(Code.RESOURCE_EXHAUSTED, text)
+            return RpcError(Code.RESOURCE_EXHAUSTED, text, "streams")
         return None
 
     def _forget(self, call: _GrpcCall) -> None:

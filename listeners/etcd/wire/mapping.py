@@ -51,7 +51,7 @@ class JsonCutter:
         is_whole = self._scan(inbox)
         if self._at > JSON_BYTES_MAX:
             text = f"a request has more than {JSON_BYTES_MAX} bytes of JSON (JSON_BYTES_MAX)"
-            raise RpcError(Code.RESOURCE_EXHAUSTED, text)
+            raise RpcError(Code.RESOURCE_EXHAUSTED, text, "json_bytes")
         if not is_whole:
             return None
         data = inbox[: self._at]

@@ -319,7 +319,7 @@ def test_rows_that_are_deleted_or_compared_are_limited(monkeypatch):
     log = log_after(puts(5), KvTxn((most,)))
     for command in (KvDelete(*ALL), KvTxn((every,)), KvTxn((most,), (KvDelete(b"k0"),))):
         assert log.do(command) == RejectedResult(
-            "invalid", "one request deletes or compares at most 4 keys; do it in several"
+            "invalid", "one request deletes or compares at most 20000 keys; do it in several"
         )
     assert log.do(KvDelete(b"k1", b"\0")).deleted == (4,)
 

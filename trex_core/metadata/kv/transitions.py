@@ -36,6 +36,16 @@ from trex_paxos.core.metadata.kv.commands import (
 from trex_paxos.core.metadata.kv.keys import config_key, entries_in, etcd_key
 from trex_paxos.core.metadata.state import MetadataState
 
+# These texts are results in the log, so they never change.
+KEY_LIMIT: Final = f"a key has 1 to {limits.KEY_BYTES_MAX} bytes"
+ROWS_LIMIT: Final = (
+    f"one request deletes or compares at most {limits.TXN_ROWS_MAX} keys; do it in several"
+)
+OPERATIONS_LIMIT: Final = (
+    f"a branch of a transaction has at most {limits.TXN_OPERATIONS_MAX} operations and "
+    f"{limits.TXN_OPERATIONS_MAX} comparisons"
+)
+
 _RELATIONS: Final = {"=": operator.eq, ">": operator.gt, "<": operator.lt, "!=": operator.ne}
 
 
@@ -150,7 +160,7 @@ class KvWork:
     def _put_of(self, put: KvPut) -> tuple[str, str | bytes, int]:
         """The configuration key, the value and the lease's slot that ``put`` writes."""
         if not 0 < len(put.key) <= limits.KEY_BYTES_MAX:
-            raise Rejection(Reason.INVALID, f"a key has 1 to {limits.KEY_BYTES_MAX} bytes")
+            raise Rejection(Reason.INVALID, KEY_LIMIT)
         if (name := config_key(put.key)) is None:
             raise Rejection(Reason.DENIED, "this is one of the cluster's own keys")
         old = self.state.config.get(name)
@@ -168,11 +178,7 @@ class KvWork:
     def _count(self, count: int) -> None:
         self._rows += count
         if self._rows > limits.TXN_ROWS_MAX:
-            raise Rejection(
-                Reason.INVALID,
-                f"one request deletes or compares at most {limits.TXN_ROWS_MAX} keys; do it in "
-                "several",
-            )
+            raise Rejection(Reason.INVALID, ROWS_LIMIT)
 
 
 def _check_size(txn: KvTxn) -> None:
@@ -181,10 +187,7 @@ def _check_size(txn: KvTxn) -> None:
         operations = [each for layer in layers_of(KvTxn((), branch)) for each in layer]
         compares = sum(len(each.compare) for each in (txn, *operations) if isinstance(each, KvTxn))
         if max(len(operations), compares) > most:
-            raise Rejection(
-                Reason.INVALID,
-                f"a branch of a transaction has at most {most} operations and {most} comparisons",
-            )
+            raise Rejection(Reason.INVALID, OPERATIONS_LIMIT)
 
 
 def _lease(state: MetadataState, etcd_id: int) -> int:

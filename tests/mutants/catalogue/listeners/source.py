@@ -268,8 +268,8 @@ MUTANTS = (
         "removed-voter-is-believed",
         "once the log has named a voter, keys.toml says no more of it",
         VOTER_SET,
-        " in public.items() if voter not in self.named}\n",
-        " in public.items()}\n",
+        " in listed if voter not in self.named}\n",
+        " in listed}\n",
         "listeners/source/test_voter_set.py::test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key",
     ),
     one(
