@@ -392,7 +392,8 @@ class OpenCall(abc.ABC):
             status = RpcError(Code.OK, "")
         except Exception as error:  # noqa: BLE001 - it ends this call only
             failure = _as_status(_alone(error), self.method.path)
-            status = RpcError(failure.code, failure.text)  # without frames, which hold the request
+            # A copy without frames, which hold the request.
+            status = RpcError(failure.code, failure.text, failure.reason)
         finally:
             self._task = None
             self._conclude(status)
