@@ -88,10 +88,11 @@ def test_what_a_users_machine_raises_is_logged_and_replicated_as_ever(
     expected = [bare.apply(slot, each) for slot, each in enumerate(commands, 2)]
     assert [(each.status, each.body) for each in told] == expected  # type: ignore[attr-defined]
     assert machine.total == 42
-    assert "invalid literal for int()" in caplog.text
-    assert "apply must return bytes" not in caplog.text, "one in 10 s"
+    assert "int(command)" in caplog.text and "ValueError" in caplog.text
+    assert "invalid literal for int()" not in caplog.text, "a message may quote a caller's data"
+    assert "TypeError" not in caplog.text, "one in 10 s"
     now_s += 11
     with pytest.raises(QueryFailed, match="TypeError"):
         replica.query(b"str")
-    assert "query must return bytes, not str" in caplog.text
+    assert "query must return bytes" in caplog.text and "TypeError" in caplog.text
     assert [each.trex_fields["left_out"] for each in caplog.records] == [0, 2]  # type: ignore[attr-defined]

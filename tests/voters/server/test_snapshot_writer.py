@@ -31,12 +31,12 @@ def capture(slot, pieces):
     return Capture(slot, bytes(32), NOT_FORMED, NO_SESSIONS, chunks, None)
 
 
-async def written(folder, pieces, last):
+async def written(folder, pieces, last, awaited=None):
     files = Snapshots(folder)
     writer = SnapshotWriter(files, 99, Mock(), Mock(snapshot_slot=0), 1, Mock(), Mock())
     for slot in range(EVERY, last + 1, EVERY):
         writer.add(
-            Mock(capture=Mock(return_value=capture(slot, pieces))),
+            Mock(capture=Mock(return_value=capture(slot, pieces)), awaited=awaited),
             SnapshotSchedule(JournalConfig(snapshot_slots=EVERY)).due(slot, 100),
         )
         if task := writer.start():
@@ -55,6 +55,12 @@ async def test_of_a_large_state_every_fourth_is_written_and_the_last_after_a_res
     clock.monotonic.return_value = 60.0
     await writer.start()
     assert files.slots == (10, 40, 80, 100)
+
+
+async def test_a_service_is_not_captured_during_a_long_rest(tmp_path, clock):
+    files, writer = await written(tmp_path, 50, 100, awaited=Mock())
+    clock.monotonic.return_value = 60.0
+    assert files.slots == (10, 40, 80) and writer.start() is None
 
 
 async def test_a_snapshot_that_is_asked_for_waits_for_no_rest_and_no_pause(tmp_path, clock):
