@@ -87,7 +87,8 @@ async def test_when_every_voter_is_gone_a_new_listener_still_learns_all_from_ano
         for voter in cluster.voter_ids:
             cluster.voter(voter).send(signal.SIGKILL)
             cluster.voter(voter).process.wait()
-        cluster.start_listener("new").wait_for_line("listener.ready", 60)
+        # It cannot be ready: only a leader or a majority knows that nothing newer exists.
+        cluster.start_listener("new").wait_for_line("listener.started", 60)
         ask = "SELECT key, value FROM config ORDER BY key"
         new = cluster.directory / "new" / "sql.sock"
         found = query_socket(new, ask, deadline_ms=60_000, at_least_slot=slot).rows
