@@ -261,7 +261,9 @@ async def test_a_certificate_counts_only_while_it_is_known_to_be_good(monkeypatc
         assert verdict(keeper, visitor) == Grant("listener", "listener")
         assert verdict(keeper, visitor._replace(origin="null")) == Code.PERMISSION_DENIED
         with monkeypatch.context() as later:
-            later.setattr(guard, "time", SimpleNamespace(time=lambda: time.time() + 10_000 * 365 * 86400))
+            later.setattr(
+                guard, "time", SimpleNamespace(time=lambda: time.time() + 10_000 * 365 * 86400)
+            )
             assert verdict(keeper, visitor) == Code.PERMISSION_DENIED
         stranger = SimpleNamespace(getpeercert=lambda **_: None)
         assert verdict(keeper, visitor._replace(session=stranger)) == Code.PERMISSION_DENIED
