@@ -870,7 +870,7 @@ async def test_calls_under_way_end_when_a_blocking_client_is_closed():
                 each.join(10)
 
         await anyio.to_thread.run_sync(use)
-        assert sorted(each.__name__ for each in ended) == ["OutcomeUnknown", "TrexError"]
+        assert sorted(each.__name__ for each in ended) == ["CallBrokenOffError", "OutcomeUnknown"]
 
 
 async def test_garbage_from_a_voter_is_survived():
