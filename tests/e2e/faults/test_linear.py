@@ -115,7 +115,7 @@ async def _one_listener_helps_another(machines):
     held = "SELECT key, value, slot FROM config ORDER BY slot, key"
     rows = query_socket(one, held, deadline_ms=60_000, at_least_slot=slot).rows
     kill_all([machines.voter(voter) for voter in machines.voter_ids])
-    machines.start_listener("two").wait_for_line("listener.ready", 60)
+    machines.start_listener("two").wait_for_line("listener.started", 60)  # no voter: never ready
     assert query_socket(two, held, deadline_ms=60_000, at_least_slot=slot).rows == rows
     told = query_socket(two, "SELECT history_from_slot FROM listener", deadline_ms=60_000)
     assert told.rows == ((1,),), "slot by slot"
