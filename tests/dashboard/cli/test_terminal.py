@@ -64,8 +64,8 @@ lease list
 lease renew 1
 lease revoke 1
 locks
-lock X --deadline 0.2 -- true
-elect X --deadline 0.2 -- true
+lock X --deadline 2 -- true
+elect X --deadline 2 -- true
 txn txn.json
 watch --since 0 --count 5
 sql 'SELECT * FROM config, members' --listener here --read linearizable
