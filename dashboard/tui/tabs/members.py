@@ -300,7 +300,7 @@ selected. A click on the band selects its owner.
         members = placement.members if self._state.rings else self._state.members
         # An empty layout of an older state says nothing about the ring.
         is_told = bool(placement.members) or current(placement, self._state, self._ring_name)
-        self._left.visible = self._detail.visible = is_told
+        self._left.styles.opacity = self._detail.styles.opacity = float(is_told)  # keeps sizes
         known = plural(len(members), "member") if members or is_told else ""
         states = [
             (f"{SIGNS[state]} {count(placement.states[state])} {state}", STYLES_OF_STATES[state])

@@ -538,7 +538,7 @@ async def test_rings_that_are_being_worked_out_are_not_called_empty():
         stage.draw()
         stage.pane._draw()  # as at a resize
         assert words(stage, "summary").strip() == "working out the ring cache…"
-        assert not stage.query_one(RingPicture).visible and not stage.query_one(".detail").visible
+        assert stage.query_one(RingPicture).opacity == stage.query_one(".detail").opacity == 0
         await stage.workers.wait_for_complete()
         assert f"{len(stage.pane.placement.members)} members" in words(stage, "summary")
-        assert stage.query_one(RingPicture).visible and stage.query_one(".detail").visible
+        assert stage.query_one(RingPicture).opacity == stage.query_one(".detail").opacity == 1
