@@ -79,7 +79,8 @@ def right_sides(
         ((f"{words} ", "key"), (" " if old[0] else "", ""), old) for words in replay
     ]
     lines: list[Line] = [(name, *line) for line in positions[:2]]
-    return (*lines, *(positions[1:] or [(name, old)]), (old,))
+    short: Piece = (f"{cut(cluster, 17)} ", "strong")  # with "live", it fits 80 columns
+    return (*lines, *(positions[1:] or [(name, old), (short, old)]), (old,))
 
 
 def replay_words(name: str, progress: tuple[int, int], speed: float) -> tuple[str, ...]:
