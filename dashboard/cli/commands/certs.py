@@ -403,7 +403,8 @@ async def _revoke_at_each(
         if not isinstance(status, Unavailable) and not status.machine
     }
     revoked: frozenset[str] = frozenset()
-    own = credentials.holder.serial
+    own = credentials.holder
+    revokes_itself = own.serial in serials and own.grant.role == "admin"  # which lacks no right
     ends_s = anyio.current_time() + deadline_s
     voters = [voter for voter in cluster.voter_ids if voter not in missing]
     while True:
@@ -411,7 +412,7 @@ async def _revoke_at_each(
         lists = await ask_lists(cluster, credentials, voters, left_s, serials)
         for voter, answer in lists.items():
             # An admin that revokes itself is turned away by a voter that was told by another one.
-            if own in serials and isinstance(answer, Unauthorized) and own in str(answer):
+            if revokes_itself and isinstance(answer, Unauthorized):
                 lists[voter] = serials
         revoked |= joined(lists)
         for voter, answer in lists.items():
