@@ -327,7 +327,14 @@ def _place(directory: Path | None) -> Iterator[Path]:
     if directory is not None:
         yield directory
         return
-    with tempfile.TemporaryDirectory(prefix="trex-dash-", ignore_cleanup_errors=True) as place:
+    try:
+        temporary = tempfile.TemporaryDirectory(prefix="trex-dash-", ignore_cleanup_errors=True)
+    except OSError as error:
+        raise ConfigError(
+            f"no temporary folder can be made ({error.strerror}), and the tab SQL needs a store. "
+            "Name a folder that you may write with --dir"
+        ) from error
+    with temporary as place:
         yield Path(place)
 
 
