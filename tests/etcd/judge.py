@@ -1,7 +1,7 @@
-"""Real etcd as the judge: the same seeded requests go to it and to an endpoint.
+"""Comparison with real etcd: the same seeded requests go to it and to an endpoint.
 
-Requests and answers are in the form of the JSON gateway, with etcd's revisions. Those have no
-holes, so each is the rank of one of the endpoint's. Everything here blocks: run it in a thread.
+Requests and answers are in the form of the JSON gateway, with etcd's revisions. Those have no gaps,
+so etcd's revision n is the endpoint's n-th revision. Everything here blocks: run it in a thread.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ def _text(data: bytes) -> str:
 
 
 def _renumbered(value: Any, number: Callable[[str, int], object]) -> Any:
-    """``value`` with other revisions, and without what names a server."""
+    """``value`` with other revisions, and without the fields that identify a server."""
     if isinstance(value, list):
         return [_renumbered(each, number) for each in value]
     if not isinstance(value, dict):
@@ -309,7 +309,7 @@ class Judge:
         }
 
     def _inner_range(self) -> Json:
-        """Only in a transaction does etcd take a revision below 0 for compacted, not for now."""
+        """Only in a transaction does etcd treat a revision below 0 as compacted, not as current."""
         request = self._range()
         return request | {"revision": max(0, request.get("revision", 0))}
 
@@ -355,8 +355,8 @@ class Judge:
         }
 
     def _separate_txn(self) -> Json:
-        """A transaction, but none that etcd's check for duplicates lets put and delete one key: it
-        makes two events of that, and the endpoint one."""
+        """A transaction, except one that puts and deletes the same key and still passes etcd's
+        check for duplicates. For that, etcd makes two events and the endpoint one."""
         while _slips_through(txn := self._txn(1)):
             pass
         return txn

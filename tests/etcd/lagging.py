@@ -1,4 +1,4 @@
-"""Ways to hold up the parts of an endpoint."""
+"""Ways to delay the parts of an endpoint."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ async def paused(here: Here) -> AsyncIterator[None]:
 
 @contextmanager
 def late_outcome(here: Here) -> Iterator[tuple[asyncio.Event, asyncio.Event]]:
-    """Hold back the outcome of the next write. Yields an event that says that it has come, and one
-    that lets it pass."""
+    """Hold back the outcome of the next write. Yields one event that is set when it has arrived,
+    and one that releases it."""
     driver: Any = here.keyspace.driver
     came, passes, submit = asyncio.Event(), asyncio.Event(), driver.submit
 

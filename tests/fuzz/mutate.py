@@ -61,7 +61,7 @@ def _info(of: Any) -> inspect.Type:
 
 
 def _drawn(info: inspect.Type, chance: Random, wrong: list[int], depth: int = 0) -> Any:
-    """A plain value of the type; the part at which ``wrong`` counts down to 0 is another."""
+    """A plain value of the type. The part at which ``wrong`` counts down to 0 is replaced."""
     wrong[0] -= 1
     if wrong[0] == 0:
         return _strange(chance)
@@ -124,7 +124,7 @@ def _strange(chance: Random) -> Any:
 
 
 def message(of: Any, chance: Random) -> bytes:
-    """What a decoder of MessagePack for the type ``of`` is to be fed."""
+    """An input for a MessagePack decoder of the type ``of``."""
     kind = chance.random()
     wrong = [chance.randint(1, 30)] if 0.2 < kind < 0.6 else [0]
     data = _encoder.encode(_drawn(_info(of), chance, wrong))
@@ -132,7 +132,7 @@ def message(of: Any, chance: Random) -> bytes:
 
 
 def good(of: Any, chance: Random) -> bytes:
-    """A valid encoding, but for what only a type's own checks would refuse."""
+    """A valid encoding, except that the type's own checks may refuse it."""
     return _encoder.encode(_drawn(_info(of), chance, [0]))
 
 

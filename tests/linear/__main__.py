@@ -1,7 +1,8 @@
-"""Trials on real processes for a while, from a shell, with their figures.
+"""Run trials on real processes from a shell for a given time, and print their statistics.
 
-``python -m tests.linear --minutes 30`` takes one sort of harm after another, with three voters and
-with five, until the time is over. What is not possible here is left out, and why is said.
+``python -m tests.linear --minutes 30`` injects one kind of fault after another, with three voters
+and with five, until the time is over. Faults that are not possible on this machine are skipped, and
+the reason is printed.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ async def _trial(folder: Path, name: str, voters: int, seed: int, until_s: float
 
 
 def main() -> int:
-    """Exit code 0: every promise was kept. 1: one was not; the directory of that trial is kept."""
+    """Exit code 0: all guarantees held. 1: one did not; the directory of that trial is kept."""
     parser = argparse.ArgumentParser(prog="python -m tests.linear", description=__doc__)
     parser.add_argument("--minutes", type=float, default=5.0, help="for so long, about")
     parser.add_argument("--only", default="", help=f"one of {', '.join(SORTS)}")

@@ -1,4 +1,4 @@
-"""The sharded service under trial. A deposit returns the balance, so a lost one shows."""
+"""The sharded service under test. A deposit returns the balance, so a lost one is detected."""
 
 import itertools
 from functools import cache

@@ -1,4 +1,4 @@
-"""The checker's dumb twin: every order there is, judged by a dictionary. For small histories."""
+"""A brute-force checker for small histories: it tries every order against a dictionary."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from tests.linear.history import Op
 
 
 def explains(order: tuple[Op, ...], by_slots: bool) -> bool:
-    """Whether the answers are those of a sequential register that takes ``order``. A write that was
-    told no slot may have had any that its neighbours leave."""
+    """Whether a sequential register gives these answers when it applies ``order``. A write without
+    a reported slot may have had any slot between those of its neighbours."""
     held: tuple[str, int] | None = None
     floor = 0
     for op in order:

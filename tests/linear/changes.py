@@ -1,7 +1,7 @@
 """The nemesis that changes the voters: 3, 5, 7, and 3 again, and kills the leader in each change.
 
-Who is left in the end has taken over from voters that are gone; clients, listeners and the reader
-of the log began with a cluster file that names the first three.
+The final voters have taken over from voters that were removed. Clients, listeners and the log
+reader start with a cluster file that names the first three.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ async def grow(f: Field) -> None:
 
 
 async def shrink(f: Field) -> None:
-    """All go but the newest two and one of the first."""
+    """Remove all voters except the newest two and one of the original ones."""
     await _change(f, 0, (1, 2, *range(4, max(f.voters) - 1)))
 
 

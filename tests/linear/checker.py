@@ -1,14 +1,15 @@
-"""The checker: this module alone decides whether a history of one key is linearizable.
+"""The checker that decides whether the history of one key is linearizable.
 
-The search of Wing and Gong with Lowe's memory: take the operations in some order that real time
-allows, keep the (operations taken, state) seen, go back where an answer does not fit. Keys are
-independent, so each is judged alone. What may have happened may be taken at any later point, or
-never.
+It uses the search of Wing and Gong with Lowe's memoization: apply the operations in some order that
+real time allows, remember each visited (operations applied, state), and backtrack when an answer
+does not fit. Keys are independent, so each is checked separately. An operation with an unknown
+outcome may be applied at any later point, or never.
 
-Two models of a key. ``BLIND`` knows values only: a value is written once, so it names its version.
-``SLOTS`` also believes the slots of the answers: writes take effect in ascending slots, a read or a
-refusal names the slot of the write it saw. What passes SLOTS passes BLIND; SLOTS sees more, and
-sooner. A third, ``appends``, is for the calls of a service.
+There are two models of a key. ``BLIND`` uses only values: each value is written once, so it
+identifies its version. ``SLOTS`` also uses the slots in the answers: writes take effect in
+ascending slots, and a read or a refusal names the slot of the write it saw. A history that passes
+SLOTS also passes BLIND; SLOTS finds more errors, and sooner. A third model, ``appends``, is for the
+calls of a service.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ UNKNOWN: Final = -1
 
 
 class NotLinearizable(AssertionError):  # noqa: N818 - a finding, not an error of the program
-    """No order that real time allows explains the answers; the message shows where it sticks."""
+    """No order that real time allows explains the answers. The message shows where it fails."""
 
 
 class Undecided(AssertionError):  # noqa: N818 - as above
-    """The history of one key is too long or too wide to be judged within STEPS_MAX states."""
+    """The history of one key is too long or too concurrent to check within STEPS_MAX states."""
 
 
 class Register(NamedTuple):
-    """A key: its value (None: absent), the slot that wrote it (UNKNOWN: not told), and the highest
-    slot that was told so far."""
+    """A key: its value (None: absent), the slot that wrote it (UNKNOWN: not reported), and the
+    highest slot reported so far."""
 
     value: str | None = None
     slot: int = ABSENT
@@ -43,7 +44,7 @@ class Register(NamedTuple):
 
 
 class Model(Protocol):
-    """What an operation makes of a register: None when its answer cannot be given there."""
+    """The register after an operation, or None if the operation's answer is impossible there."""
 
     def __call__(self, now: Register, op: Op) -> Register | None: ...
 
@@ -69,7 +70,7 @@ def appends(now: Register, op: Op) -> Register | None:
 
 
 def _met(now: Register, slot: int) -> Register | None:
-    """``slot`` was told as the version of what is there."""
+    """``slot`` was reported as the version of the current value."""
     if (now.value is None) != (slot == ABSENT):
         return None
     if now.slot == UNKNOWN:
@@ -138,8 +139,8 @@ def _join(entry: _Entry) -> None:
 
 
 def _listed(ops: list[Op]) -> tuple[_Entry, int]:
-    """The head of the list, and how many operations must be explained. Beginnings come before ends
-    at the same time: what touches, overlaps."""
+    """The head of the list, and how many operations must be explained. At equal times, beginnings
+    come before ends, so operations that touch count as overlapping."""
     marks: list[tuple[float, int, int, _Entry]] = []
     for number, op in enumerate(ops):
         begin = _Entry(op, 1 << number)
@@ -155,8 +156,8 @@ def _listed(ops: list[Op]) -> tuple[_Entry, int]:
 
 
 class Judged(NamedTuple):
-    """An order that explains all (what may have happened and is not in it did not), and how many
-    states were looked at."""
+    """An order that explains all answers, and the number of states visited. Operations with an
+    unknown outcome that are not in the order did not happen."""
 
     order: tuple[Op, ...]
     steps: int
@@ -210,10 +211,11 @@ def judge(ops: Iterable[Op], model: Model = slots, steps_max: int = STEPS_MAX) -
 def _after(
     state: Register, entry: _Entry, stack: list[tuple[_Entry, Register]], model: Model
 ) -> Register | None:
-    """The register after ``entry``, if it may be taken now.
+    """The register after ``entry``, if it may be applied now.
 
-    A write that may have happened and that a put hides at once need not be taken: without it all
-    that follows fits as well."""
+    A write with an unknown outcome can be skipped if a put overwrites it at once: everything after
+    it fits without it too.
+    """
     if entry.op.kind == "put" and stack and stack[-1][0].end is None:
         return None
     return model(state, entry.op)
@@ -229,8 +231,8 @@ def _words(ops: list[Op], taken: list[Op], stuck: Op) -> str:
 
 
 def with_slots_met(ops: list[Op]) -> list[Op]:
-    """Where the value of a write without an answer was met by another operation, that tells its
-    slot. Raises :class:`NotLinearizable` when one value was met under two slots."""
+    """Find the slot of each unanswered write whose value another operation saw. Raises
+    :class:`NotLinearizable` if one value was seen with two slots."""
     met: dict[str, tuple[int, Op]] = {}
     for op in ops:
         told: list[tuple[str | None, int]] = []

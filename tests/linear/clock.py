@@ -1,7 +1,8 @@
-"""A wall clock that can be set: this module alone makes the library that lies about the time.
+"""A wall clock that tests can set. This module builds the library that shifts the time.
 
-Preloaded into a process, it adds a number of seconds to CLOCK_REALTIME, and to nothing else: the
-test writes the number into a file that the process has mapped, so the clock steps while it runs.
+Preloaded into a process, the library adds a number of seconds to CLOCK_REALTIME and to no other
+clock. The test writes the number into a file that the process has mapped, so the clock can jump
+while the process runs.
 """
 
 from __future__ import annotations

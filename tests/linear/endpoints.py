@@ -1,7 +1,7 @@
 """A trial of etcd endpoints: writers, readers and watchers at three of them, under the nemesis.
 
-A native listener in this process tells which events there were. A watcher goes to another endpoint
-when its own fails or is silent, and now and then for no reason.
+A native listener in this process records which events happened. A watcher moves to another endpoint
+when its own fails or is silent, and sometimes at random.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Endpoint:
 
 @dataclass
 class Grounds(Field):
-    """A field with endpoints."""
+    """A :class:`Field` with endpoints."""
 
     endpoints: Sequence[Endpoint] = ()
 
@@ -201,7 +201,7 @@ async def _carry_out(load: Load, endpoint: Endpoint, op: Op) -> None:
 
 @dataclass
 class Watching:
-    """What one watcher was told, at whichever endpoints."""
+    """What one watcher received, from all endpoints that it used."""
 
     bounds: tuple[bytes, bytes]
     through: int

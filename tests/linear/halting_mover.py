@@ -1,7 +1,8 @@
 """``trex shards``, which halts in a step of a move, so that a trial can kill something there.
 
-Arguments: the step, the moment ("sent": its answer is not read; "done": it is), and those of
-``trex``. It prints a line each time, and goes on at SIGUSR1; at SIGUSR2 without halting again.
+Arguments: the step, the moment ("sent": before its answer is read; "done": after), and the
+arguments of ``trex``. It prints a line at each halt. SIGUSR1 makes it continue; SIGUSR2 makes it
+continue without halting again.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
-"""Histories: this module alone knows what a client notes about an operation, and when.
+"""Histories: what a client records about an operation, and when.
 
-An operation begins before its request leaves and ends after its answer came, on one monotonic
-clock. One whose answer did not come *may have happened*, then or at any later time; one that surely
-was not proposed (``NOT_DONE``) never may. Every value written is written once in a history, so a
-value names its write.
+An operation begins before its request is sent and ends after its answer has arrived, on one
+monotonic clock. An operation without an answer *may have happened*, then or at any later time. One
+that was certainly not proposed (``NOT_DONE``) never happens. Each value is written only once in a
+history, so a value identifies its write.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ ABSENT: Final = 0
 class Op:
     """One operation of ``client`` on ``key``.
 
-    ``value`` is what it writes (None: it removes the key), ``expected`` what a compare-and-set
-    takes for there: the value (None: absent) and its slot. ``slot`` is that of a write done, the
-    version a refusal found, or the version a read found; ``read`` is the value a read found,
-    or an append left. ``level`` is the read level, ``at`` the slot its answer is as of, ``least``
-    the slot it asked to be at least at.
+    ``value`` is what it writes (None: it removes the key). ``expected`` is what a compare-and-set
+    expects: the value (None: absent) and its slot. ``slot`` is the slot of a successful write, or
+    the version that a refusal or a read found. ``read`` is the value that a read found or an append
+    left. ``level`` is the read level, ``at`` the slot of the state that answered, and ``least`` the
+    minimum slot that the read asked for.
     """
 
     client: str
@@ -97,8 +97,8 @@ class History:
         op.ended, op.outcome, op.slot, op.read, op.at = time.monotonic(), outcome, slot, read, at
 
     def register(self) -> dict[str, list[Op]]:
-        """By key, what a register must explain: all but reads of weaker levels, reads without an
-        answer, and what surely was not done."""
+        """By key, the operations that a register must explain: all except reads of weaker levels,
+        unanswered reads, and operations that certainly did not happen."""
         keys: dict[str, list[Op]] = {}
         for op in self.ops:
             if op.outcome == "not_done" or op.level != "linearizable":

@@ -1,14 +1,14 @@
-"""Hosts on one machine: this module alone makes network namespaces and breaks the network in them.
+"""Hosts on one machine: network namespaces, and network faults between them.
 
 Each host is a namespace with one port on a bridge; a second bridge is the other side of a
-partition. The namespaces have no names: they live as long as this process, or one in them, holds
-them open, so nothing is ever left behind. Linux and its administrator only; :func:`why_not` says
-what is missing.
+partition. The namespaces have no names. They exist only while this process, or one inside them,
+holds them open, so nothing is left behind. This needs Linux and administrator rights;
+:func:`why_not` says what is missing.
 
-There is neither netem nor a packet filter in every kernel, so faults are made of what there is: a
-port moved to the other bridge (a partition), a neighbour's address that nobody has (one direction
-between two hosts is lost, silently), a port that multicast is not flooded to. The client's host has
-a foot on both sides.
+Not every kernel has netem or a packet filter, so faults use basic features: moving a port to the
+other bridge (a partition), setting an unused address for a neighbour (one direction between two
+hosts is silently lost), and turning off multicast flooding for a port. The client's host is
+connected to both sides.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def _run(program: str, lines: Iterable[str]) -> None:
 
 
 class Hosts:
-    """Hosts 10.77.0.1 .. by name, and the client's. A context manager that ends them."""
+    """The named hosts (10.77.0.1 and up) and the client's. A context manager that removes them."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self.names = [*names, CLIENT]
@@ -123,7 +123,7 @@ class Hosts:
         self.close()
 
     def close(self) -> None:
-        """Let go of the namespaces; with the last process in one it is gone."""
+        """Release the namespaces. Each disappears when its last process ends."""
         for held in (self._hub, *self._spaces.values()):
             if held >= 0:
                 os.close(held)
@@ -157,8 +157,8 @@ class Hosts:
     # --- faults -----------------------------------------------------------------------------
 
     def split(self, right: Iterable[str]) -> None:
-        """A partition: ``right`` on one side, all others on the other, the client's TCP on both;
-        it hears the multicast of the left."""
+        """A partition: ``right`` on one side, all others on the other. The client reaches both
+        sides by TCP, and receives the multicast of the left."""
         right = set(right)
         moved = dict.fromkeys(right - self._right, "R")
         moved |= dict.fromkeys(self._right - right, "L")
@@ -175,7 +175,7 @@ class Hosts:
         self._right = right
 
     def lose(self, sender: str, receiver: str) -> None:
-        """Nothing that ``sender`` says to ``receiver`` alone arrives; multicast does."""
+        """Drop all unicast from ``sender`` to ``receiver``. Multicast still arrives."""
         with self.inside(sender):
             to = self.address[receiver]
             _run("ip", [f"neigh replace {to} lladdr {_NOBODY} dev eth0 nud permanent"])

@@ -1,4 +1,4 @@
-"""The service under trial. Its command is not idempotent, so a lost or doubled call shows."""
+"""The service under test. Its command is not idempotent, so a lost or repeated call is seen."""
 
 from trex_paxos.service import command, query
 

@@ -1,8 +1,8 @@
-"""A register with planted bugs and clients that race for it, in one thread: histories to judge.
+"""A register with planted bugs and competing clients, in one thread, to test the checker.
 
-``simulate`` runs a few clients against a server whose only time is a step counter; a seed decides
-who moves. Without a bug every history is linearizable; with one, some are not, and the checker has
-to say so.
+``simulate`` runs a few clients against a server whose only clock is a step counter; a seed decides
+which one acts next. Without a bug every history is linearizable. With one, some are not, and the
+checker must report them.
 """
 
 from __future__ import annotations

@@ -19,8 +19,9 @@ from tests.search.words import tell
 
 
 class Report(msgspec.Struct):
-    """What a search did. ``depth`` counts actions from the first state; ``complete``: nothing was
-    left unvisited. ``violation`` and ``schedule``: what was found wrong, and the way to it."""
+    """The result of a search. ``depth`` counts actions from the first state. ``complete``: every
+    state was visited. ``violation`` and ``schedule``: the broken rule, and the actions that lead to
+    it."""
 
     bounds: str
     depth_max: int = 0
@@ -50,13 +51,13 @@ class Report(msgspec.Struct):
         )
 
     def story(self) -> str:
-        """The violation and its schedule, for a person."""
+        """The violation and its schedule as readable text."""
         lines = [f"{number:3d}. {line}" for number, line in enumerate(self.schedule, 1)]
         return "\n".join([str(self), *lines, f"  => {self.violation}"])
 
 
 def digest(model: Model, world: World) -> bytes:
-    """The name of a state; the books are not part of it."""
+    """The identity of a state. The histories are not part of it."""
     numbers, log, letters, _, _ = world
     number = letters & ~model.beats
     for each in (log, *numbers):
@@ -72,8 +73,8 @@ def explore(
     cpu_s_max: float = 0.0,
     progress: Callable[[str], None] | None = None,
 ) -> Report:
-    """Visit every state, or every state within ``depth_max`` actions, or until a bound is reached
-    (0: none), or until something is violated. ``progress`` is told a line every few seconds."""
+    """Visit every state, or every state within ``depth_max`` actions. Stop at a bound (0: none) or
+    at a violation. ``progress`` is called with a line every few seconds."""
     with short_eras(model.core, model.bounds.era_slots):
         return _walk(model, states_max, depth_max, cpu_s_max, progress)
 

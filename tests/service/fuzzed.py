@@ -44,7 +44,7 @@ def request_case(chance: Random) -> bytes:
 
 
 def take_request(data: bytes) -> None:
-    """No request that a leader admits stops a replica, or spoils its snapshots."""
+    """No request that a leader admits may stop a replica or corrupt its snapshots."""
     group = _group()
     calls.is_for_admins(data)
     calls.describe_request(data)

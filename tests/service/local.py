@@ -19,7 +19,7 @@ class Local:
         return self.machine.apply(self.slot, command)
 
     def result(self, name, /, *args, **kwargs):
-        """The decoded result of a call, as it travels."""
+        """The decoded result of a call, in its wire form."""
         method = self.machine.service.methods[name]
         run = self.apply if method.is_command else self.machine.query
         return decode_call_result(run(method.encode_call(args, kwargs)))

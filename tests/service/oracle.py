@@ -32,9 +32,9 @@ def _can_change(value):
 
 
 def seen(value, met=None):
-    """All that tells two values apart, but for the four differences that are allowed: an int in a
-    float (the programs use 0 to 7 for that), the zone of a datetime, the order of a set, and the
-    identity of what cannot change."""
+    """Everything that distinguishes two values, except four allowed differences: an int in a float
+    (the programs use 0 to 7 for that), the zone of a datetime, the order of a set, and the identity
+    of immutable objects."""
     met, name = {} if met is None else met, type(value).__name__
     if _can_change(value):
         if id(value) in met:
@@ -58,7 +58,7 @@ def seen(value, met=None):
 
 
 def _within(value):
-    """``value`` and all that it holds, but for keys and the items of sets."""
+    """``value`` and everything it contains, except keys and the items of sets."""
     yield value
     if _is_object(value):
         inner = [each for name, each in _attributes(value).items() if name[:2] != "__"]
@@ -69,7 +69,7 @@ def _within(value):
 
 
 def poke(service, number):
-    """Change one object of the state in its place, and say what the state is then."""
+    """Change one object of the state in place, and describe the resulting state."""
     found = list(_within(service))
     for each in found:
         if hasattr(type(each), "size"):  # as careful code does

@@ -22,7 +22,7 @@ LINE_EVERY_S = 5.0
 
 
 class Progress:
-    """One line on how far a long run is: overwritten on a terminal, now and then elsewhere."""
+    """A progress line: overwritten on a terminal, printed from time to time elsewhere."""
 
     def __init__(self, seeds: int, began: float) -> None:
         self.seeds = seeds
@@ -33,7 +33,7 @@ class Progress:
         self.due = began + self.every_s
 
     def __call__(self, totals: Counter[str], failures: list[str]) -> None:
-        """``totals`` so far, and what was violated: told at once."""
+        """Show the ``totals`` so far. Violations are printed at once."""
         now, done = time.monotonic(), totals["seeds"]
         for failure in failures[self.told :]:
             print(failure, file=sys.stderr, flush=True)

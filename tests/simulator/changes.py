@@ -29,7 +29,7 @@ SETTLE_TICKS = 40
 
 
 def _voters(table: Table) -> tuple[int, ...]:
-    """Who votes on the next slot."""
+    """The voters of the next slot."""
     reign = table.observer.reigns[table.observer.era_of(len(table.observer.log) + 1)]
     return tuple(sorted(voter for voter, _ in reign.disks))
 
@@ -46,7 +46,7 @@ def _leader(table: Table, among: Collection[int] | None = None) -> int:
 
 
 def _change(table: Table, *voters: int, among: Collection[int] | None = None) -> int:
-    """Ask the leader for these voters, until they vote. Returns who leads then."""
+    """Ask the leader to change to these voters, until it takes effect. Returns the new leader."""
     slot = table.change(_leader(table, among), *voters)
     for _ in range(SETTLE_TICKS):
         table.settle(among, ticks=2)
@@ -106,8 +106,8 @@ def crash_in_every_change(core: ModuleType, check_steps: bool = True) -> None:
 
 
 def new_disk_gets_the_seat(core: ModuleType, check_steps: bool = True) -> None:
-    """A wiped voter is replaced by itself; it is wiped again before, in and after its change, and
-    in the end the first disk comes back: it learns, its votes count nowhere."""
+    """A wiped voter is replaced by itself. It is wiped again before, during and after its change.
+    Finally the first disk comes back: it learns, but its votes never count."""
     for again in ("", "before", "in", "after"):
         table = begin(core=core, check_steps=check_steps)
         table.propose(1, "a")
@@ -144,7 +144,8 @@ def new_disk_gets_the_seat(core: ModuleType, check_steps: bool = True) -> None:
 
 
 def leader_gives_up_its_seat(core: ModuleType, check_steps: bool = True) -> None:
-    """The leader proposes its own end: it fills its era, falls silent, and another leads soon."""
+    """The leader proposes its own removal. It fills its era and stops sending, and another voter
+    soon leads."""
     table = begin(core=core, check_steps=check_steps)
     leader = _change(table, 2, 3)
     expect(isinstance(_role(table, 1), Follower), "it follows, and learns")
@@ -156,8 +157,9 @@ def leader_gives_up_its_seat(core: ModuleType, check_steps: bool = True) -> None
 
 
 def leader_dies_in_a_change(core: ModuleType, check_steps: bool = True) -> None:
-    """123 to 234, and the leader dies: the change is unseen, seen by one, or fixed; the last slot
-    of the era is, and it alone knows; all are over the border. The others finish it, and go on."""
+    """123 to 234, and the leader dies at various points: the change is unseen, seen by one voter,
+    or fixed; the era's last slot is fixed and only the leader knows; all are in the new era. The
+    others finish the change and continue."""
     for moment in ("unseen", "seen", "fixed", "last", "over"):
         table = begin(core=core, check_steps=check_steps)
         table.join(4)
@@ -187,8 +189,9 @@ def leader_dies_in_a_change(core: ModuleType, check_steps: bool = True) -> None:
 
 
 def voter_is_not_bound_too_early(core: ModuleType, check_steps: bool = True) -> None:
-    """123 to 124. The leader crosses the border alone, stands there, is heard, and dies: the others
-    have not promised anything beyond, so they can finish their era."""
+    """123 to 124. Only the leader enters the new era. It starts an election there, the others
+    receive that, and it dies. They have promised nothing in the new era, so they can finish
+    theirs."""
     table = begin(core=core, check_steps=check_steps)
     table.join(4)
     table.settle(ticks=SETTLE_TICKS)
@@ -217,7 +220,7 @@ def _lead_to(table: Table, border: int) -> None:
 
 
 def any_other_dies_in_a_change(core: ModuleType, check_steps: bool = True) -> None:
-    """123 to 124: who goes dies, or the new one does, before the change, in it or after it."""
+    """123 to 124: the removed voter or the new one dies before, during or after the change."""
     for victim in (3, 4):
         for moment in ("before", "in", "after"):
             table = begin(core=core, check_steps=check_steps)
@@ -240,8 +243,8 @@ def any_other_dies_in_a_change(core: ModuleType, check_steps: bool = True) -> No
 
 
 def sleeper_disturbs_nobody(core: ModuleType, check_steps: bool = True) -> None:
-    """A voter is cut off before its removal, sleeps through three eras and returns: no ballot
-    rises, nobody steps down, and it learns by itself that it has no vote."""
+    """A voter is cut off before its removal, misses three eras and returns. No ballot rises, no
+    leader steps down, and it learns by itself that it has no vote."""
     table = begin(core=core, check_steps=check_steps)
     table.join(4, 5)
     rest = (1, 2, 4, 5)
@@ -263,8 +266,8 @@ def sleeper_disturbs_nobody(core: ModuleType, check_steps: bool = True) -> None:
 
 
 def sleeper_asks_the_next_era(core: ModuleType, check_steps: bool = True) -> None:
-    """123 to 345. Voter 3 sleeps from the change on, and when it wakes the others of its era are
-    gone. It hears the leader of the next, and asks that."""
+    """123 to 345. Voter 3 is away from the change on. When it returns, the other voters of its era
+    are gone. It hears from the leader of the next era, and asks that leader."""
     table = begin(core=core, check_steps=check_steps)
     table.join(4, 5)
     table.settle(ticks=SETTLE_TICKS)
@@ -285,8 +288,8 @@ def sleeper_asks_the_next_era(core: ModuleType, check_steps: bool = True) -> Non
 
 
 def one_change_at_a_time(core: ModuleType, check_steps: bool = True) -> None:
-    """Two ask at once, and one asks twice: one change has effect. So it is if a deposed leader's
-    change is found after another's."""
+    """Two changes are requested at once, and one is requested twice: only one takes effect. The
+    same holds if a deposed leader's change is recovered after another leader's."""
     table = begin(core=core, check_steps=check_steps)
     table.join(4, 5)
     table.settle(ticks=SETTLE_TICKS)
@@ -306,7 +309,7 @@ def one_change_at_a_time(core: ModuleType, check_steps: bool = True) -> None:
 
 
 def _same_eras(table: Table) -> None:
-    """Who votes, and will, is the same to all, and as the observer works it out."""
+    """All voters and the observer agree on the current and the future voters."""
     reigns = table.observer.reigns
     for seat in table.seats.values():
         known = seat.state.eras
@@ -324,8 +327,8 @@ def _same_eras(table: Table) -> None:
 
 
 def snapshots_around_a_change(core: ModuleType, check_steps: bool = True) -> None:
-    """A new voter takes over a snapshot of just before its change, of it, of just before the border
-    or after it; it restarts; then it learns the rest, and votes."""
+    """A new voter installs a snapshot from just before its change, at the change, just before the
+    new era, or within it. It restarts, learns the rest, and votes."""
     border = eras.ERA_SLOTS
     for step in (-1, 0, 1, border - 1, border, border + 1):
         table = begin(core=core, check_steps=check_steps)
@@ -354,8 +357,9 @@ def snapshots_around_a_change(core: ModuleType, check_steps: bool = True) -> Non
 
 
 def long_plan_is_found_again(core: ModuleType, check_steps: bool = True) -> None:
-    """Two of five voters, one of which lacks the first slot, hold more slots than a window has. Who
-    recovers them proposes a part, answers no read, stands anew, and finds the rest."""
+    """Two of five voters, one of which lacks the first slot, hold more slots than fit in a window.
+    The leader that recovers them proposes a part, answers no read, starts a new election, and finds
+    the rest."""
     table = begin(5, core=core, check_steps=check_steps)
     slots = 2 + core.WINDOW_SLOTS_MAX + core.WINDOW_SLOTS_MAX // 2
     names = []
@@ -395,8 +399,9 @@ def long_plan_is_found_again(core: ModuleType, check_steps: bool = True) -> None
 
 
 def old_leader_answers_nothing(core: ModuleType, check_steps: bool = True) -> None:
-    """123 to 345. The leader of old is left alone with voter 2, the others cross the border and go
-    on. It was elected before the last slot of its era was chosen, or after: it answers no read."""
+    """123 to 345. The old leader is isolated with voter 2, while the others enter the new era and
+    continue. It must answer no read, whether it was elected before or after the last slot of its
+    era was chosen."""
     for after in (False, True):
         table = begin(core=core, check_steps=check_steps)
         table.join(4, 5)
@@ -448,8 +453,8 @@ def old_leader_answers_nothing(core: ModuleType, check_steps: bool = True) -> No
 
 
 def newcomers_learn(core: ModuleType, check_steps: bool = True) -> None:
-    """More new voters than old ones. Whatever they promised each other while they heard nobody
-    else, they learn, and end no leadership when they are to have a seat."""
+    """More new voters than old ones. Whatever they promised each other while isolated, they learn,
+    and they depose no leader when they get their seats."""
     table = begin(core=core, check_steps=check_steps)
     new = (4, 5, 6, 7, 8, 9, 10)
     table.join(*new)
@@ -474,7 +479,7 @@ def newcomers_learn(core: ModuleType, check_steps: bool = True) -> None:
 
 
 def candidate_ends_at_the_border(core: ModuleType, check_steps: bool = True) -> None:
-    """A voter stands, and learns meanwhile that its era is over: its ballot ends with it."""
+    """A candidate learns during its election that its era is over. Its ballot ends with the era."""
     table = begin(core=core, check_steps=check_steps)
     table.tick(3, times=20)
     table.drop()
@@ -509,8 +514,8 @@ def window_ends_before_the_next_era(core: ModuleType, check_steps: bool = True) 
 
 
 def removed_voter_stops_nobody(core: ModuleType, check_steps: bool = True) -> None:
-    """A voter reports another chain than all others have. It is removed with one more, and what it
-    said does not count as that of a majority of who is left."""
+    """One voter reports a different chain from all others. It is removed together with another
+    voter. Its report must not count towards a majority of the remaining voters."""
     table = begin(core=core, check_steps=check_steps)
     border = table.change(1, 1) + eras.ERA_SLOTS
     slot = (border - 1) // core.CHAIN_CHECK_SLOTS * core.CHAIN_CHECK_SLOTS

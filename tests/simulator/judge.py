@@ -20,12 +20,12 @@ PAIR: Final = ("pair/a", "pair/b")
 
 
 class Violation(AssertionError):  # noqa: N818 - a finding, not an error of the program
-    """A promise of the system was broken in a simulated world."""
+    """A guarantee of the system was violated in a simulated world."""
 
 
 class Hold(NamedTuple):
-    """Somebody is sure to hold a claim on ``lease`` ``until`` then, in true time, and that at most
-    ``room`` hold it together."""
+    """A client is sure that it holds a claim on ``lease`` up to ``until``, in true time, and that
+    there are at most ``room`` holders at once."""
 
     lease: int
     until: int
@@ -33,9 +33,10 @@ class Hold(NamedTuple):
 
 
 class Judge:
-    """Never two exclusive holders, by the state nor by what clients are sure of; tokens rise; the
-    queue is served in order, and nobody waits who could hold; nothing outlives its lease; no write
-    passes after one of a newer holder; a transaction is done whole, and on what it has compared."""
+    """Checks these rules: there are never two exclusive holders, in the state or in what clients
+    believe; tokens increase; the queue is served in order, and no client waits that could hold;
+    nothing outlives its lease; no write is accepted after a write of a newer holder; a transaction
+    is applied atomically, to the state that it compared."""
 
     def __init__(self) -> None:
         self.slot = 0
@@ -101,7 +102,7 @@ class Judge:
     # --- in true time -----------------------------------------------------------------------
 
     def on_hold(self, who: object, place: Place, hold: Hold, now: int) -> None:
-        """From ``now`` on ``who`` is sure of ``hold``."""
+        """From ``now`` on, ``who`` is sure that it has ``hold``."""
         held = self.holding.setdefault(place, {})
         held[str(who)] = hold
         sure = {name: hold for name, hold in held.items() if hold.until > now}
@@ -120,12 +121,12 @@ class Judge:
                     raise Violation(f"{who} is sure of {place} at {now}, and it is over: {hold}")
 
     def on_written(self, place: Place, token: int) -> None:
-        """What ``place`` protects let a write with ``token`` pass."""
+        """The resource that ``place`` protects accepted a write with ``token``."""
         self.written.setdefault(place, []).append(token)
 
     def check_writes(self) -> None:
-        """Once the whole log was judged: whoever wrote had been granted the claim, and after a
-        write of a newer holder none of an older one came."""
+        """After the whole log is checked: each writer had been granted the claim, and no write of
+        an older holder followed a write of a newer one."""
         for place, tokens in self.written.items():
             turns = {token: turn for turn, token in enumerate(self.grants.get(place, ()))}
             order = [turns[token] for token in tokens]

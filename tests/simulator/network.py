@@ -100,8 +100,8 @@ class Network:
     def connection(
         self, source: int, target: Node, data: bytes, handler: Callable[[bytes, object], None]
     ) -> bool:
-        """Send bytes over a connection: in order and whole, or not at all (answer: whether they
-        are under way; the sender does not learn it)."""
+        """Send bytes over a connection: in order and intact, or not at all. Returns whether they
+        are in flight; the sender is not told."""
         world = self.world
         if (source, target.address) in self.cut or (target.address, source) in self.cut:
             return False

@@ -24,7 +24,7 @@ AGAIN_TICKS = 6
 
 
 class Operator:
-    """One command: these voters come, those go."""
+    """One command that adds some voters and removes others."""
 
     def __init__(self, world: World, command: str) -> None:
         self.world = world
@@ -36,10 +36,10 @@ class Operator:
         world.operators += 1
         self.on_time(None, None)
 
-    # --- what is wanted: (who comes, who goes) ----------------------------------------------
+    # --- the requested change: (added, removed) ---------------------------------------------
 
     def _replace(self) -> tuple[Sequence[int], Sequence[int]]:
-        """The same voter on a new disk: one that lost its own, else one that can spare it."""
+        """The same voter on a new disk: one that lost its disk, or else one that can afford to."""
         voter = self.world.voters[self._worst()]
         if voter.disk_is_whole and (voter.address, voter.incarnation) in self._disks():
             if not self.world.may_lose_its_disk(voter):
@@ -62,12 +62,12 @@ class Operator:
         return (), self.world.rng.sample(self.ids, min(2, len(self.ids) - 1))
 
     def _take_back(self) -> tuple[Sequence[int], Sequence[int]]:
-        """One that was removed, or never had a seat, with the disk that it has."""
+        """Add a voter that was removed or never had a seat, with its existing disk."""
         without = [i for i in self.world.voter_ids if i not in self.ids]
         return without[:1], ()
 
     def _move(self) -> tuple[Sequence[int], Sequence[int]]:
-        """Nobody comes or goes; somebody's address is another."""
+        """No voter is added or removed; one changes its address."""
         return (), ()
 
     def _disks(self) -> frozenset[tuple[int, int]]:
@@ -83,7 +83,7 @@ class Operator:
     # --- until it is done -------------------------------------------------------------------
 
     def on_time(self, _: object, __: object) -> None:
-        """Ask whoever leads, unless it is done."""
+        """Ask the current leader, unless the change is done."""
         world = self.world
         self.tries -= 1
         if world.healed or not self.tries:

@@ -51,7 +51,7 @@ def cluster_of(world: World) -> ClusterConfig:
 
 @contextmanager
 def machines_of(world: World) -> Iterator[None]:
-    """Clocks, chance and limits are those of ``world``, and connections need no TLS."""
+    """Clocks, randomness and limits come from ``world``, and connections need no TLS."""
 
     def clock_s() -> float:
         return asyncio.get_running_loop().time()
@@ -83,7 +83,7 @@ class NoTls:
 
 
 class _Task(asyncio.Task[Any]):
-    """Sets of tasks have the same order each time."""
+    """A task that makes the order of a set of tasks the same in every run."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], number: int, **options: Any) -> None:
         self.number = number
@@ -94,7 +94,7 @@ class _Task(asyncio.Task[Any]):
 
 
 class Loop(asyncio.BaseEventLoop):
-    """The event loop of ``process``: it never waits, but says when it wants to go on."""
+    """The event loop of ``process``. It never blocks, but reports when it needs to run next."""
 
     def __init__(self, process: Process) -> None:
         super().__init__()
@@ -121,7 +121,7 @@ class Loop(asyncio.BaseEventLoop):
         return self.process.clock_s() + self.skipped_s
 
     def select(self, timeout_s: float | None) -> tuple[()]:
-        """Called before each round; not 0: there is nothing to do before that time is over."""
+        """Called before each iteration. A non-zero timeout means the loop is idle that long."""
         self.rounds += 1
         if self.rounds > TURNS_MAX:
             self.stop()
@@ -135,7 +135,7 @@ class Loop(asyncio.BaseEventLoop):
         return ()
 
     def _process_events(self, _: object) -> None:
-        """There are none: whatever comes, comes by ``call_soon``."""
+        """There are none: all events arrive through ``call_soon``."""
 
     def _write_to_self(self) -> None:
         """No other thread wakes it."""
@@ -174,7 +174,7 @@ class Process:
         return BOOTED_S + self.world.now * self.rate / 1e6
 
     def true_us(self, clock_s: float) -> int:
-        """When that clock says so."""
+        """The true time at which this machine's clock shows the given time."""
         return int((clock_s - BOOTED_S) * 1e6 / self.rate)
 
     def run(self, program: Coroutine[Any, Any, None]) -> None:
@@ -208,7 +208,7 @@ class Process:
             self.turn()
 
     def kill(self) -> None:
-        """It ends, now. Its program is ended too, but nobody hears of that."""
+        """End the process now. Its program is ended too, but no other node is told."""
         loop, self.loop = self.loop, None
         if loop is None:
             return
@@ -226,8 +226,8 @@ class Process:
 
 
 class Connection(asyncio.Transport):
-    """A TCP connection of a process to a voter: all arrives in order and whole, until the path
-    breaks. To the voter it is the ``Caller`` of what comes over it."""
+    """A TCP connection from a process to a voter. All data arrives intact and in order until the
+    path breaks. For the voter it is the ``Caller`` of its requests."""
 
     def __init__(self, process: Process, voter: Voter) -> None:
         super().__init__()
@@ -279,7 +279,7 @@ class Connection(asyncio.Transport):
         self.process.connections.append(self)
 
     def _call(self, what: Callable[..., None], *arguments: Any) -> None:
-        """Something comes to the process."""
+        """Deliver an event to the process."""
         if self.loop is self.process.loop and self.loop is not None:
             self.loop.call_soon(what, *arguments)
             self.process.turn()
@@ -298,11 +298,11 @@ class Connection(asyncio.Transport):
             self.loop.call_soon(self.protocol.connection_lost, None)
 
     def hang_up(self) -> None:
-        """The kernel of the process tells the voter that it is over."""
+        """The kernel of the process tells the voter that the connection is closed."""
         self._there(b"", self.on_end)
 
     def on_replies(self, data: bytes, _: object) -> None:
-        """Bytes of the voter; none: it is over."""
+        """Bytes from the voter. Empty data means that the connection is closed."""
         if self not in self.process.connections:
             return
         assert self.protocol is not None

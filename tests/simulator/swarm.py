@@ -47,8 +47,8 @@ def run_seeds(
     """Sums over all seeds (maxima for names with "worst"), and the violations. After each seed
     ``progress`` is called with the sums so far and the violations.
 
-    One job is this process. More are processes of their own, spawned: a fork of a process that has
-    threads and signal handlers, as one that runs tests has, may never end.
+    A single job runs in this process. Several jobs run in spawned processes, because a fork of a
+    process with threads and signal handlers, such as a test runner, may hang.
     """
     totals: Counter[str] = Counter()
     failures = []

@@ -1,4 +1,4 @@
-"""A real ``trex-listener run --etcd``, for the programs of others."""
+"""A real ``trex-listener run --etcd``, for tests with third-party programs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A port with handlers of the tests' own, and a client that writes frames of HTTP/2 itself."""
+"""A port with test handlers, and a client that writes raw HTTP/2 frames."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ def headers_of(path, more=None):
 
 
 class Raw:
-    """A client of HTTP/2 that keeps to no rule by itself, and reads only when it is told to."""
+    """An HTTP/2 client that enforces no protocol rule, and reads only when asked to."""
 
     def __init__(self, reader, writer):
         self.reader, self.writer = reader, writer

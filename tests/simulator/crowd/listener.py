@@ -29,8 +29,8 @@ from trex_paxos.runtime.net import catchup_client, fanout
 
 
 class Listener:
-    """Listener ``number``. While ``state`` is None it is *in step*: it has all that was sent, and
-    the crowd's one learner stands for its own."""
+    """Listener ``number``. While ``state`` is None it is *in step*: it has everything that was
+    sent, and uses the crowd's shared learner instead of its own."""
 
     followers_max = relay.FOLLOWERS_MAX
 
@@ -99,7 +99,7 @@ class Listener:
             self.search()
 
     def fall_out(self) -> None:
-        """Get a learner of its own, before it misses something."""
+        """Give it its own learner, before it misses something."""
         if self.state is None:
             self.state = self.crowd.state
             self.crowd.behind[self] = None
@@ -127,7 +127,7 @@ class Listener:
             self.crowd.hearing.pop(self, None)
 
     def _rouse(self) -> None:
-        """Give it in one piece what came while it was far behind, and could only buffer it."""
+        """Deliver at once everything that arrived while it was far behind and could only buffer."""
         first, self._dozes_from = self._dozes_from, None
         if first is not None:
             for sender, message in self.crowd.since(first):
