@@ -24,8 +24,8 @@ class Reports:
         self._reporter = Reporter(self._started_ms)
         self._reported = False
         """Whether a report has been sent."""
-        self.etcd = 0
-        """The state of the listener's etcd endpoint; 0: it has none."""
+        self.etcd = self.http = 0
+        """The states of the listener's etcd endpoint and HTTP service; 0: it has none."""
         self._timer: asyncio.TimerHandle | None = None
         if replica.reports:
             self._schedule()
@@ -92,6 +92,7 @@ class Reports:
                 differs_since=replica.differences.since,
                 service_level_known=replica.service.service.level_known if replica.service else 0,
                 etcd=self.etcd,
+                http=self.http,
             )
         )
         self._reported = True

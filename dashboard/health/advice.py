@@ -585,14 +585,15 @@ def _about_listeners(view: View) -> Iterator[Finding]:
         "Its log and `trouble` in its status.json say why. If the voters were changed or moved, "
         "bring it the new cluster file and new credentials, and restart it.",
     )
-    for state, (words, advice) in ETCD_TROUBLES.items():
-        yield from _listeners(
-            [each for each in view.listeners.values() if _etcd_state(each) == state],
-            "listener_etcd",
-            "without a working etcd endpoint",
-            partial(_etcd_words, words),
-            advice,
-        )
+    for port, child in (("etcd", "etcd endpoint"), ("http", "HTTP service")):
+        for state, (words, advice) in ETCD_TROUBLES.items():
+            yield from _listeners(
+                [each for each in view.listeners.values() if _child_state(each, port) == state],
+                f"listener_{port}",
+                f"without a working {child}",
+                partial(_child_words, child, words),
+                advice,
+            )
     yield from _listeners(
         sorted(silent, key=lambda each: each.heard_ms),
         "listener_silent",
@@ -639,15 +640,15 @@ def _about_listeners(view: View) -> Iterator[Finding]:
             )  # fmt: skip
 
 
-def _etcd_state(listener: ListenerView) -> int:
-    """The state of the listener's etcd endpoint; 0 if it has none, or if it is too early to say."""
-    report = listener.report
-    is_new = report.etcd in (EtcdState.STARTS, EtcdState.SILENT) and report.uptime_s < ETCD_START_S
-    return 0 if listener.silent or is_new else report.etcd
+def _child_state(listener: ListenerView, port: str) -> int:
+    """The state of the child that serves ``port``; 0 if there is none, or it is too early."""
+    state: int = getattr(listener.report, port)
+    starts = state in (EtcdState.STARTS, EtcdState.SILENT)
+    return 0 if listener.silent or (starts and listener.report.uptime_s < ETCD_START_S) else state
 
 
-def _etcd_words(words: str, _listener: ListenerView) -> str:
-    return f"has an etcd endpoint that {words}"
+def _child_words(child: str, words: str, _listener: ListenerView) -> str:
+    return f"has an {child} that {words}"
 
 
 def _is_lost(view: View, listener: ListenerView) -> bool:

@@ -7,7 +7,7 @@ delay the listener.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
@@ -41,14 +41,16 @@ class HttpSetup(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def service(options: HttpOptions, setup: HttpSetup) -> Iterator[Supervisor]:
+def service(
+    options: HttpOptions, setup: HttpSetup, hear: Callable[[bytes], None] | None = None
+) -> Iterator[Supervisor]:
     """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
-    caller must run. Raises :class:`ConfigError`."""
+    caller must run. ``hear`` gets the number of its state. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
         arguments = (MODULE if setup.writer is None else WRITING_MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
-        yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds)
+        yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds, hear=hear)
 
 
 async def keep_running(child: Supervisor, listener: Listener) -> None:

@@ -26,21 +26,21 @@ from trex_paxos.listeners.etcd.metrics import CallCounts
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.calls import Switchboard
 from trex_paxos.listeners.etcd.wire.port import serving
-from trex_paxos.listeners.etcd.writer import EtcdWriter
 from trex_paxos.listeners.listener import DeadlineError, replica_of
+from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.supervisor import reporter
 from trex_paxos.voters.driver.driver import also_try, open_driver
 
 
-def _state(endpoint: EtcdEndpoint, writer: EtcdWriter) -> EtcdState:
+def _state(endpoint: EtcdEndpoint, writer: FolderWriter) -> EtcdState:
     listener = endpoint.keyspace.listener
     if not listener.ready:
         return EtcdState.STARTS
-    return EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state
+    return EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state()
 
 
 def _vitals(
-    endpoint: EtcdEndpoint, writer: EtcdWriter, board: Switchboard, counts: CallCounts
+    endpoint: EtcdEndpoint, writer: FolderWriter, board: Switchboard, counts: CallCounts
 ) -> EtcdVitals:
     history, hub = endpoint.keyspace.history, endpoint.watches
     return EtcdVitals(
@@ -87,7 +87,7 @@ async def _run(setup: EtcdSetup) -> None:
         keyspace = endpoint.keyspace
         keyspace.reader = reader
         also_try(reader, lambda: replica_of(listener).seats)
-        writer = EtcdWriter(keyspace, cluster, setup.writer)
+        writer = FolderWriter(keyspace, listener, cluster, setup.writer, "etcd", "etcd's clients")
         await tasks.start(writer.run)
         if tls is not None:  # else the clients that wait at the socket would be refused
             await _catch_up(keyspace, over)

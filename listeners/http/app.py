@@ -22,6 +22,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.events import EVENTS, events
 from trex_paxos.listeners.http.history import StoredChanges
@@ -55,11 +56,11 @@ Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 
 class Writes(NamedTuple):
     """What a service that writes adds: the ``watch`` for all its reads, further operations, and
-    whether they cannot reach the leader."""
+    whether it can write."""
 
     watch: Watch
     served: Sequence[tuple[Operation, Answer]] = ()
-    is_cut_off: Callable[[], bool] = bool
+    state: Callable[[], EtcdState] = lambda: EtcdState.ONLY_READS
 
 
 async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:

@@ -21,7 +21,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
-from trex_paxos.core.monitoring.vitals import decode_vitals
+from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
@@ -33,6 +33,7 @@ from trex_paxos.runtime.http.credentials import Tls, Tokens
 from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
+from trex_paxos.runtime.supervisor import reporter
 
 OpenWrites: TypeAlias = Callable[[Listener, HttpSetup], AbstractAsyncContextManager[Writes]]
 """Given by ``trex_paxos.listeners.writes``, because a listener may not import a client."""
@@ -74,12 +75,22 @@ async def guarded(
 
 async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     monitor, site = Monitor(), setup.site
+    listener: Listener | None = None
     writes: Writes | None = None
+    report: Callable[[bytes], None] | None = None
+
+    def state() -> int:
+        if site.fd < 0:
+            return 0
+        if listener is None or report is None or not listener.ready:
+            return EtcdState.STARTS
+        return writes.state() if writes else EtcdState.ONLY_READS
 
     def take(line: bytes) -> None:
         with suppress(ValueError):  # the listener may still run an older version
-            vitals = decode_vitals(line)
-            monitor.vitals = replace(vitals, cut_off=writes.is_cut_off()) if writes else vitals
+            monitor.vitals = replace(decode_vitals(line), http=state())
+        if report is not None:
+            report(b"%d\n" % state())
 
     over = asked_to_end(take)
     async with AsyncExitStack() as stack:
@@ -96,6 +107,7 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
             await stack.enter_async_context(guarded(listener, setup, sock, *held, monitor, writes))
         started()
+        report = reporter()
         await over.wait()
 
 

@@ -175,5 +175,5 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
         await tasks.start(writer.run)
         async with aclosing(OnceOnly(setup.sql.with_name(receipts.FILE))) as once:
             served = WriteService(sender, once, setup.cluster.cluster_id).served()
-            yield Writes(sender.watch, served, writer.is_cut_off)
+            yield Writes(sender.watch, served, writer.state)
         writer.stop()

@@ -15,6 +15,7 @@ import anyio.abc
 from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
+from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
@@ -77,9 +78,16 @@ class FolderWriter:
                 self._look_for_leader()
             self._replaced.set()
 
-    def is_cut_off(self) -> bool:
-        """Whether the cluster has a leader that the driver cannot reach."""
-        return self._missed >= CUT_OFF_LOOKS
+    def state(self) -> EtcdState:
+        """Whether it can write. It is cut off from a leader that only its follower hears."""
+        holder = self.holder
+        if holder is None:
+            return EtcdState.BAD_CREDENTIALS if self._trouble else EtcdState.ONLY_READS
+        if time.time() >= holder.not_after_s or holder.serial in self._replica.revoked():
+            return EtcdState.BAD_CREDENTIALS
+        if holder.grant.role in ("reader", "listener"):
+            return EtcdState.ONLY_READS
+        return EtcdState.CUT_OFF if self._missed >= CUT_OFF_LOOKS else EtcdState.SERVES
 
     def _look_for_leader(self) -> None:
         driver = self._user.driver  # reading its state makes it stay with the leader

@@ -18,7 +18,7 @@ from trex_paxos.listeners.etcd.api import cluster
 from trex_paxos.listeners.etcd.rpc import Code
 from trex_paxos.listeners.etcd.store import keyspace
 from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
-from trex_paxos.listeners.etcd.writer import EtcdWriter
+from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.voters.driver import dispatcher
 
@@ -97,12 +97,14 @@ async def test_an_endpoint_whose_writes_do_not_reach_the_leader_is_not_healthy(h
 
     async def until(state):
         with anyio.fail_after(PATIENT_S):
-            while writer.state is not state:
+            while writer.state() is not state:
                 await anyio.sleep(0.01)
 
     monkeypatch.setattr(dispatcher, "_link_to", through_a_firewall)
     config, _ = read_cluster(here.cluster.config_path)
-    writer = EtcdWriter(here.keyspace, config, here.cluster.credentials())
+    writer = FolderWriter(
+        here.keyspace, here.listener, config, here.cluster.credentials(), "etcd", ""
+    )
     url = f"http://{await here.serve()}"
     async with (
         httpx.AsyncClient(base_url=url, trust_env=False, timeout=PATIENT_S) as web,

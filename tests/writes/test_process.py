@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
 
 import httpx
 import pytest
 
 from tests.e2e.harness import wait_until_gone
-from tests.etcd.test_process import SOON_S, cluster, event, start
+from tests.etcd.test_process import SOON_S, cluster, event, start, until
 from trex_paxos.core.access import Grant
 from trex_paxos.runtime.process import REFUSED
 
@@ -42,6 +46,33 @@ def test_it_uses_new_credentials_and_knows_its_keys_after_a_crash(cluster):
     assert grant() == first
     assert listener.terminate(SOON_S) == 0
     assert wait_until_gone([pid], SOON_S) == [] and "Traceback" not in listener.output
+
+
+def test_it_is_not_ready_with_revoked_credentials_or_before_its_service_has_caught_up(cluster):
+    cluster.start_voters()
+    path, folder = cluster.directory / "http.sock", cluster.credentials("etcd")
+    cluster.authority.issue(Grant("etcd", "writer"), folder)
+    listener = start(cluster, f"--http=unix:{path}", "--http-write")
+    pid = event(listener, "listener.http.ready")["pid"]
+    web = httpx.Client(transport=httpx.HTTPTransport(uds=str(path)), timeout=SOON_S)
+
+    def readiness():
+        with suppress(httpx.TransportError):
+            return web.get("http://localhost/readyz").text
+        return ""
+
+    def trex(*words):
+        command = Path(sys.executable).with_name("trex"), *words, "--config", cluster.config_path
+        return " ".join(subprocess.run(command, capture_output=True, text=True).stdout.split())
+
+    with web:
+        until(lambda: readiness().strip() == "ok")
+        trex("cert", "revoke", "etcd")
+        until(lambda: "expired, revoked or damaged" in readiness())
+        until(lambda: "HTTP service that cannot write" in trex("doctor"))
+        cluster.voter(1).kill()
+        os.kill(pid, signal.SIGKILL)
+        until(lambda: "HTTP service has not caught up" in readiness())
 
 
 def test_it_needs_an_address(cluster):

@@ -127,10 +127,6 @@ class EtcdState(enum.IntEnum):
     CUT_OFF = 7
 
 
-_CUT_OFF: Final = (
-    "cannot write, because it does not reach the leader",
-    "Run `trex doctor` on its machine: the voters' client ports must be open to it.",
-)
 ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
     EtcdState.STARTS: ("has not caught up yet", "It does so by itself, as its listener does."),
     EtcdState.SILENT: (
@@ -145,9 +141,12 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
         "cannot write, because its credentials are expired, revoked or damaged",
         "Issue them again with `trex cert issue`, and copy them to its machine.",
     ),
-    EtcdState.CUT_OFF: _CUT_OFF,
+    EtcdState.CUT_OFF: (
+        "cannot write, because it does not reach the leader",
+        "Run `trex doctor` on its machine: the voters' client ports must be open to it.",
+    ),
 }
-"""For each state in which an endpoint is not ready: what follows "it", and what to do."""
+"""For each state in which a listener's child is not ready: what follows "it", and what to do."""
 
 
 class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
@@ -205,8 +204,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The slot at which it was first seen to differ from the voters; 0: it does not differ."""
     etcd: EtcdVitals | None = None
     """The newest report of its etcd endpoint, if it has one."""
-    cut_off: bool = False
-    """Whether writes over HTTP cannot reach the leader. The process that serves them sets it."""
+    http: int = 0
+    """The :class:`EtcdState` of its HTTP service, which sets this; 0: it has none."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals
@@ -284,8 +283,8 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
     why = NO_METADATA if vitals.machine == OWN_MACHINE else ""
     since = vitals.differs_since
     yield Check("state", f"it {listener_words(since)}" if since else why)
-    if vitals.cut_off:
-        yield Check("writes", "its HTTP service {}. {}".format(*_CUT_OFF))
+    if trouble := ETCD_TROUBLES.get(vitals.http):
+        yield Check("http", "its HTTP service {}. {}".format(*trouble))
     if vitals.etcd is not None:
         trouble = ETCD_TROUBLES.get(vitals.etcd.state_at(vitals.at_s))
         yield Check("etcd", "its etcd endpoint {}. {}".format(*trouble) if trouble else "")

@@ -576,6 +576,8 @@ class ListenerReport(
     """The slot at which it first differed from a majority of the voters; 0: it does not."""
     etcd: Number = 0
     """The state of its etcd endpoint (``monitoring.vitals.EtcdState``); 0: it has none."""
+    http: Number = 0
+    """The same for its HTTP service."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
