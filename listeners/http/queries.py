@@ -1,10 +1,17 @@
-"""SQL over HTTP: queries are forwarded to the listener's SQL socket, a few at a time."""
+"""SQL over HTTP: queries are forwarded to the listener's SQL socket, a few at a time.
+
+As with the port's limit on requests, a certificate or a remote address gets only a share of each
+limit. Local callers, whose name is "", cannot be told apart and may use all of it.
+"""
 
 from __future__ import annotations
 
+import asyncio
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import anyio
 import msgspec
@@ -30,6 +37,7 @@ from trex_paxos.listeners.sql.queries import (
 )
 from trex_paxos.listeners.sql.unix_socket import ERRORS, FailureReply, answer_from
 from trex_paxos.listeners.sql.unix_socket import Request as SqlRequest
+from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import RefusedError
 
@@ -45,6 +53,9 @@ WAITING_MAX: Final = 32
 """Maximum number of queries that are running or waiting."""
 HELD_BYTES_MAX: Final = 128 << 20
 """Maximum total size of the responses being sent, so that slow clients cannot use up the memory."""
+CLIENT_RUNNING_MAX: Final = RUNNING_MAX - 1
+CLIENT_WAITING_MAX: Final = WAITING_MAX // 2
+CLIENT_HELD_BYTES_MAX: Final = HELD_BYTES_MAX // 2
 SAFE_MAX: Final = (1 << 53) - 1
 """The largest integer that all languages read exactly from JSON."""
 _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
@@ -81,15 +92,17 @@ class SqlSocketClient:
     def __init__(self, path: Path | None) -> None:
         self._path = path
         self._places = anyio.Semaphore(RUNNING_MAX)
-        self._waiting = 0
-        self._held_bytes = 0
+        self._shares: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._waiting: Counter[str] = Counter()
+        self._held_bytes: Counter[str] = Counter()
 
     async def answer(self, _watch: Watch, request: Request) -> ASGIApp:
         """Run one SELECT on the tables of the listener."""
         level = asked(request, Level)
         select = select_of(await body_of(request, BODY_BYTES_MAX, BODY_S))
+        caller = _caller(request)
         try:
-            return self._response(request, await self._run(select.sql, level))
+            return self._response(request, await self._run(select.sql, level, caller), caller)
         except SqlError as error:
             status, reason = _REASONS.get(type(error), (500, "sql_failed"))
             raise RefusedError(status, reason, str(error)) from error
@@ -112,45 +125,59 @@ class SqlSocketClient:
             for row in rows
         ]
 
-    async def _run(self, sql: str, level: Level) -> bytes:
+    async def _run(self, sql: str, level: Level, caller: str = "") -> bytes:
         """Run the query, and return the socket's encoded reply."""
         if self._path is None:
             raise SqlUnavailableError("this listener keeps no store")
-        if self._waiting >= WAITING_MAX:
+        if caller and self._waiting[caller] >= CLIENT_WAITING_MAX:
+            raise SqlBusyError(f"{CLIENT_WAITING_MAX} queries of yours run or wait already")
+        if self._waiting.total() >= WAITING_MAX:
             raise SqlBusyError(f"{WAITING_MAX} queries run or wait already")
         until_s = anyio.current_time() + level.wait_s
-        self._waiting += 1
+        share = asyncio.Semaphore(CLIENT_RUNNING_MAX if caller else RUNNING_MAX)
+        share = self._shares.setdefault(caller, share)
+        self._waiting[caller] += 1
         try:
             with anyio.move_on_after(level.wait_s + REASON_S):  # time for the reason too
-                async with self._places:
+                async with share, self._places:
                     left_ms = max(1, int((until_s - anyio.current_time()) * 1000))
                     at_least = level.at_least or None
                     return await answer_from(
-                        self._path, SqlRequest(sql, left_ms, at_least, level.read)
+                        self._path, SqlRequest(sql, left_ms, at_least, level.read, caller)
                     )
         finally:
-            self._waiting -= 1
+            self._waiting -= Counter({caller: 1})  # which drops a caller at 0
         raise SqlDeadlineError(f"the query was not done in {level.wait}")
 
-    def _response(self, request: Request, message: bytes) -> ASGIApp:
+    def _response(self, request: Request, message: bytes, caller: str) -> ASGIApp:
         found = _decoded(message)
         size_bytes = len(message)
-        if self._held_bytes and self._held_bytes + size_bytes > HELD_BYTES_MAX:
+        own_bytes = self._held_bytes[caller]
+        if caller and own_bytes and own_bytes + size_bytes > CLIENT_HELD_BYTES_MAX:
+            raise SqlBusyError("you have not taken your earlier answers yet")
+        if self._held_bytes and self._held_bytes.total() + size_bytes > HELD_BYTES_MAX:
             raise SqlBusyError("others have not taken their answers yet")
         head = responses.encode(
             responses.SqlAnswer(found.columns, found.types, found.slot, found.lag, ())
         )
         rows = (_safe(_row.decode(row)) for row in found.rows)
         response = answer(request, found.slot, responses.pieces(head[:-2], rows, b"]}"))
-        self._held_bytes += size_bytes
+        self._held_bytes[caller] += size_bytes
 
         async def sent(scope: Scope, receive: Receive, send: Send) -> None:
             try:
                 await response(scope, receive, send)
             finally:
-                self._held_bytes -= size_bytes
+                self._held_bytes -= Counter({caller: size_bytes})
 
         return sent
+
+
+def _caller(request: Request) -> str:
+    if grant := grant_in(request.scope):
+        return f"{grant.role} {grant.name}"
+    address = request.client.host if request.client else ""
+    return "" if address in ("127.0.0.1", "::1") else address
 
 
 def _decoded(message: bytes) -> _Rows:

@@ -12,6 +12,8 @@ files, network, extensions  ``enable_external_access=false``, no autoload; set b
 changed settings            ``lock_configuration=true``; set by the store
 state between requests      each query has its own connection, which is closed afterwards
 a query that never ends     it is interrupted at its deadline; edit distances get only short texts
+one that ignores that       it is stuck: it gives up its place and gets the lowest priority. Its
+                            retries are refused, and so are further queries of its caller
 a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
                             joins and aggregates, but not a single huge string or list
                             (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
@@ -30,6 +32,7 @@ import difflib
 import functools
 import json
 import logging
+import os
 import re
 import resource
 import threading
@@ -44,6 +47,7 @@ import anyio.abc
 import msgspec
 
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
+from trex_paxos.runtime.logs import log_event
 
 if TYPE_CHECKING:
     import duckdb
@@ -70,6 +74,13 @@ DEADLINE_MS_MAX: Final = 600_000
 """Longest deadline a query may ask for, in milliseconds."""
 QUERIES_MAX: Final = 4
 """Maximum number of queries that run at once. Further ones wait, until their deadline."""
+STUCK_S: Final = 1.0
+"""A query that still runs this many seconds after its interrupt is stuck: DuckDB does not look for
+an interrupt within one call of a function, which may take hours."""
+STUCK_MAX: Final = 8
+"""Maximum number of stuck queries that do not count against QUERIES_MAX."""
+STUCK_CALLER_QUERIES_MAX: Final = 2
+"""A named caller with a stuck query may start another only while it has fewer than this."""
 RELIEVE_S: Final = 2.0
 """How long a store that lacks memory waits for interrupted queries, in seconds."""
 CLOSE_S: Final = 2.0
@@ -82,6 +93,7 @@ _FETCH_ROWS: Final = 2048
 _TAKEN: Final = "other queries use all the memory now; try again later"
 _TOO_DEEP: Final = "a value of the result is nested too deeply; select a part of it"
 _INTERRUPT_AGAIN_S: Final = 0.05
+_LITERALS: Final = re.compile(r"'[^']*'|\b\d[\w.]*|\s+")
 _log: Final = logging.getLogger("trex.listener")
 FILLING_FORMAT: Final = 1 << 16
 """The format number of a store is at least this while ``commits`` and ``history`` are being
@@ -358,7 +370,8 @@ class Queries:
     blocks the writer. The threads are started in advance; ``thread_pool`` explains why.
 
     ``connect`` returns a new cursor of the store. ``tip`` returns the newest slot known to be
-    fixed, for computing the lag. At most ``queries_max`` queries run at once.
+    fixed, for computing the lag. At most ``queries_max`` queries run at once, and STUCK_MAX
+    stuck ones beside them.
     """
 
     def __init__(
@@ -372,9 +385,10 @@ class Queries:
         self._tip = tip
         self._places = anyio.Semaphore(queries_max)
         self._running: set[_Running] = set()
+        self.stuck: Final[set[_Running]] = set()
         self._closed = False
         self.runners: Final = Workers("trex-query", queries_max)
-        self.interrupters: Final = Workers("trex-interrupt", queries_max)
+        self.interrupters: Final = Workers("trex-interrupt", queries_max + STUCK_MAX)
 
     @property
     def running(self) -> int:
@@ -388,19 +402,20 @@ class Queries:
         deadline_ms: int = DEADLINE_MS,
         rows_max: int = ROWS_MAX,
         bytes_max: int = RESULT_BYTES_MAX,
+        caller: str = "",
     ) -> QueryResult:
         """Run one SELECT. Raises :class:`SqlError`. Cancelling the call interrupts the query.
 
-        It returns at the deadline even if DuckDB is in a call that cannot be interrupted. Such a
-        query counts against ``queries_max`` until it stops.
+        It returns at the deadline even if DuckDB is in a call that cannot be interrupted.
+        ``caller`` names who asks; local callers have "".
         """
-        self._check_open()
+        self._check_admitted(sql, caller)
         deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
         running: _Running | None = None
         try:
             with anyio.move_on_after(deadline_ms / 1000):
                 await self._places.acquire()
-                running = self._started(sql, rows_max, bytes_max)
+                running = self._started(sql, caller, rows_max, bytes_max)
                 await running.done.wait()
             if running is None:
                 raise SqlBusyError(
@@ -444,20 +459,32 @@ class Queries:
                 query.interrupt()
             for query in tuple(self._running):
                 await query.done.wait()
+        _left_running.update(self._running)
         self.runners.close()
         self.interrupters.close()
 
-    def _check_open(self) -> None:
+    def _check_admitted(self, sql: str, caller: str) -> None:
         if self._closed:
             raise SqlUnavailableError("the store is closed")
+        if self.stuck and _shape(sql) in {query.shape for query in self.stuck}:
+            raise SqlBusyError(
+                "a query like this one could not be interrupted and still runs. Change more than "
+                "its numbers and strings, or try again when it has ended"
+            )
+        own = {query for query in self._running if query.caller == caller}
+        if caller and own & self.stuck and len(own) >= STUCK_CALLER_QUERIES_MAX:
+            raise SqlBusyError(
+                f"{len(own)} queries of yours still run, of which {len(own & self.stuck)} could "
+                "not be interrupted; try again when they have ended"
+            )
 
-    def _started(self, sql: str, rows_max: int, bytes_max: int) -> _Running:
+    def _started(self, sql: str, caller: str, rows_max: int, bytes_max: int) -> _Running:
         """Start a query. The caller has acquired the semaphore, which is released when it ends."""
         try:
-            self._check_open()
+            self._check_admitted(sql, caller)
             if self._running:  # otherwise this query can reuse what the allocators have mapped
                 _check_headroom()
-            running = _Running(self, sql, rows_max, bytes_max)
+            running = _Running(self, sql, caller, rows_max, bytes_max)
             self.runners.submit(running.run)
         except BaseException:
             self._places.release()
@@ -465,17 +492,34 @@ class Queries:
         self._running.add(running)
         return running
 
+    def found_stuck(self, running: _Running) -> None:
+        """Record that ``running`` ignores its interrupt, so that another query can start."""
+        self.stuck.add(running)
+        if len(self.stuck) <= STUCK_MAX:
+            self._places.release()
+        fields = {"caller": running.caller, "stuck": len(self.stuck)}
+        log_event(_log, logging.WARNING, "listener.sql.stuck", fields)
+
     def ended(self, running: _Running) -> None:
         """Record that ``running`` has finished, so that another query can start."""
         self._running.discard(running)
-        self._places.release()
+        if running not in self.stuck or len(self.stuck) > STUCK_MAX:
+            self._places.release()
+        if running in self.stuck:
+            self.stuck.remove(running)
+            fields = {"caller": running.caller, "stuck": len(self.stuck)}
+            log_event(_log, logging.INFO, "listener.sql.stuck_ended", fields)
         running.done.set()
 
 
 class _Running:
     """One query, run in one thread and interrupted from another."""
 
-    def __init__(self, queries: Queries, sql: str, rows_max: int, bytes_max: int) -> None:
+    def __init__(
+        self, queries: Queries, sql: str, caller: str, rows_max: int, bytes_max: int
+    ) -> None:
+        self.shape: Final = _shape(sql)
+        self.caller: Final = caller
         self.done = anyio.Event()
         self.result: QueryResult | None = None
         self.error: SqlError | None = None
@@ -488,6 +532,9 @@ class _Running:
         self._interrupted = threading.Event()
         self._for_the_store = False
         self._finished = threading.Event()
+        self._thread: threading.Thread | None = None
+        """The thread that runs the query, until it is retired or the query has finished."""
+        self._thread_lock = threading.Lock()
 
     def interrupt(self, *, for_the_store: bool = False) -> None:
         """Interrupt the query. DuckDB ignores an interrupt between two statements, so it is
@@ -497,20 +544,33 @@ class _Running:
             self._interrupted.set()
             self._queries.interrupters.submit(self._insist)
 
-    def wait_finished(self, timeout_s: float) -> None:
-        """Wait until the query's thread has finished. Do not call this on the event loop."""
-        self._finished.wait(timeout_s)
+    def wait_finished(self, timeout_s: float) -> bool:
+        """Whether the query's thread finishes in time. Do not call this on the event loop."""
+        return self._finished.wait(timeout_s)
 
     def _insist(self) -> None:
+        stuck_at_s = time.monotonic() + STUCK_S
         while not self._finished.is_set():
             connection = self._connection
             if connection is not None:
                 with suppress(Exception):  # it may be closed by now
                     connection.interrupt()
+            if time.monotonic() >= stuck_at_s:
+                self._retire()
             self._finished.wait(_INTERRUPT_AGAIN_S)
+
+    def _retire(self) -> None:
+        """Give up the query's place, unless there is no memory for another thread now."""
+        with self._thread_lock, suppress(SqlMemoryError, MemoryError, RuntimeError):
+            if self._thread is not None:
+                _check_headroom()
+                self._queries.runners.retire(self._thread)
+                self._thread = None
+                tell(self._loop, functools.partial(self._queries.found_stuck, self))
 
     def run(self) -> None:
         """Run the query in the calling thread. Never raises."""
+        self._thread = threading.current_thread()
         try:
             with self._queries.connect() as connection:
                 self._connection = connection
@@ -532,7 +592,26 @@ class _Running:
             self.error = SqlUnavailableError(f"{type(error).__name__}: {error}")
         finally:
             self._finished.set()
+            with self._thread_lock:  # so that it is never found stuck after its end
+                self._thread = None
             tell(self._loop, functools.partial(self._queries.ended, self))
+
+
+_left_running: Final[set[_Running]] = set()
+"""The queries that were still running when their store was closed."""
+
+
+def exit_if_stuck(code: int) -> None:
+    """End the process at once with ``code`` if a query of a closed store still runs. In a normal
+    exit, DuckDB would wait for it."""
+    if not all(query.wait_finished(0) for query in _left_running):
+        logging.shutdown()
+        os._exit(code)
+
+
+def _shape(sql: str) -> str:
+    """What the retries of a query have in common: the text without numbers, strings and spaces."""
+    return _LITERALS.sub("", sql[:SQL_BYTES_MAX]).lower()
 
 
 def _check_headroom() -> None:

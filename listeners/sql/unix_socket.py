@@ -61,7 +61,7 @@ SOCKET_AGAIN_S: Final = 1.0
 REQUEST_S: Final = 5.0
 """Seconds allowed for the rest of a request after its first byte, and for the client to read the
 reply."""
-_REQUEST_MARGIN_BYTES: Final = 64
+_REQUEST_MARGIN_BYTES: Final = 512
 _LENGTH: Final = struct.Struct(">I")
 _PEER: Final = struct.Struct("3i")
 _SOCKET_PATH_BYTES_MAX: Final = 107
@@ -82,12 +82,13 @@ ERRORS: Final[dict[str, type[SqlError]]] = {
 
 class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A request to run ``sql`` within ``deadline_ms``, once slot ``at_least_slot`` is stored (None:
-    at once)."""
+    at once). ``caller`` names the client of the HTTP service that asks, unless it is local."""
 
     sql: str
     deadline_ms: int = DEADLINE_MS
     at_least_slot: int | None = None
     read: ReadLevel = "local"
+    caller: str = ""
 
 
 class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):

@@ -286,6 +286,12 @@ LISTENER: Final = (
         lambda v, _: v.store_error is not None,
     ),
     Metric(
+        "trex_sql_stuck_queries",
+        "gauge",
+        "SQL queries that still run a second after they were interrupted",
+        lambda v, _: v.stuck_queries,
+    ),
+    Metric(
         "trex_diverged_slot",
         "gauge",
         "Slot since which its results differ from the voters'; 0: they do not",

@@ -202,6 +202,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The name of the cluster's state machine; "" if it is not known."""
     differs_since: int = 0
     """The slot at which it was first seen to differ from the voters; 0: it does not differ."""
+    stuck_queries: int = 0
+    """The number of SQL queries that were interrupted and still run."""
     etcd: EtcdVitals | None = None
     """The newest report of its etcd endpoint, if it has one."""
     http: int = 0

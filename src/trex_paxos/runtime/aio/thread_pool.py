@@ -8,6 +8,7 @@ it signals that it has started. ``threading.Thread.start`` would then block the 
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -19,6 +20,7 @@ import anyio
 
 TELL_ATTEMPTS: Final = 400
 TELL_AGAIN_S: Final = 0.05
+LOWEST_PRIORITY: Final = 19
 
 _R = TypeVar("_R")
 _Args = TypeVarTuple("_Args")
@@ -32,6 +34,7 @@ class Workers:
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._count: Final = count
         self._closed = False
+        self._retired: Final[set[threading.Thread]] = set()
         for number in range(1, count + 1):
             threading.Thread(target=self._work, name=f"{name}-{number}", daemon=True).start()
 
@@ -70,6 +73,16 @@ class Workers:
             raise job.error
         return cast("_R", job.result)
 
+    def retire(self, thread: threading.Thread) -> None:
+        """Replace ``thread``, whose job takes too long, and give it the lowest priority. It ends
+        after that job, because only root may raise a priority. Call this before the job returns,
+        and not on the event loop. Raises ``RuntimeError`` if no thread can be started."""
+        threading.Thread(target=self._work, name=thread.name, daemon=True).start()
+        self._retired.add(thread)
+        assert thread.native_id is not None
+        with suppress(OSError):
+            os.setpriority(os.PRIO_PROCESS, thread.native_id, LOWEST_PRIORITY)
+
     def close(self) -> None:
         """Let the threads end once they have finished the jobs already submitted."""
         if self._closed:
@@ -79,10 +92,12 @@ class Workers:
             self._jobs.put(None)
 
     def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
+        thread = threading.current_thread()
+        while thread not in self._retired and (job := self._jobs.get()) is not None:
             with suppress(MemoryError):  # not even enough memory to report the error
                 job()
             del job  # free its memory now: the next job may be a long time away
+        self._retired.discard(thread)
 
 
 class _Job(Generic[_R, *_Args]):
