@@ -708,6 +708,11 @@ class Store:
                 if attempt == MEMORY_ATTEMPTS:
                     if refusal is not None:
                         raise refusal from error
+                    if self._file.is_lent:  # the writer tries again, as with a full disk
+                        raise StoreDiskError(
+                            f"{self.path} cannot be written: queries that cannot be interrupted "
+                            "hold its memory. Wait until they end, or restart the listener"
+                        ) from error
                     raise StoreError(
                         f"{self.path} cannot be written: DuckDB ran out of memory {attempt} times. "
                         + self._file.memory_advice

@@ -69,8 +69,8 @@ class StoreError(Exception):
 
 
 class StoreDiskError(StoreError):
-    """The file cannot be written for now: the disk is full, read-only or unavailable. Data that was
-    stored earlier is intact.
+    """The file cannot be written for now: the disk is full, read-only or unavailable, or stuck
+    queries hold the memory. Data that was stored earlier is intact.
 
     ``by_hand`` means that an operator must act (permissions, another process), so
     :meth:`Store.open` raises the error. The writer of an open store retries in either case.
@@ -132,6 +132,11 @@ class StoreFile:
     def level(self) -> int:
         """The feature level of the file."""
         return max(1, self.format - FORMAT + 1)
+
+    @property
+    def is_lent(self) -> bool:
+        """Whether a user's query holds a connection."""
+        return self._lent > 0
 
     @property
     def memory_advice(self) -> str:

@@ -372,7 +372,7 @@ def test_what_a_failed_transaction_left_in_memory_is_not_believed(path, monkeypa
         monkeypatch.setattr(store._file, "transact", transact)
         monkeypatch.setattr(trex_paxos.listeners.store.file, "LET_GO_S", 0.01)
         monkeypatch.setattr(trex_paxos.listeners.store.database, "MEMORY_ATTEMPTS", 2)
-        with pytest.raises(StoreError, match="DuckDB ran out of memory 2 times"):
+        with pytest.raises(StoreDiskError, match="queries that cannot be interrupted"):
             store.write(batch)  # while somebody holds on to what is not true
         assert store._file._root is root
         held.execute("SELECT 1")
