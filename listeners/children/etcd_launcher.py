@@ -21,7 +21,7 @@ from trex_paxos.core.credentials import CERTIFICATE_FILE, ExpiredError, NotYetVa
 from trex_paxos.core.monitoring.vitals import EtcdState, EtcdVitals, decode_etcd_vitals
 from trex_paxos.listeners.children.launcher import LOG, encode_setup
 from trex_paxos.runtime.credentials import Credentials, etcd_hosts
-from trex_paxos.runtime.http.binding import allowed_host, is_local, listening
+from trex_paxos.runtime.http.binding import Callers, allowed_host, is_local, listening
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.supervisor import Supervisor
 
@@ -50,6 +50,7 @@ class EtcdSetup(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...] = ()
     fd: int = -1
     host: str = ""
+    callers: Callers = Callers()
 
 
 class EtcdChild:
@@ -98,7 +99,7 @@ def check_writer(folder: Path, cluster: ClusterConfig) -> None:
 def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:
     """The TLS settings for serving on ``sock``; None if only this machine can reach it and no
     certificate was named. Raises :class:`ConfigError`."""
-    if setup.certificate is None and is_local(sock):
+    if setup.certificate is None and (is_local(sock) or setup.callers.is_insecure):
         return None
     given, option = setup.certificate, "--etcd-certificate"
     if given is not None and not given.is_dir():

@@ -5,6 +5,8 @@ What a caller may change is decided in ``store.keyspace``, and what it may read 
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store.errors import denied
@@ -15,7 +17,14 @@ from trex_paxos.runtime.http.guard import Guard, Presented
 
 
 def admitting(
-    listener: Listener, host: str, *, is_local: bool, hosts: tuple[str, ...] = ()
+    listener: Listener,
+    host: str,
+    *,
+    is_local: bool,
+    hosts: tuple[str, ...] = (),
+    users: Path | None = None,
+    client_ca: Path | None = None,
+    is_plain: bool = False,
 ) -> Admit:
     """Admits callers by the revocations that ``listener`` knows. See :class:`Guard`."""
     replica = replica_of(listener)
@@ -26,6 +35,9 @@ def admitting(
         is_local,
         hosts=hosts,
         option="--etcd",
+        users=users,
+        client_ca=client_ca,
+        is_plain=is_plain,
     )
 
     def admit(visitor: Visitor) -> Grant | None:

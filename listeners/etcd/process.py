@@ -12,6 +12,7 @@ import socket
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import anyio
 import msgspec
@@ -91,11 +92,21 @@ async def _run(setup: EtcdSetup) -> None:
         await tasks.start(writer.run)
         if tls is not None:  # else the clients that wait at the socket would be refused
             await _catch_up(keyspace, over)
+        callers = setup.callers
+        admit = admitting(
+            listener,
+            setup.host,
+            is_local=tls is None and not callers.is_plain(sock),
+            hosts=setup.hosts,
+            users=Path(callers.users) if callers.users else None,
+            client_ca=Path(callers.client_ca) if callers.client_ca else None,
+            is_plain=callers.is_plain(sock),
+        )
         async with serving(
             endpoint.handlers,
             sock,
             tls,
-            admitting(listener, setup.host, is_local=tls is None, hosts=setup.hosts),
+            admit,
             has_leader=keyspace.may_have_leader,
             ended=counts.ended,
         ) as board:

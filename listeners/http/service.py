@@ -16,6 +16,7 @@ import socket
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -59,15 +60,19 @@ async def guarded(
         is_health = scope["path"] in (*OPEN_PATHS, STATUS)
         await (health if is_health else api)(scope, receive, send)
 
-    replica = replica_of(listener)
+    replica, callers = replica_of(listener), setup.site.callers
+    is_plain = callers.is_plain(sock)
     guard = Guard(
         setup.cluster.cluster_id_bytes,
         lambda: replica.revoked() if replica.ready.is_set() else None,
         setup.site.host,
-        is_local=tls is None,
+        is_local=tls is None and not is_plain,
         tokens=tokens,
         hosts=setup.site.hosts,
         origins=setup.site.origins,
+        users=Path(callers.users) if callers.users else None,
+        client_ca=Path(callers.client_ca) if callers.client_ca else None,
+        is_plain=is_plain,
     )
     async with serving(Guarded(either, guard, watch.ready), sock, tls):
         yield

@@ -28,6 +28,19 @@ BACKLOG: Final = 512
 _HOST_AND_PORT: Final = r"(?P<host>[a-z0-9_.-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?"
 
 
+class Callers(msgspec.Struct, frozen=True):
+    """Whom else a port admits: the values of ``--client-ca`` and ``--users``, and of the port's own
+    ``--http-insecure`` or ``--etcd-insecure``."""
+
+    client_ca: str = ""
+    users: str = ""
+    is_insecure: bool = False
+
+    def is_plain(self, sock: socket.socket) -> bool:
+        """Whether other machines can reach ``sock`` without TLS."""
+        return self.is_insecure and not is_local(sock)
+
+
 class HttpOptions(msgspec.Struct, frozen=True):
     """The values of ``--http``, ``--health``, ``--http-token``, ``--http-certificate``,
     ``--http-allow-host`` and ``--http-allow-origin``."""
@@ -38,6 +51,7 @@ class HttpOptions(msgspec.Struct, frozen=True):
     certificate: Path | None = None
     hosts: tuple[str, ...] = ()
     origins: tuple[str, ...] = ()
+    callers: Callers = Callers()
 
 
 class Site(msgspec.Struct, frozen=True):
@@ -52,6 +66,7 @@ class Site(msgspec.Struct, frozen=True):
     certificate: str = ""
     hosts: tuple[str, ...] = ()
     origins: tuple[str, ...] = ()
+    callers: Callers = Callers()
 
     @property
     def fds(self) -> tuple[int, ...]:
@@ -69,6 +84,7 @@ def bound(options: HttpOptions, cluster: ClusterConfig, credentials: Path) -> It
             certificate=str(options.certificate or ""),
             hosts=tuple(allowed_host("--http-allow-host", each) for each in options.hosts),
             origins=tuple(map(_allowed_origin, options.origins)),
+            callers=options.callers,
         )
         if options.http:
             sock, host = stack.enter_context(listening("--http", options.http))
@@ -87,7 +103,7 @@ def proofs(
     machines can reach the socket, or a certificate is named. Raises :class:`ConfigError`."""
     tokens = Tokens(Path(site.token)) if site.token else None
     certificate = Path(site.certificate) if site.certificate else None
-    if certificate is None and is_local(sock):
+    if certificate is None and (is_local(sock) or site.callers.is_insecure):
         return tokens, None
     if sock.family == socket.AF_UNIX:
         raise ConfigError("--http-certificate is for a port that other machines or users reach")

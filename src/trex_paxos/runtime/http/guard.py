@@ -5,6 +5,7 @@ listening on       allowed callers
 =================  ============================================================================
 a unix socket      the socket's owner
 a loopback address any local process, but no web page (``Host`` and ``Origin`` are checked)
+plain text         as on loopback, but from any machine (``--http-insecure``, ``--etcd-insecure``)
 TLS                holders of a token, or of a cluster certificate that is valid and not revoked
 =================  ============================================================================
 
@@ -21,8 +22,9 @@ import ssl
 import time
 from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
+from pathlib import Path
 from typing import Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
@@ -30,11 +32,14 @@ from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.refusals import RefusalLog
 
 AGAIN_S: Final = 0.5
 """Seconds between two checks of a request that is open."""
 HOLDERS_KEPT: Final = 4096
 """Number of certificates that are kept in parsed form."""
+PRIVATE_DOMAINS: Final = (".internal", ".local", ".localhost", ".home.arpa", ".svc")
+"""Endings of names that no site on the internet can have."""
 _holder_of: Final = lru_cache(HOLDERS_KEPT)(holder_of)
 
 
@@ -71,7 +76,7 @@ class Guard:
     host: str
     """The address that is served; "" for a unix socket."""
     is_local: bool
-    """Whether only this machine can connect. If not, the port serves TLS."""
+    """Whether only this machine can connect, without TLS."""
     tokens: Tokens | None = None
     hosts: Collection[str] = ()
     """Further names of this machine."""
@@ -79,18 +84,48 @@ class Guard:
     """The other sites whose pages may read."""
     option: str = "--http"
     """The option that has opened the port. The names of its other options begin with it."""
+    users: Path | None = None
+    """The file of ``--users``."""
+    client_ca: Path | None = None
+    """The file of ``--client-ca``. With it, TLS also passes certificates of other authorities, and
+    those can claim any grant."""
+    is_plain: bool = False
+    """Whether other machines can connect without TLS. Then ``is_local`` is false."""
+    refusals: RefusalLog = field(default_factory=RefusalLog)
 
     def admit(self, shown: Presented) -> Admitted:
         """The caller of a request. Raises :class:`RefusedError`, whose ``reason`` is the cause."""
         self.check_page(shown)
+        try:
+            return self._caller(shown)
+        except RefusedError as refusal:
+            self.log(shown, refusal)
+            raise
+
+    def log(self, shown: Presented, refusal: RefusedError) -> None:
+        """Log a refusal, at a bounded rate."""
+        why = str(refusal)
+        if refusal.reason == "unauthorized" and not (self.is_local or self.is_plain):
+            why += ". --client-ca admits certificates of another authority, and --users passwords"
+        if refusal.reason != "not_ready":
+            self.refusals.add(self.option, refusal.reason, shown.address, why)
+
+    @property
+    def _is_open(self) -> bool:
+        """Whether other machines need no credentials."""
+        return self.is_plain and self.tokens is None and self.users is None
+
+    def _caller(self, shown: Presented) -> Admitted:
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
             grant = self._grant(certificate)
             return Admitted(f"{grant.role} {grant.name}", grant, "certificate")
         if self.is_local and self.tokens is None:
             return Admitted("", None, None)
+        if self._is_open:
+            return Admitted("", None, None)
         if self.tokens is not None and self.tokens.have(shown.authorization):
             return Admitted("" if self.is_local else shown.address, None, "token")
-        ways = [] if self.is_local else ["show a certificate of the cluster"]
+        ways = [] if self.is_local or self.is_plain else ["show a certificate of the cluster"]
         if self.tokens is not None:
             ways.append("send a good token (Authorization: Bearer TOKEN)")
         raise RefusedError(401, "unauthorized", " or ".join(ways), {"www-authenticate": "Bearer"})
@@ -98,7 +133,21 @@ class Guard:
     def check_page(self, shown: Presented) -> None:
         """Raise :class:`RefusedError` if the request comes from a web page of another site, or is a
         write of any page. This part of :meth:`admit` also holds for what needs no credentials."""
+        try:
+            self._check_page(shown)
+        except RefusedError as refusal:
+            self.log(shown, refusal)
+            raise
+
+    def _check_page(self, shown: Presented) -> None:
         host, origin = shown.host, shown.origin
+        # DNS rebinding. Only a read needs this check: a browser sends Origin with all else.
+        if self._is_open and shown.only_reads and host and not self._is_private(host):
+            why = (
+                f"the host {host[:100]!r} could be the name of a web site. If it is a name of this "
+                f"machine, allow it with {self.option}-allow-host"
+            )
+            raise RefusedError(403, "foreign_host", why)
         if self.is_local and self.host and host is not None and not self._is_own(host):
             why = (
                 f"the host {host[:100]!r} is not this machine. Ask localhost or {self.host}, or "
@@ -108,7 +157,7 @@ class Guard:
         if (origin is not None or shown.is_page) and not shown.only_reads:
             why = "a web page may not send this. Use a program, which sends no header Origin"
             raise RefusedError(403, "foreign_origin", why)
-        own = f"{'http' if self.is_local else 'https'}://{host}"
+        own = f"{'http' if self.is_local or self.is_plain else 'https'}://{host}"
         if origin is not None and origin not in (own, *self.origins):
             why = (
                 f"pages of {origin[:100]!r} may not send requests. {self.option}-allow-origin "
@@ -125,6 +174,17 @@ class Guard:
             return name in names or ipaddress.ip_address(name).is_loopback
         except ValueError:
             return False
+
+    def _is_private(self, host: str) -> bool:
+        """Whether a ``Host`` header is one that no public web site can have: an address, a name
+        without a dot, such as that of a container, or a name in a private domain."""
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+            if "." in name and not (self._is_own(host) or name.endswith(PRIVATE_DOMAINS)):
+                ipaddress.ip_address(name)
+        except ValueError:
+            return False
+        return True
 
     def _grant(self, certificate: bytes) -> Grant:
         """The grant of a certificate whose issuer TLS has verified."""
