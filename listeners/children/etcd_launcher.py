@@ -29,6 +29,9 @@ MODULE: Final = "trex_paxos.listeners.etcd"
 CREDENTIALS: Final = "etcd"
 """The name of the credentials with which an endpoint writes if it is given no others."""
 HISTORY_MIB: Final = 256
+VERSION: Final = "3.5.99"
+"""The version of etcd that an endpoint reports: it serves the API of 3.5. Programs such as kubeadm
+demand ever newer patch releases, to avoid etcd's own bugs, so the last number is above them all."""
 _URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\]):[0-9]{1,5}", re.ASCII | re.IGNORECASE)
 
 
@@ -36,8 +39,8 @@ class EtcdSetup(msgspec.Struct, frozen=True):
     """The configuration of the endpoint, passed as one JSON argument on its command line.
 
     ``credentials`` and ``name`` are the listener's. ``writer``, ``certificate``, ``history_mib``,
-    ``advertise`` and ``hosts`` are the values of the options. It serves on the socket ``fd``, which
-    is bound to ``host`` ("": a unix socket).
+    ``advertise``, ``hosts`` and ``version`` are the values of the options. It serves on the socket
+    ``fd``, which is bound to ``host`` ("": a unix socket).
     """
 
     cluster: ClusterConfig
@@ -51,6 +54,7 @@ class EtcdSetup(msgspec.Struct, frozen=True):
     fd: int = -1
     host: str = ""
     callers: Callers = Callers()
+    version: str = VERSION
 
 
 class EtcdChild:
@@ -80,6 +84,10 @@ def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
     and once, not in the child. Raises :class:`ConfigError`."""
     urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))
     hosts = tuple(allowed_host("--etcd-allow-host", each) for each in setup.hosts)
+    if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", setup.version):  # clients parse it
+        raise ConfigError(
+            f"--etcd-version {setup.version}: write a version of etcd 3, such as 3.6.5"
+        )
     check_writer(setup.writer, setup.cluster)
     with listening("--etcd", address) as (sock, host):
         setup = msgspec.structs.replace(

@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import NamedTuple
 
-from trex_paxos.listeners.etcd.api import cluster, kv, leases, locks
+from trex_paxos.listeners.children.etcd_launcher import VERSION
+from trex_paxos.listeners.etcd.api import cluster, kv, leases, locks, probes
 from trex_paxos.listeners.etcd.api.chores import Chores
 from trex_paxos.listeners.etcd.api.gate import gated
 from trex_paxos.listeners.etcd.rpc import Handlers
@@ -26,6 +27,7 @@ class EndpointOptions(NamedTuple):
     """Its name as a member; "": that of its listener."""
     advertise: tuple[str, ...] = ()
     """The URLs that ``MemberList`` gives; without any, the one that the caller has used."""
+    version: str = VERSION
     history_bytes: int = HISTORY_BYTES
     history_events: int = HISTORY_EVENTS_MAX
     request_s: float = REQUEST_S
@@ -57,6 +59,7 @@ async def open_endpoint(
         chores = Chores()
         stack.push_async_callback(chores.aclose)
         handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
-        handlers |= cluster.handlers(keyspace, name, options.advertise)
+        handlers |= cluster.handlers(keyspace, name, options.advertise, options.version)
+        handlers = gated(keyspace, handlers) | probes.handlers(keyspace, chores, options.version)
 
-        yield EtcdEndpoint(keyspace, gated(keyspace, handlers), watches)
+        yield EtcdEndpoint(keyspace, handlers, watches)

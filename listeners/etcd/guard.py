@@ -44,6 +44,9 @@ def admitting(
         named = None if visitor.is_grpc else visitor.host
         shown = Presented(visitor.session, named, visitor.origin, visitor.is_page)
         try:
+            if visitor.is_probe:
+                guard.check_page(shown)
+                return None
             return guard.admit(shown).grant
         except RefusedError as refusal:
             if refusal.reason == "not_ready":

@@ -1,16 +1,55 @@
-"""Counting and timing the calls of an endpoint. ``core.monitoring.metrics`` names the metrics."""
+"""Counting and timing the calls of an endpoint, and the metrics that have etcd's names.
+
+``core.monitoring.metrics`` names TRex's own.
+"""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from typing import Final
 
+from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
+from trex_paxos.core.monitoring.metrics import Metric
 from trex_paxos.core.monitoring.vitals import Histogram
 from trex_paxos.listeners.etcd.rpc import Code, RpcError
+from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.messages import METHODS
 
 _REFUSALS: Final = {Code.PERMISSION_DENIED: "permission", Code.RESOURCE_EXHAUSTED: "other"}
 """The reason of an error that names none."""
+_BY_NAME: Final = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
+
+
+def _size_bytes(keyspace: Keyspace, _now_s: float) -> int:
+    """In whole MiB: anybody may read it, and the exact size would tell of single values."""
+    return ((keyspace.state.row_bytes >> 20) + 1) << 20
+
+
+def _handled(counts: CallCounts, _now_s: float) -> dict[str, float]:
+    found: dict[str, float] = {}
+    for (name, code), count in counts.calls.items():
+        if method := _BY_NAME.get(name):
+            kind = "bidi_stream" if method.streaming else "unary"
+            spelled = code.name.title().replace("_", "").replace("Cancelled", "Canceled")
+            found[f"{kind},{method.path.split('/')[1]},{name},{spelled if code else 'OK'}"] = count
+    return found
+
+
+OF_KEYSPACE: Final = (
+    Metric("etcd_server_has_leader", "gauge", "1 if it hears a leader", lambda k, _: k.has_leader),
+    Metric("etcd_mvcc_db_total_size_in_bytes", "gauge", "Size of the state", _size_bytes),
+    Metric("etcd_mvcc_db_total_size_in_use_in_bytes", "gauge", "The same", _size_bytes),
+    Metric("etcd_server_quota_backend_bytes", "gauge", "Its limit", lambda *_: STATE_BYTES_MAX),
+)
+OF_CALLS: Final = (
+    Metric(
+        "grpc_server_handled_total",
+        "counter",
+        "Calls that have ended",
+        _handled,
+        "grpc_type,grpc_service,grpc_method,grpc_code",
+    ),
+)
 
 
 class CallCounts:

@@ -7,28 +7,32 @@ metrics to its listener, and ends with that listener.
 from __future__ import annotations
 
 import asyncio
+import os
 import resource
 import socket
 import sys
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
 import anyio
 import msgspec
 
+from trex_paxos.core.monitoring.metrics import ETCD
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
 from trex_paxos.listeners.etcd.guard import admitting
-from trex_paxos.listeners.etcd.metrics import CallCounts
+from trex_paxos.listeners.etcd.metrics import OF_CALLS, OF_KEYSPACE, CallCounts
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
-from trex_paxos.listeners.etcd.wire.calls import Switchboard
+from trex_paxos.listeners.etcd.wire.calls import OpenCall
 from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.listener import DeadlineError, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.runtime.http.monitor import exposition
 from trex_paxos.runtime.supervisor import reporter
 from trex_paxos.voters.driver.driver import also_try, open_driver
 
@@ -41,7 +45,7 @@ def _state(endpoint: EtcdEndpoint, writer: FolderWriter) -> EtcdState:
 
 
 def _vitals(
-    endpoint: EtcdEndpoint, writer: FolderWriter, board: Switchboard, counts: CallCounts
+    endpoint: EtcdEndpoint, writer: FolderWriter, calls: Collection[OpenCall], counts: CallCounts
 ) -> EtcdVitals:
     history, hub = endpoint.keyspace.history, endpoint.watches
     return EtcdVitals(
@@ -52,7 +56,7 @@ def _vitals(
         refused={**counts.refused, "watchers": hub.refused},
         watchers=hub.watchers,
         watchers_lost=hub.lost,
-        streams=sum(call.method.streaming for call in board.open),
+        streams=sum(call.method.streaming for call in calls),
         history_changes=history.events,
         history_bytes=history.size_bytes,
         certificate_until_s=writer.holder.not_after_s if writer.holder else 0,
@@ -78,7 +82,9 @@ async def _run(setup: EtcdSetup) -> None:
     sock = socket.socket(fileno=setup.fd)
     tls = etcd_tls(setup, sock)
     cluster, name = setup.cluster, setup.name
-    options = EndpointOptions(advertise=setup.advertise, history_bytes=setup.history_mib << 20)
+    options = EndpointOptions(
+        advertise=setup.advertise, version=setup.version, history_bytes=setup.history_mib << 20
+    )
     async with (
         open_follower(cluster, setup.credentials, name) as listener,
         open_driver(cluster, setup.credentials) as reader,
@@ -90,6 +96,13 @@ async def _run(setup: EtcdSetup) -> None:
         also_try(reader, lambda: replica_of(listener).seats)
         writer = FolderWriter(keyspace, listener, cluster, setup.writer, "etcd", "etcd's clients")
         await tasks.start(writer.run)
+        calls: Collection[OpenCall] = ()
+
+        async def metrics(*_: object) -> bytes:
+            own = ETCD, _vitals(endpoint, writer, calls, counts)
+            return exposition(os.getpid(), own, (OF_KEYSPACE, keyspace), (OF_CALLS, counts))
+
+        endpoint.handlers["/metrics"] = metrics
         if tls is not None:  # else the clients that wait at the socket would be refused
             await _catch_up(keyspace, over)
         callers = setup.callers
@@ -111,9 +124,9 @@ async def _run(setup: EtcdSetup) -> None:
             ended=counts.ended,
         ) as board:
             started()
-            report = reporter()
+            calls, report = board.open, reporter()
             while not over.is_set():
-                report(msgspec.json.encode(_vitals(endpoint, writer, board, counts)) + b"\n")
+                report(msgspec.json.encode(_vitals(endpoint, writer, calls, counts)) + b"\n")
                 with anyio.move_on_after(REPORT_S):
                     await over.wait()
         writer.stop()

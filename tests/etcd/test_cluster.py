@@ -14,7 +14,7 @@ from tests.etcd.here import PATIENT_S, URL, endpoint_of, open_here
 from tests.etcd.test_leases import error_of
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.dashboard.cli.__main__ import app
-from trex_paxos.listeners.etcd.api import cluster
+from trex_paxos.listeners.etcd.api import probes
 from trex_paxos.listeners.etcd.rpc import Code
 from trex_paxos.listeners.etcd.store import keyspace
 from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
@@ -35,7 +35,7 @@ async def test_the_endpoint_is_the_only_member_and_its_own_leader(here):
     (member,) = (await here.call("MemberList")).members
     assert (member.name, member.clientURLs, member.peerURLs) == ("here", [URL], [URL])
     status = await here.call("Status")
-    assert (status.version, status.dbSize) == ("3.5.21", state.row_bytes)
+    assert (status.version, status.dbSize) == ("3.5.99", state.row_bytes)
     assert (status.header.revision, status.raftTerm, status.header.raft_term) == (revision, 1, 1)
     while not (status := await here.call("Status")).leader:  # only after a stall
         await here.put(b"a")
@@ -71,14 +71,23 @@ async def test_the_pages_and_the_status_with_and_without_a_leader(here, monkeypa
     url = f"http://{await here.serve()}"
     async with httpx.AsyncClient(base_url=url, trust_env=False, timeout=PATIENT_S) as web:
         version = (await web.get("/version")).json()
-        assert version == {"etcdserver": "3.5.21", "etcdcluster": "3.5.0"}
-        monkeypatch.setattr(cluster, "HEALTH_S", PATIENT_S)
+        assert version == {"etcdserver": "3.5.99", "etcdcluster": "3.5.0"}
+        monkeypatch.setattr(probes, "HEALTH_S", PATIENT_S)
         assert (await web.get("/health")).json()["health"] == "true"
+        assert (await web.get("/readyz")).text == "ok\n"
         await here.cluster.stop(1)
         monkeypatch.setattr(keyspace, "LEADERLESS_S", 0)
-        monkeypatch.setattr(cluster, "HEALTH_S", 0.01)
+        monkeypatch.setattr(probes, "HEALTH_S", 0.01)
         response = await web.get("/health")
         assert (response.status_code, json.loads(response.text)["health"]) == (503, "false")
+        assert (await web.get("/readyz")).status_code == 503
+        for page in ("/livez", "/health?serializable=true", "/readyz?exclude=linearizable_read"):
+            assert (await web.get(page)).status_code == 200
+    assert (await here.call("Check")).status == 1
+    assert (await error_of(here.call("Check", service="other")))[0] == Code.NOT_FOUND
+    async with endpoint_of(here.cluster, driver=False, version="3.6.5") as empty:
+        assert (await empty.call("Check")).status == 2
+        assert (await empty.call("Status")).version == "3.6.5"
     status = await here.call("Status")
     assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
 
@@ -87,7 +96,7 @@ async def test_the_pages_and_the_status_with_and_without_a_leader(here, monkeypa
 async def test_an_endpoint_whose_writes_do_not_reach_the_leader_is_not_healthy(here, monkeypatch):
     monkeypatch.setattr("trex_paxos.listeners.writes.writer.LOOK_S", 0.1)
     monkeypatch.setattr("trex_paxos.listeners.writes.writer.CUT_OFF_LOOKS", 2)
-    monkeypatch.setattr(cluster, "HEALTH_S", PATIENT_S)
+    monkeypatch.setattr(probes, "HEALTH_S", PATIENT_S)
     is_closed, link_to = True, dispatcher._link_to
 
     async def through_a_firewall(*arguments):

@@ -103,6 +103,27 @@ def web(site, name, port=None):
 
 @pytest.mark.e2e
 @pytest.mark.slow
+def test_only_probes_need_no_certificate(site):
+    with web(site, "") as anybody:
+        for page in ("/version", "/health", "/livez", "/readyz", "/metrics"):
+            until(lambda page=page: anybody.get(page).is_success)
+            assert anybody.get(page, headers={"origin": "https://a.example"}).status_code == 403
+        for call in ("maintenance/status", "cluster/member/list", "kv/range"):
+            assert anybody.post(f"/v3/{call}", json={}).is_client_error
+        metrics = anybody.get("/metrics")
+    assert metrics.headers["content-type"].startswith("text/plain")
+    for line in (
+        "trex_etcd_read_only 0.0",
+        "process_resident_memory_bytes ",
+        "etcd_server_has_leader ",
+        "etcd_mvcc_db_total_size_in_bytes 1.048576e+06",
+        'grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV"',
+    ):
+        assert f"\n{line}" in metrics.text
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
 @needs_etcdctl
 def test_roles_and_prefixes_hold_for_etcdctl(site):
     ctl = site.etcdctl
@@ -306,7 +327,8 @@ async def test_web_pages_are_refused_and_any_authority_of_grpc_is_not():
         (loopback, "#initially=[127.0.0.1:2379]", None, True, None),
         (unix, "anything", None, False, None),
         (loopback, "a.example:2379", "http://a.example:2379", False, Code.PERMISSION_DENIED),
-        (loopback, "", None, False, Code.PERMISSION_DENIED),
+        (loopback, "", None, False, None),
+        (loopback, "", "http://", False, Code.PERMISSION_DENIED),
         (loopback, "localhost:2379", "null", False, Code.PERMISSION_DENIED),
         (unix, "localhost", "http://a.example", False, Code.PERMISSION_DENIED),
     ):

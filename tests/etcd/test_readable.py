@@ -16,7 +16,7 @@ from trex_paxos.listeners.etcd.api import gate
 from trex_paxos.listeners.etcd.rpc import Code, RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store.readable import readable_by
 from trex_paxos.listeners.etcd.watch import batches, streams
-from trex_paxos.listeners.etcd.wire.messages import METHODS, Unserved
+from trex_paxos.listeners.etcd.wire.messages import METHODS, PROBES, Unserved
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.voters.driver.driver import open_driver
 
@@ -254,7 +254,9 @@ async def test_each_method_keeps_to_the_limit_or_is_not_served_and_a_new_one_is_
     served = {path for path in here.handlers if path not in METHODS} | {
         path for path, method in METHODS.items() if method.request is not Unserved
     }
-    assert {path.rpartition(".")[2] for path in served} == gate.OPEN_TO_LIMITED
+    assert {
+        path.rpartition(".")[2] for path in served if path not in PROBES
+    } == gate.OPEN_TO_LIMITED
     for path in METHODS.keys() - served:  # snapshots and hashes are among them
         with pytest.raises(RpcError) as caught:
             await here.handlers[path](Unserved(), RpcCaller(LOOK, URL))

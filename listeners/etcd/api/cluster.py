@@ -1,4 +1,4 @@
-"""etcd's Cluster, Maintenance and Auth services, and the pages ``/version`` and ``/health``.
+"""etcd's Cluster, Maintenance and Auth services.
 
 To its clients an endpoint is a cluster of one member. They connect to what is listed, so the voters
 are never shown.
@@ -6,10 +6,7 @@ are never shown.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final, NoReturn
-
-import msgspec
 
 from trex_paxos.listeners.etcd.rpc import (
     Code,
@@ -22,15 +19,7 @@ from trex_paxos.listeners.etcd.rpc import (
 )
 from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace
 from trex_paxos.listeners.etcd.wire import messages
-from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 
-VERSION: Final = "3.5.21"
-"""The version of etcd that an endpoint reports. Patroni parses it, so it has only numbers. Below
-3.5.13 Kubernetes would not ask its watches for progress."""
-CLUSTER_VERSION: Final = "3.5.0"
-HEALTH_S: Final = 1.0
-"""How long ``/health`` waits for a read when no leader is heard, in seconds."""
 NO_SIZE: Final = 1
 """Stands for a size that is not shown. It is not 0, because clients may divide by it."""
 
@@ -48,10 +37,10 @@ _INSTEAD: Final = {
 """What to do instead of a call that is not served, by the beginning of its name."""
 
 
-def handlers(keyspace: Keyspace, name: str, advertise: tuple[str, ...] = ()) -> Handlers:
+def handlers(keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str) -> Handlers:
     """The handlers of these services, and a refusal for each call that no service has. ``name`` is
     the member's, and ``advertise`` its URLs; without any, it has the one that the caller used."""
-    service = ClusterService(keyspace, name, advertise)
+    service = ClusterService(keyspace, name, advertise, version)
     return {
         **{
             path: _refusing(path)
@@ -64,15 +53,16 @@ def handlers(keyspace: Keyspace, name: str, advertise: tuple[str, ...] = ()) -> 
         "/etcdserverpb.Maintenance/Defragment": service.nothing,
         "/etcdserverpb.Auth/AuthStatus": service.nothing,
         "/etcdserverpb.Auth/Authenticate": _authenticate,
-        "/version": _version,
-        "/health": service.health,
     }
 
 
 class ClusterService:
     """The calls that describe an endpoint. As in etcd, most of them need no leader."""
 
-    def __init__(self, keyspace: Keyspace, name: str, advertise: tuple[str, ...]) -> None:
+    def __init__(
+        self, keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str
+    ) -> None:
+        self._version = version
         self._keyspace = keyspace
         self._name = name
         self._advertise = advertise
@@ -92,7 +82,7 @@ class ClusterService:
         size_bytes = keyspace.state.row_bytes if caller.readable is None else NO_SIZE
         return self._encoded(
             messages.StatusResponse,
-            version=VERSION,
+            version=self._version,
             dbSize=size_bytes,
             dbSizeInUse=size_bytes,
             leader=keyspace.member_id if led else 0,
@@ -112,30 +102,9 @@ class ClusterService:
         """A response that has only its header, which is the first field of all."""
         return self._encoded(messages.DefragmentResponse)
 
-    async def health(self, _request: Proto, _caller: RpcCaller) -> bytes:
-        """``/health``: whether a linearizable read succeeds, and writes reach the leader."""
-        keyspace = self._keyspace
-        try:
-            async with asyncio.timeout(None if keyspace.has_leader else HEALTH_S):
-                await keyspace.linearizable()
-                driver = keyspace.driver
-                if driver is not None and grant_held_by(driver).role in ("writer", "admin"):
-                    await driver.settled_slot(keyspace.request_s)
-        except (RpcError, TrexError, TimeoutError) as error:
-            reason = error.text if isinstance(error, RpcError) else "RAFT NO LEADER"
-            if isinstance(error, Unauthorized):
-                reason = "the voters refuse the credentials with which it writes"
-            body = msgspec.json.encode({"health": "false", "reason": reason})
-            raise RpcError(Code.UNAVAILABLE, body.decode()) from None
-        return b'{"health":"true","reason":""}'
-
     def _encoded(self, response: Proto, **fields: object) -> bytes:
         data: bytes = response(header=self._keyspace.header(), **fields).SerializeToString()
         return data
-
-
-async def _version(_request: Proto, _caller: RpcCaller) -> bytes:
-    return msgspec.json.encode({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})
 
 
 async def _authenticate(_request: Proto, _caller: RpcCaller) -> NoReturn:

@@ -36,7 +36,7 @@ _SHOW_WHAT_THEY_WRITE: Final = (
 """All that a certificate may write, it may also read."""
 _SHOW_NO_KEYS: Final = (
     "KV/Compact Lease/LeaseGrant Lease/LeaseKeepAlive Cluster/MemberList Maintenance/Alarm "
-    "Maintenance/Defragment Auth/AuthStatus Auth/Authenticate /version /health"
+    "Maintenance/Defragment Auth/AuthStatus Auth/Authenticate"
 )
 OPEN_TO_LIMITED: Final = frozenset(
     f"{_KEEP_TO_LIMIT} {_SHOW_WHAT_THEY_WRITE} {_SHOW_NO_KEYS}".split()

@@ -25,7 +25,7 @@ from trex_paxos.listeners.etcd.rpc import (
     Unary,
     etcd_error,
 )
-from trex_paxos.listeners.etcd.wire.messages import LeaderRequest, RpcMethod
+from trex_paxos.listeners.etcd.wire.messages import PROBES, LeaderRequest, RpcMethod
 from trex_paxos.runtime.http.guard import AGAIN_S
 
 MESSAGE_BYTES_MAX: Final = 2 << 20
@@ -69,6 +69,8 @@ class Visitor(NamedTuple):
     """The header ``Origin``, which browsers send."""
     is_grpc: bool
     is_page: bool = False
+    is_probe: bool = False
+    """Whether its call needs no credentials. :class:`OpenCall` sets it."""
 
 
 Admit: TypeAlias = Callable[[Visitor], Grant | None]
@@ -267,7 +269,7 @@ class OpenCall(abc.ABC):
     ) -> None:
         self.transport = transport
         self.method = method
-        self.visitor = visitor
+        self.visitor = visitor._replace(is_probe=True) if method.path in PROBES else visitor
         self.who = ""
         """The name of the caller, once it is admitted."""
         self.status: RpcError | None = None

@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Final, cast
 
 import msgspec
-from starlette.datastructures import Headers
+from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
@@ -21,7 +21,7 @@ from trex_paxos.listeners.etcd.wire.calls import (
     url_of,
 )
 from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json, json_pieces
-from trex_paxos.listeners.etcd.wire.messages import METHODS, RpcMethod, Unserved
+from trex_paxos.listeners.etcd.wire.messages import METHODS, PAGE_PATHS, RpcMethod, Unserved
 from trex_paxos.listeners.http.parameters import check_body_headers
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
 from trex_paxos.runtime.http.errors import RefusedError
@@ -29,12 +29,11 @@ from trex_paxos.runtime.http.errors import RefusedError
 SLICE_BYTES: Final = 64 << 10
 """A larger response is turned into JSON in slices of about this size, between other calls."""
 PAGES: Final = {
-    path: RpcMethod(path, (), Unserved, Unserved, streaming=False)
-    for path in ("/version", "/health")
+    path: RpcMethod(path, (), Unserved, Unserved, streaming=False) for path in PAGE_PATHS
 }
-"""What is served for GET. The handler of a page has the page's path, and is a
-:data:`Unary` that returns JSON. It may raise an :class:`RpcError` whose text
-is a JSON object: that is then the body, and the code decides the status."""
+"""What is served for GET. The handler of a page has the page's path, and is a :data:`Unary` that
+gets the ``QueryParams`` and returns the body. It may raise an :class:`RpcError` whose text is a
+JSON object: that is then the body, and the code decides the status."""
 _ROUTES: Final = PAGES | {
     f"/{version}/{path}": method
     for version in ("v3", "v3beta", "v3alpha")
@@ -54,6 +53,7 @@ _STATUSES: Final = {
     Code.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
 }
 _JSON: Final = "application/json"
+_TEXTS: Final = dict.fromkeys(("/livez", "/readyz", "/metrics"), "text/plain; charset=utf-8")
 
 
 class GatewayConnection(Connection):
@@ -93,6 +93,7 @@ def _last_line(error: RpcError) -> bytes:
 class _JsonCall(OpenCall):
     """A call that is one request of HTTP/1."""
 
+    query = b""
     is_chunked = False
     """Whether each response is one chunk of HTTP, as in etcd: some clients parse each chunk alone.
     The server would make a chunk of each piece that is sent, so the chunks are framed here."""
@@ -110,7 +111,7 @@ class _JsonCall(OpenCall):
         return self._cutter.cut(self.inbox, self.method.request)
 
     def without_request(self) -> Proto:
-        return self.method.request()
+        return QueryParams(self.query) if self.method.path in PAGES else self.method.request()
 
     def queue(self, response: bytes) -> None:
         if self.method.path in PAGES:
@@ -169,7 +170,7 @@ class _JsonCall(OpenCall):
         if not self.outbox and self.status is not None and self.status.code is not Code.OK:
             await self._refusal(self.status)(scope, receive, send)
             return
-        headers = [(b"content-type", _JSON.encode())]
+        headers = [(b"content-type", _TEXTS.get(self.method.path, _JSON).encode())]
         if not self.method.streaming:
             headers.append((b"content-length", b"%d" % len(self.outbox)))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
@@ -239,7 +240,7 @@ class JsonGateway:
         visitor = Visitor(session, host, headers.get("origin"), is_grpc=False, is_page=is_page)
         call = _JsonCall(self._board, connection, method, visitor)
         call.is_chunked = method.streaming and scope["http_version"] >= "1.1"
-        is_probe = method.path in PAGES
+        is_probe, call.query = method.path in PAGES, scope["query_string"]
         call.is_half_closed = is_probe  # no limit refuses it, so it must not wait for a body
         needs_leader = headers.get("grpc-metadata-hasleader") == "true"
         url, timeout = url_of(transport, host), headers.get("grpc-timeout")

@@ -101,6 +101,11 @@ ResignResponse: header:etcdserverpb.ResponseHeader
 ProclaimRequest: leader:LeaderKey value:bytes
 ProclaimResponse: header:etcdserverpb.ResponseHeader
 """,
+    "grpc.health.v1": """
+HealthCheckRequest: service:string
+HealthCheckResponse: status:ServingStatus
+HealthCheckResponse.ServingStatus: UNKNOWN SERVING NOT_SERVING
+""",
 }
 """The types of each package. A field is ``name[=number]:type[*][|oneof]``: its number is that of
 the field before plus one, unless given, and ``*`` repeats it. An enum lists its values from 0."""
@@ -209,6 +214,12 @@ ResignRequest: Final = CLASSES["ResignRequest"]
 ResignResponse: Final = CLASSES["ResignResponse"]
 ProclaimRequest: Final = CLASSES["ProclaimRequest"]
 ProclaimResponse: Final = CLASSES["ProclaimResponse"]
+HealthCheckRequest: Final = CLASSES["HealthCheckRequest"]
+HealthCheckResponse: Final = CLASSES["HealthCheckResponse"]
+HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
+PAGE_PATHS: Final = ("/version", "/health", "/livez", "/readyz", "/metrics")
+PROBES: Final = frozenset((*PAGE_PATHS, HEALTH_CHECK))
+"""The calls that need no credentials."""
 
 
 class RpcMethod(NamedTuple):
@@ -274,6 +285,7 @@ v3electionpb.Election/Proclaim Proclaim election/proclaim
 v3electionpb.Election/Leader Leader election/leader
 v3electionpb.Election/Observe Leader* election/observe
 v3electionpb.Election/Resign Resign election/resign
+grpc.health.v1.Health/Check HealthCheck
 """
 """Each call: its gRPC path; how the names of its messages begin ("-": not served), with ``*`` if it
 streams; its JSON paths."""

@@ -159,7 +159,7 @@ def test_make_mirror(ctl):
 
 def test_the_endpoint_and_what_it_does_not_serve(ctl, tmp_path):
     assert ctl.json("endpoint health --cluster")[0]["health"]
-    assert ctl.json("endpoint status")[0]["Status"]["version"] == "3.5.21"
+    assert ctl.json("endpoint status")[0]["Status"]["version"] == "3.5.99"
     assert f"started, here, http://{ctl.address}, http://{ctl.address}" in ctl("member list")
     assert ctl("alarm list") == ctl("alarm disarm") == ""
     assert "Finished defragmenting" in ctl("defrag")

@@ -30,7 +30,7 @@ def shape(descriptor):
 def test_each_message_is_as_a_client_has_it():
     for name, kind in messages.CLASSES.items():
         assert getattr(messages, name) is kind
-        if name != "Unserved" and not kind.DESCRIPTOR.full_name.startswith("v3"):
+        if name != "Unserved" and not kind.DESCRIPTOR.full_name.startswith(("v3", "grpc")):
             assert shape(kind.DESCRIPTOR) == shape(THEIRS[name])
             assert kind.DESCRIPTOR is not THEIRS[name]
 

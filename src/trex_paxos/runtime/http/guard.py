@@ -49,7 +49,8 @@ class Presented(NamedTuple):
     session: ssl.SSLObject | None
     """The TLS session of its connection, which has the client's certificate."""
     host: str | None
-    """The header ``Host``; None for gRPC, which no browser speaks without TLS."""
+    """The header ``Host``; None for gRPC, which no browser speaks without TLS. "" is no browser
+    either: HAProxy's checks send none."""
     origin: str | None
     is_page: bool = False
     """Whether a header other than ``Origin`` shows that a browser has sent it."""
@@ -148,7 +149,7 @@ class Guard:
                 f"machine, allow it with {self.option}-allow-host"
             )
             raise RefusedError(403, "foreign_host", why)
-        if self.is_local and self.host and host is not None and not self._is_own(host):
+        if self.is_local and self.host and host and not self._is_own(host):
             why = (
                 f"the host {host[:100]!r} is not this machine. Ask localhost or {self.host}, or "
                 f"allow the name of a proxy with {self.option}-allow-host"

@@ -16,7 +16,7 @@ from itertools import accumulate
 from typing import Any, Final, cast
 
 import msgspec
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -52,31 +52,11 @@ _KINDS: Final[Mapping[str, Any]] = {
 }
 
 
-class Monitor(Collector):
+class Monitor:
     """The handlers of these endpoints. The owner stores the newest report in ``vitals``."""
 
     def __init__(self) -> None:
         self.vitals: Vitals | None = None
-        self._figures = CollectorRegistry()
-        self._figures.register(self)
-
-    # --- metrics ----------------------------------------------------------------------------
-
-    def describe(self) -> list[Family]:
-        """Describe no metrics, because there are none before the first report."""
-        return []
-
-    def collect(self) -> Iterator[Family]:
-        """All metrics, for Prometheus' client library."""
-        vitals, now_s = self.vitals, time.monotonic()
-        if vitals is not None:
-            yield from ProcessCollector(pid=lambda: vitals.pid, registry=None).collect()
-            is_voter = isinstance(vitals, VoterVitals)
-            yield from _families(VOTER if is_voter else LISTENER, vitals, now_s)
-            if not isinstance(vitals, VoterVitals) and vitals.etcd is not None:
-                yield from _families(ETCD, vitals.etcd, now_s)
-
-    # --- endpoints --------------------------------------------------------------------------
 
     async def livez(self, _request: Request) -> Response:
         """Liveness: 503 if the node needs a restart."""
@@ -98,7 +78,13 @@ class Monitor(Collector):
 
     async def metrics(self, _request: Request) -> Response:
         """The metrics."""
-        return Response(generate_latest(self._figures), 200, PLAIN, CONTENT_TYPE_LATEST)
+        vitals, body = self.vitals, b""
+        if isinstance(vitals, VoterVitals):
+            body = exposition(vitals.pid, (VOTER, vitals))
+        elif vitals is not None:
+            etcd = ETCD if vitals.etcd is not None else ()
+            body = exposition(vitals.pid, (LISTENER, vitals), (etcd, vitals.etcd))
+        return Response(body, 200, PLAIN, CONTENT_TYPE_LATEST)
 
     async def status(self, _request: Request) -> Response:
         """The whole report."""
@@ -126,6 +112,22 @@ def open_to_all(app: ASGIApp) -> ASGIApp:
             await app(scope, receive, send)
 
     return answer
+
+
+def exposition(pid: int, *reports: tuple[Iterable[Metric], object]) -> bytes:
+    """For Prometheus: the metrics of process ``pid``, and of each report those named with it."""
+    found = list(ProcessCollector(pid=lambda: pid, registry=None).collect())
+    for metrics, report in reports:
+        found += _families(metrics, report, time.monotonic())
+    return generate_latest(_Collected(found))
+
+
+class _Collected(Collector):
+    def __init__(self, families: list[Family]) -> None:
+        self._families = families
+
+    def collect(self) -> list[Family]:
+        return self._families
 
 
 def _families(metrics: Iterable[Metric], report: object, now_s: float) -> Iterator[Family]:

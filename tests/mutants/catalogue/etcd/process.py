@@ -49,6 +49,14 @@ MUTANTS = (
         GOOD,
     ),
     one(
+        "etcd-every-call-is-a-probe",
+        "only probes need no credentials",
+        GUARD,
+        "if visitor.is_probe:",
+        "if True:",
+        "etcd/test_guard.py::test_only_probes_need_no_certificate",
+    ),
+    one(
         "etcd-guard-admits-any-host",
         "a page whose name resolves to this machine is refused",
         GUARD,

@@ -1,0 +1,95 @@
+"""What load balancers and Kubernetes ask: etcd's pages of health, and gRPC's health service.
+
+They show no keys, so they need no credentials and no gate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import msgspec
+
+from trex_paxos.listeners.etcd.api.chores import Chores
+from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
+from trex_paxos.listeners.etcd.store.keyspace import Keyspace
+from trex_paxos.listeners.etcd.wire.messages import HEALTH_CHECK, HealthCheckResponse
+from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.errors import TrexError, Unauthorized
+
+HEALTH_S: Final = 1.0
+"""How long a probe waits for a read when no leader is heard, in seconds."""
+
+
+def handlers(keyspace: Keyspace, chores: Chores, version: str) -> Handlers:
+    """The handlers of the probes, and of ``/version``, which reports ``version``."""
+    probes = _Probes(keyspace, chores, version)
+    return {
+        "/version": probes.version,
+        "/health": probes.health,
+        "/livez": probes.livez,
+        "/readyz": probes.readyz,
+        HEALTH_CHECK: probes.check,
+    }
+
+
+class _Probes:
+    def __init__(self, keyspace: Keyspace, chores: Chores, version: str) -> None:
+        self._keyspace = keyspace
+        self._chores = chores
+        self._version = version
+        self._looks: dict[bool, asyncio.Task[str]] = {}
+
+    async def version(self, _query: Proto, _caller: RpcCaller) -> bytes:
+        cluster = self._version.rpartition(".")[0] + ".0"
+        return msgspec.json.encode({"etcdserver": self._version, "etcdcluster": cluster})
+
+    async def health(self, query: Proto, _caller: RpcCaller) -> bytes:
+        reason = await self._trouble(needs_leader=query.get("serializable") != "true")
+        body = msgspec.json.encode({"health": "false" if reason else "true", "reason": reason})
+        if reason:
+            raise RpcError(Code.UNAVAILABLE, body.decode())
+        return body
+
+    async def livez(self, _query: Proto, _caller: RpcCaller) -> bytes:
+        """It answers, so it lives. A restart would bring no leader back."""
+        return b"ok\n"
+
+    async def readyz(self, query: Proto, _caller: RpcCaller) -> bytes:
+        needs_leader = "linearizable_read" not in query.getlist("exclude")
+        if reason := await self._trouble(needs_leader=needs_leader):
+            raise RpcError(Code.UNAVAILABLE, reason)
+        return b"ok\n"
+
+    async def check(self, request: Proto, _caller: RpcCaller) -> bytes:
+        """As in etcd it needs no leader, and only the server as a whole has a status."""
+        if request.service:
+            raise RpcError(Code.NOT_FOUND, "unknown service")
+        status = "NOT_SERVING" if await self._trouble(needs_leader=False) else "SERVING"
+        data: bytes = HealthCheckResponse(status=status).SerializeToString()
+        return data
+
+    async def _trouble(self, *, needs_leader: bool) -> str:
+        """Why the endpoint does not serve; "" if it does. Anybody may ask, so probes that overlap
+        share one question to the voters."""
+        look = self._looks.get(needs_leader)
+        if look is None or look.done():
+            look = self._chores.start(self._look(needs_leader=needs_leader))
+            self._looks[needs_leader] = look
+        return await asyncio.shield(look)
+
+    async def _look(self, *, needs_leader: bool) -> str:
+        keyspace = self._keyspace
+        try:
+            async with asyncio.timeout(None if keyspace.has_leader else HEALTH_S):
+                await (keyspace.linearizable() if needs_leader else keyspace.serializable())
+                driver = keyspace.driver
+                if needs_leader and driver and grant_held_by(driver).role in ("writer", "admin"):
+                    await driver.settled_slot(keyspace.request_s)
+        except RpcError as error:
+            return error.text
+        except Unauthorized:
+            return "the voters refuse the credentials with which it writes"
+        except (TrexError, TimeoutError):
+            return "RAFT NO LEADER"
+        return ""
