@@ -23,7 +23,7 @@ from trex_paxos.listeners.store.schema import HAS_MACHINE
 
 _genesis_decoder: Final = msgspec.msgpack.Decoder(Genesis)
 _eras_decoder: Final = msgspec.msgpack.Decoder(Eras)
-_deleted_decoder: Final = msgspec.msgpack.Decoder(tuple[str, ...])
+_deleted_decoder: Final = msgspec.msgpack.Decoder(tuple[str, ...] | None)
 _attributes_decoder: Final = msgspec.json.Decoder(dict[str, str])
 
 

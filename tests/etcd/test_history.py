@@ -106,6 +106,33 @@ async def test_whatever_is_skipped_the_history_agrees_with_every_state(seed: int
     assert checked > 100
 
 
+def test_a_large_deletion_neither_pushes_out_its_neighbours_nor_is_pushed_out(monkeypatch) -> None:
+    monkeypatch.setattr("trex_paxos.listeners.changes.TXN_ROWS_MAX", 3)
+    follower: Any = ScriptedFollower()
+    history = KeyHistory(follower, events_max=10)
+    for command in (LevelRaise(6), *(KvPut(b"k%d" % n, b"") for n in range(30))):
+        follower.take([command])
+        history.refresh()
+    follower.take([KvPut(b"a", b""), KvDelete(b"k", b"l"), KvPut(b"b", b"")])
+    history.refresh()
+    assert [len(each.events) for each in history.since(32)] == [1, 30, 1]
+    assert history.events == 37
+
+
+def test_a_snapshot_after_a_large_deletion_lacks_that_revision_and_says_so(monkeypatch) -> None:
+    monkeypatch.setattr("trex_paxos.core.metadata.commands.TXN_ROWS_MAX", 3)
+    follower: Any = ScriptedFollower()
+    history = KeyHistory(follower)
+    puts = [KvPut(key, b"") for key in KEYS]
+    follower.take([LevelRaise(6), *puts, KvDelete(b"\0", b"\0")], by_snapshot=True)
+    history.refresh()
+    for each in (history, KeyHistory(follower)):
+        assert (each.revision, each.first, each.reaches(6), each.reaches(5)) == (6, 7, True, False)
+    follower.take(puts[:1])
+    history.refresh()
+    assert [(each.revision, each.previous) for each in history.since(0)] == [(7, 6)]
+
+
 async def check(history: KeyHistory, states: list[MetadataState]) -> int:
     assert history.first <= history.revision, "a watcher can start at the revision of a read"
     kept = {each.revision: each for each in history.since(0)}

@@ -223,6 +223,21 @@ async def test_an_answer_is_of_its_slot_however_many_later_ones_were_applied(lat
         assert here.history.events == 6
 
 
+async def test_a_large_deletion_is_answered_in_slices(
+    here: Here, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = sorted([b"k%d" % n for n in range(20)] + [b"k1\xff", b"\xff"])
+    await here.call("Txn", success=[put(name, name) for name in (b"a", *names)])
+    monkeypatch.setattr(commands, "TXN_ROWS_MAX", 5)
+    monkeypatch.setattr("trex_paxos.listeners.etcd.store.answers.SLICE_ROWS", 3)
+    delete = {"request_delete_range": {"key": b"k", "range_end": b"\0", "prev_kv": True}}
+    done = await here.call("Txn", success=[delete, delete, get(**ALL)])
+    first, again = (each.response_delete_range for each in done.responses[:2])
+    assert (first.deleted, [each.value for each in first.prev_kvs]) == (22, names)
+    assert (again.deleted, len(again.prev_kvs)) == (0, 0)
+    assert [each.key for each in done.responses[2].response_range.kvs] == [b"a"]
+
+
 async def test_a_write_with_a_read_beyond_the_history_is_not_applied() -> None:
     async with open_here(history_events=2) as here:
         first, *_ = [await here.put(b"a") for _ in range(5)]

@@ -32,7 +32,7 @@ _ARRAY: Final = struct.Struct(">BI")
 _ARRAY_32: Final = 0xDD
 _encoder: Final = msgspec.msgpack.Encoder()
 _head: Final = msgspec.msgpack.Decoder(tuple[int, int])
-_revisions: Final = msgspec.msgpack.Decoder(tuple[int, int, tuple[str, ...]])
+_revisions: Final = msgspec.msgpack.Decoder(tuple[int, int, tuple[str, ...] | None])
 
 
 def state_chunks(state: MetadataState) -> Iterator[bytes]:

@@ -57,8 +57,9 @@ class MetadataMachine:
         self.changes: tuple[Change, ...] = ()
         self.kept_rings: Final = KeptRings()
         self.kept_ring: Final = self.kept_rings.default
-        self._prepared: tuple[MetadataState, int, bytes, _Result] | None = None
-        """The arguments and the result of :func:`apply`, from a :meth:`preparation`."""
+        self._prepared: tuple[MetadataState, int, bytes, _Result, list[Change]] | None = None
+        """From a :meth:`preparation`: the arguments and the result of :func:`apply`, and those of
+        its changes that may concern a ring."""
         self._decoded: tuple[bytes, MetadataState] | None = None
         self.slot_time_ms: Callable[[], int] = int
         """The time in the slot that is being applied. The replica sets this and ``on_error``, for
@@ -133,9 +134,10 @@ class MetadataMachine:
         state, prepared, self._prepared = self.state, self._prepared, None
         if prepared is not None and prepared[0] is state and prepared[1:3] == (slot, command):
             self.state, result, self.changes = prepared[3]
+            self.kept_rings.note(self._state, prepared[4])
         else:
             self.state, result, self.changes = apply(state, slot, command)
-        self.kept_rings.note(self._state, self.changes)
+            self.kept_rings.note(self._state, self.changes)
         return result
 
     def why_no_call(self, command: bytes) -> str:  # noqa: ARG002 - a subclass looks at it
@@ -150,7 +152,13 @@ class MetadataMachine:
         state = self.state
 
         def prepare() -> None:
-            self._prepared = state, slot, command, apply(state, slot, command)
+            result = apply(state, slot, command)
+            of_rings = [
+                each
+                for each in result[2]
+                if each.kind == "member" or each.key.startswith(SETTING_PREFIX)
+            ]
+            self._prepared = state, slot, command, result, of_rings
 
         return prepare
 

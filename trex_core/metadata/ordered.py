@@ -49,17 +49,20 @@ class Ordered(Generic[T]):
         """A copy with the items of ``remove`` removed, then those of ``add`` added. Raises
         ``KeyError`` if a removed item is absent or an added one is present."""
         chunks = list(self.chunks)
-        size = self.size
-        for item in remove:
+        remove, done = tuple(remove), 0
+        size = self.size - len(remove)
+        while done < len(remove):
+            item = remove[done]
             at = _chunk_of(chunks, item)
             chunk = chunks[at] if at >= 0 else ()
             index = bisect_left(chunk, item)
             if index == len(chunk) or chunk[index] != item:
                 raise KeyError(item)
-            size -= 1
-            if len(chunk) == 1:
+            if not index and remove[done : done + len(chunk)] == chunk:
                 del chunks[at]
+                done += len(chunk)
             else:
+                done += 1
                 chunks[at] = chunk[:index] + chunk[index + 1 :]
         for item in add:
             size += 1

@@ -115,11 +115,14 @@ def merge_changes(merged: dict[tuple[str, str], Change], changes: Iterable[Chang
 def without_keys(state: MetadataState, gone: tuple[ConfigEntry, ...]) -> Applied:
     """Delete keys."""
     config, leased, bytes_ = state.config, state.leased, state.row_bytes
+    by_lease: dict[int, list[str]] = {}
     for old in gone:
         config = config.delete(old.key)
         if old.lease:
-            leased = ungrouped(leased, old.lease, (old.key,))
+            by_lease.setdefault(old.lease, []).append(old.key)
         bytes_ -= row_bytes(old)
+    for lease, some in by_lease.items():
+        leased = ungrouped(leased, lease, some)
     names = [old.key for old in gone]
     keys = state.keys.edited(names, ())
     strays = state.strays and state.strays.difference(names)

@@ -166,8 +166,8 @@ class _Work:
                 ids = between(state.ids, start, end)
                 return MemberPage(*self._listed((state.members[id_] for id_ in ids), limit))
             case ConfigDeleteRange(start=start, end=end):
-                for _ in self._touched(between(state.keys, start, end)):
-                    pass  # reject a range that is too long before deleting anything
+                if state.level < 6:  # reject a range that is too long before deleting anything
+                    self._count_rows(state.keys.count(start, end or None, limits.TXN_ROWS_MAX))
                 return Deleted(self._write(operation))
             case LeaseGrant():
                 if self._granted:

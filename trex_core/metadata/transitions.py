@@ -98,7 +98,8 @@ def apply(
         return before, encode_result(rejection.result), ()
     if after.level >= 4 and keys:
         deleted = tuple([each.key for each in keys if each.new is None])
-        after = msgspec.structs.replace(after, revision=slot, deleted=deleted)
+        kept = deleted if len(deleted) <= limits.TXN_ROWS_MAX else None
+        after = msgspec.structs.replace(after, revision=slot, deleted=kept)
     return after, encode_result(done), changes
 
 

@@ -17,7 +17,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.access.reading import answer_within, version_within, why_not_answer
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
-from trex_paxos.core.metadata.commands import Lease, level_of, why_inadmissible
+from trex_paxos.core.metadata.commands import TXN_ROWS_MAX, Lease, level_of, why_inadmissible
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.metadata.state import StateError
@@ -169,11 +169,10 @@ class Replica(MachineReplica[Machine]):
             return version_within(grant, self.machine.state, request)
         return version_of(self.machine.state, request.table, request.key)
 
-    def rows_changed(self) -> Iterator[tuple[str, str]]:
-        """The rows that the newest command changed."""
-        if isinstance(self.machine, MetadataMachine):
-            for change in self.machine.changes:
-                yield change.kind, change.key
+    def rows_changed(self) -> Iterator[tuple[str, str]] | None:
+        """The rows that the newest command changed; None if they are too many for one turn."""
+        changes = self.machine.changes if isinstance(self.machine, MetadataMachine) else ()
+        return ((each.kind, each.key) for each in changes) if len(changes) <= TXN_ROWS_MAX else None
 
     def next_sequence(self, session: int) -> bytes:
         """The sequence number that ``session`` expects next, encoded; 0 if it is not open."""

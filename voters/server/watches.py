@@ -51,10 +51,10 @@ class Watches(Generic[C]):
         self._callers.setdefault(caller, {})[request.id] = group
         self._count += 1
 
-    def changed(self, rows: Iterable[Row]) -> None:
-        """Wake the watches on ``rows``, which have changed. They stay registered until they are
-        taken, so the cost does not depend on their number."""
-        for row in rows:
+    def changed(self, rows: Iterable[Row] | None) -> None:
+        """Wake the watches on ``rows``, which have changed (None: any row may have). They stay
+        registered until they are taken, so the cost does not depend on their number."""
+        for row in tuple(self._rows) if rows is None else rows:
             if group := self._rows.pop(row, None):
                 self.woken.append(group)
 

@@ -7,6 +7,7 @@ command again on the state from before its slot.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -26,7 +27,7 @@ from trex_paxos.listeners.etcd.store.ranges import (
     key_values,
     read_range,
 )
-from trex_paxos.listeners.etcd.store.slices import Sliced
+from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS, Sliced
 from trex_paxos.listeners.etcd.wire import messages
 
 _FIELDS: Final = {
@@ -106,6 +107,15 @@ def _steps(request: Proto, held: Iterator[bool]) -> Iterator[Proto]:
         yield request
 
 
+def _in_slices(state: MetadataState, step: KvPut | KvDelete) -> Iterator[KvPut | KvDelete]:
+    """Steps that together do the same as ``step`` in ``state``, each to at most SLICE_ROWS keys."""
+    if isinstance(step, KvDelete):
+        for key, _ in islice(entries_in(state, step.key, step.end), SLICE_ROWS, None, SLICE_ROWS):
+            yield KvDelete(step.key, key)
+            step = KvDelete(key, step.end)
+    yield step
+
+
 class _Answer:
     """A response in progress. Its steps report ``revision`` until one has changed a key, and then
     ``after``. Without :meth:`begin` it has no keys, and ``held`` and ``deleted`` must be set."""
@@ -129,7 +139,7 @@ class _Answer:
         self._readable = readable
         work = self._work = KvWork(state)
         self._steps = iter(work.steps_of(command))
-        self.held, self.deleted = iter(work.held), iter(work.deleted)
+        self.held = iter(work.held)
         self._states[state.revision] = state
 
     def to(self, request: Proto) -> Sliced[Parts]:
@@ -143,11 +153,14 @@ class _Answer:
                 if step.revision > 0:
                     state = yield from self._state_at(step.revision)
                 return (yield from read_range(state, request, allowance, self._readable))
-            changes = work.run(step)
-            if changes:
+            changed = 0
+            for part in _in_slices(state, step):
+                changed += (some := len(work.run(part)))
+                if allowance.spend(some):
+                    yield
+            if changed:
                 self._revision = self._after
-            if allowance.spend(len(changes)):
-                yield
+            self.deleted = iter((changed,))
             if request.prev_kv:
                 field, end = (2, b"") if isinstance(step, KvPut) else (3, step.end)
                 old = entries_in(state, step.key, end)

@@ -6,13 +6,23 @@ import logging
 from typing import Final
 
 from trex_paxos.core.metadata.commands import Reason, RejectedResult
-from trex_paxos.core.metadata.kv.transitions import KEY_LIMIT, OPERATIONS_LIMIT, ROWS_LIMIT
+from trex_paxos.core.metadata.kv.transitions import (
+    COMPARED_LIMIT,
+    KEY_LIMIT,
+    OPERATIONS_LIMIT,
+    ROWS_LIMIT,
+)
 from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.runtime.logs import log_event
 
 LOG: Final = logging.getLogger("trex.etcd")
 
-_LIMITS: Final = {KEY_LIMIT: "key_bytes", ROWS_LIMIT: "txn_rows", OPERATIONS_LIMIT: "txn_ops"}
+_LIMITS: Final = {
+    KEY_LIMIT: "key_bytes",
+    ROWS_LIMIT: "txn_rows",
+    COMPARED_LIMIT: "txn_rows",
+    OPERATIONS_LIMIT: "txn_ops",
+}
 _REJECTIONS: Final[dict[str, tuple[Code, str] | tuple[Code, str, str]]] = {
     Reason.COMPACTED: (Code.OUT_OF_RANGE, "mvcc: required revision has been compacted"),
     Reason.FUTURE: (Code.OUT_OF_RANGE, "mvcc: required revision is a future revision"),

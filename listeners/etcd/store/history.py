@@ -19,7 +19,7 @@ import msgspec
 from trex_paxos.core.metadata.commands import ConfigEntry, Lease
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges
+from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges, counted
 from trex_paxos.listeners.etcd.store.errors import compacted
 from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision, undone
 from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS, Sliced
@@ -53,7 +53,7 @@ class KeyHistory:
         """The state after the newest revision."""
         self.first = 0
         """All events from this revision on are kept. A watcher that needs older ones is lost."""
-        self.events = 0
+        self.events = self._counted = 0
         self.size_bytes = 0
         self.on_change: Final[list[Callable[[], None]]] = []
         """Called when there are new revisions, or slots were skipped. They must not raise.
@@ -209,10 +209,13 @@ class KeyHistory:
                 callback()
         self._trim()
 
-    def _begin(self, start: int, deleted: tuple[str, ...], later: list[Revision]) -> None:
+    def _begin(self, start: int, deleted: tuple[str, ...] | None, later: list[Revision]) -> None:
         """Begin with the revision ``start``. Clients watch from the revision that they have read,
         so its events are made from its keys, and from those that it ``deleted``."""
-        self._clear(start if self._had_keys else 0)
+        self._clear(start if self._had_keys or deleted is None else 0)
+        if deleted is None:  # its state is known, but its events are not
+            self.first = start + 1
+            return
         state = undone(self.state, (event for each in reversed(later) for event in each.events))
         found = {entry.key: entry for entry in state.config.values() if entry.slot == start}
         events = [
@@ -233,31 +236,33 @@ class KeyHistory:
 
     def _clear(self, first: int) -> None:
         self._revisions, self._dropped = [], 0
-        self.events = self.size_bytes = 0
+        self.events = self._counted = self.size_bytes = 0
         self.first = self._first_state = first
         self._old_states.clear()
 
     def _add(self, revision: Revision) -> None:
         self._revisions.append(revision)
         self.events += len(revision.events)
+        self._counted += counted(revision.events)
         self.size_bytes += revision.size_bytes
 
     def _trim(self) -> None:
         """Drop the oldest revisions that exceed a limit. The newest always stays."""
         events_max, bytes_max = self._limits
-        if self.events <= events_max and self.size_bytes <= bytes_max:
+        if self._counted <= events_max and self.size_bytes <= bytes_max:
             return
         revisions, pinned = self._revisions, min(self._pins, default=self.state.revision)
-        while self.events > events_max or self.size_bytes > bytes_max:
+        while self._counted > events_max or self.size_bytes > bytes_max:
             oldest = revisions[self._dropped]
             assert oldest is not None
-            may_pin = self.events <= 2 * events_max
+            may_pin = self._counted <= 2 * events_max
             may_pin &= self.size_bytes <= bytes_max + PINNED_BYTES_MAX
             if (may_pin and oldest.revision > pinned) or oldest is revisions[-1]:
                 break
             revisions[self._dropped] = None
             self._dropped += 1
             self.events -= len(oldest.events)
+            self._counted -= counted(oldest.events)
             self.size_bytes -= oldest.size_bytes
             self._first_state, self.first = oldest.revision, oldest.revision + 1
         if 2 * self._dropped > len(revisions):

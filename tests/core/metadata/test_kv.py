@@ -324,6 +324,60 @@ def test_rows_that_are_deleted_or_compared_are_limited(monkeypatch):
     assert log.do(KvDelete(b"k1", b"\0")).deleted == (4,)
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        KvDelete(*ALL),
+        KvTxn((KvCompare(b"k1", b"\0", "slot", ">"),), (KvDelete(*ALL),) * 9),
+        Txn(then=(commands.ConfigDeleteRange("k", ""),) * 9),
+    ],
+)
+def test_from_level_6_on_any_number_of_keys_is_deleted(monkeypatch, command):
+    log = log_after(KvGrant(5), KvGrant(5), puts(5, 2), puts(2, 3), puts(1), level=5)
+    monkeypatch.setattr(commands, "TXN_ROWS_MAX", 4)
+    assert log.reason(command) in ("invalid", "quota")
+    log.do(LevelRaise(6))
+    assert log.do(command).slot == log.state.revision
+    assert [(each.key, each.new) for each in log.changes] == [(f"k{n}", None) for n in range(5)]
+    assert not (log.state.config or log.state.keys or log.state.leased)
+    assert log.state.deleted is None
+    assert state_from(b"".join(state_chunks(log.state))).deleted is None
+
+
+def test_at_level_6_comparisons_stay_limited_and_few_deleted_keys_are_kept(monkeypatch):
+    monkeypatch.setattr(commands, "TXN_ROWS_MAX", 4)
+    log = log_after(puts(4), level=6)
+    assert log.do(KvTxn((KvCompare(*ALL, "slot", ">"),) * 2)) == RejectedResult(
+        "invalid", "one request compares at most 20000 keys; do it in several"
+    )
+    assert log.reason(Txn(then=(commands.ConfigRange("", ""),) * 2)) == "quota"
+    assert log.do(KvTxn(then=(KvDelete(*ALL),) * 2)).deleted == (4, 0)
+    assert log.state.deleted == ("k0", "k1", "k2", "k3")
+
+
+def test_a_range_is_deleted_wherever_it_cuts_the_chunks_of_the_keys():
+    full = log_after(KvGrant(5), puts(300, 2), level=6).state
+    names = list(full.keys)
+    for low, high in ((0, 47), (0, 200), (1, 299), (47, 193), (48, 49), (100, 101)):
+        command = encode_command(KvDelete(names[low].encode(), names[high].encode()))
+        after, rest = apply(full, 9, command)[0], names[:low] + names[high:]
+        assert list(after.keys) == list(after.leased[2]) == sorted(after.config) == rest
+        assert len(after.keys) == len(rest) and all(after.keys.chunks)
+
+
+def test_the_ring_follows_a_prepared_command():
+    machine = MetadataMachine(log_after(puts(300), commands.MemberJoin("a"), level=6).state)
+    assert machine.ring is not None  # from now on it is kept
+    many = commands.ConfigDeleteRange("k", "l")
+    for slot, write in enumerate(
+        (commands.MemberJoin("b"), ConfigPut("ring/tokens_per_weight", "3")), 9
+    ):
+        command = encode_command(Txn(then=(write, *[many] * 300)))
+        machine.preparation(slot, command)()
+        machine.apply(slot, command)
+        assert list(machine.ring.ranges()) == list(MetadataMachine(machine.state).ring.ranges())
+
+
 def test_a_compared_value_counts_by_the_shorter_side(monkeypatch):
     monkeypatch.setattr(commands, "TXN_ROWS_MAX", 4)
     log = log_after(KvPut(b"long", bytes(1 << 20)), KvPut(b"short", b""))

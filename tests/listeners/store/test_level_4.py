@@ -108,6 +108,17 @@ def test_the_deleted_keys_stay_until_the_next_revision(tmp_path, monkeypatch, wa
             assert_survives_a_crash(folder, feed)
 
 
+def test_a_store_keeps_that_too_many_keys_were_deleted(tmp_path, monkeypatch):
+    monkeypatch.setattr("trex_paxos.core.metadata.commands.TXN_ROWS_MAX", 2)
+    feed, folder = Feed(), tmp_path / "l"
+    slots = [*feed.start(), feed.command(LevelRaise(6))]
+    slots += [feed.command(KvPut(key, b"")) for key in KEYS]
+    with opened(folder) as store:
+        store.write(feed.batch([*slots, feed.command(KvDelete(b"a", b"c"))]))
+    with opened(folder) as store:
+        assert store.load().metadata.deleted is None
+
+
 def test_sql_shows_what_etcds_commands_wrote(tmp_path):
     feed, large = Feed(), b"\xff" * (3 << 19)
     commands = (

@@ -16,6 +16,15 @@ MUTANTS = (
         "etcd/test_kv.py::test_an_endpoint_sees_its_own_writes_and_others_only_after_a_barrier",
     ),
     one(
+        "etcd-large-deletion-is-a-gap",
+        "a revision whose events are not known counts as compacted",
+        HISTORY,
+        "self.first = start + 1",
+        "self.first = start",
+        "etcd/test_history.py::"
+        "test_a_snapshot_after_a_large_deletion_lacks_that_revision_and_says_so",
+    ),
+    one(
         "etcd-own-write-unseen",
         "a serializable read sees the endpoint's writes",
         KEYSPACE,

@@ -9,7 +9,7 @@ from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_voter import no_archive
 from trex_paxos.core.wire.messages import Await
-from trex_paxos.voters import connect
+from trex_paxos.voters import connect, do
 from trex_paxos.voters.driver import driver as driver_module
 from trex_paxos.voters.server import voter
 from trex_paxos.voters.server import watches as awaits_module
@@ -67,6 +67,25 @@ async def test_a_change_answers_whoever_waits_for_that_row_and_nobody_else(here)
         group.cancel_scope.shield = True
         await reaches(here, lambda: len(versions) == 2)
         assert versions == {"a": second, "b": created}
+
+
+@pytest.mark.slow
+async def test_a_large_deletion_answers_only_those_whose_rows_it_changed(here, monkeypatch):
+    monkeypatch.setattr("trex_paxos.voters.server.replica.TXN_ROWS_MAX", 1)
+    versions = {}
+    async with client_of(here) as client, anyio.create_task_group() as group:
+        slot = (await client.txn(then=[do.put(key, "") for key in ("a", "k1", "k2")])).slot
+
+        async def wait(key):
+            versions[key] = await client.wait_changed(key, slot)
+
+        group.start_soon(wait, "a")
+        group.start_soon(wait, "k1")
+        await reaches(here, lambda: waiting(here) == 2)
+        await client.txn(then=[do.delete_all("k")])
+        await reaches(here, lambda: versions)
+        later = (await client.put("a", "")).slot
+    assert versions == {"k1": 0, "a": later}
 
 
 @pytest.mark.slow

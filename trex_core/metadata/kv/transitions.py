@@ -41,6 +41,7 @@ KEY_LIMIT: Final = f"a key has 1 to {limits.KEY_BYTES_MAX} bytes"
 ROWS_LIMIT: Final = (
     f"one request deletes or compares at most {limits.TXN_ROWS_MAX} keys; do it in several"
 )
+COMPARED_LIMIT: Final = f"one request compares at most {limits.TXN_ROWS_MAX} keys; do it in several"
 OPERATIONS_LIMIT: Final = (
     f"a branch of a transaction has at most {limits.TXN_OPERATIONS_MAX} operations and "
     f"{limits.TXN_OPERATIONS_MAX} comparisons"
@@ -123,7 +124,9 @@ class KvWork:
             rows.check_room_on_lease(self.state, lease, name)
             self.state, changes = rows.with_key(self.state, name, value, lease)
         elif isinstance(step, KvDelete):
-            gone = tuple(self._entries(step.key, step.end))
+            gone = tuple([entry for _, entry in entries_in(self.state, step.key, step.end)])
+            if self.state.level < 6:
+                self._count(len(gone))
             self.state, changes = rows.without_keys(self.state, gone)
             self.deleted.append(len(gone))
         rows.merge_changes(self.changes, changes)
@@ -140,7 +143,8 @@ class KvWork:
 
     def _holds(self, compare: KvCompare) -> bool:
         related, found = _RELATIONS[compare.relation], False
-        for entry in self._entries(compare.key, compare.end):
+        for _, entry in entries_in(self.state, compare.key, compare.end):
+            self._count(1)
             found = True
             if compare.target == "value":
                 head = rows.value_of(entry)[: len(compare.value) + 1]  # the rest decides nothing
@@ -170,15 +174,10 @@ class KvWork:
         value = rows.value_of(old) if old and put.keeps_value else limits.text_or_bytes(put.value)
         return name, value, old.lease if old and put.keeps_lease else lease
 
-    def _entries(self, key: bytes, end: bytes) -> Iterator[ConfigEntry]:
-        for _, entry in entries_in(self.state, key, end):
-            self._count(1)
-            yield entry
-
     def _count(self, count: int) -> None:
         self._rows += count
         if self._rows > limits.TXN_ROWS_MAX:
-            raise Rejection(Reason.INVALID, ROWS_LIMIT)
+            raise Rejection(Reason.INVALID, ROWS_LIMIT if self.state.level < 6 else COMPARED_LIMIT)
 
 
 def _check_size(txn: KvTxn) -> None:
