@@ -62,10 +62,10 @@ class ProbedCluster(LocalCluster):
 # --- filling
 
 
-def transactions(operations: Iterable[limits.Operation]) -> Iterator[Txn]:
-    """The operations, in transactions of the largest size."""
+def transactions(operations: Iterable[limits.Operation], size: int = OPERATIONS) -> Iterator[Txn]:
+    """The operations, in transactions of ``size``: by default the largest."""
     source = iter(operations)
-    while some := tuple(itertools.islice(source, OPERATIONS)):
+    while some := tuple(itertools.islice(source, size)):
         yield Txn(then=some)
 
 
@@ -161,6 +161,23 @@ async def fill_claims(client: Client, free: Mapping[str, int]) -> Command:
     return ClaimPut("lock", "more", leases[0])
 
 
+async def fill_deletion(client: Client, free: Mapping[str, int]) -> Command:
+    """The most keys of the greatest length, half of them on leases, deleted in one slot while a
+    client waits for one of them."""
+    leases = [(await client.grant(LONG_MS)).slot for _ in range(32)]
+    keys = [f"{n:k>{limits.KEY_BYTES_MAX}}" for n in range(free["keys"])]
+    puts = (do.put(key, "v", lease=n % 2 * leases[n // 2 % 32]) for n, key in enumerate(keys))
+    await execute(client, transactions(puts, 512), 4)
+    await rejected(client, do.put("more", ""))
+    entry = await client.get(keys[0])
+    async with anyio.create_task_group() as group:
+        group.start_soon(client.wait_changed, entry.key, entry.slot)
+        await client.get(keys[0])
+        done = await client.txn(then=[do.delete_all("k")])
+    assert done.results == (limits.Deleted(len(keys)),)
+    return Txn(then=(do.get("k"),) * (OPERATIONS + 1))
+
+
 async def fill_transaction(client: Client, _free: Mapping[str, int]) -> Command:
     """The largest transactions of each kind, the fullest lease, and many large ones at once."""
     rows = limits.TXN_ROWS_MAX
@@ -183,7 +200,7 @@ async def fill_transaction(client: Client, _free: Mapping[str, int]) -> Command:
     claims = (ClaimPut("lock", f"lock/{n}", lease) for n in range(limits.LEASE_CLAIMS_MAX))
     await execute(client, claims, 256)
     await client.revoke(lease)
-    return Txn(then=(do.delete_all("key/"), do.put("more", "")))
+    return Txn((when.configs("key/", slot_max=1 << 62),), (do.put("more", ""),))
 
 
 FILLS: dict[str, Callable[[Client, Mapping[str, int]], Awaitable[Command]]] = {
@@ -194,6 +211,7 @@ FILLS: dict[str, Callable[[Client, Mapping[str, int]], Awaitable[Command]]] = {
     "rings": fill_rings,
     "leases": fill_leases,
     "claims": fill_claims,
+    "deletion": fill_deletion,
     "transaction": fill_transaction,
 }
 

@@ -43,6 +43,11 @@ def commands(case: str, size_bytes: int, text) -> Iterator[Command]:
     elif case == "rewritten":
         for _ in range(size_bytes // 1_000_000):
             yield ConfigPut("k", text(1_000_000))
+    elif case == "keys":  # too few of them are deleted for the state to be written afresh
+        count = min(size_bytes // 1100, CONFIG_KEYS_MAX - 1)
+        for n in range(count):
+            yield ConfigPut(f"k/{n:06}{text(1016)}", "")
+        yield Txn(then=(ConfigDeleteRange("k/", f"k/{count * 3 // 4:06}"),))
     elif case == "ring":
         yield ConfigPut("ring/tokens_per_weight", str(TOKENS_MAX // MEMBERS_MAX))
         for n in range(MEMBERS_MAX):
@@ -124,6 +129,8 @@ def test_more_than_the_memory_of_a_small_store(tmp_path, case, way):
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("way", ["log", "snapshot"])
-@pytest.mark.parametrize("case", ["large", "small", "deleted", "escaped", "rewritten", "ring"])
+@pytest.mark.parametrize(
+    "case", ["large", "small", "deleted", "escaped", "rewritten", "ring", "keys"]
+)
 def test_the_voters_limits(tmp_path, case, way):
     played(tmp_path, case, way, STATE_BYTES_MAX, 256 << 20)
