@@ -5,8 +5,6 @@ What a caller may change is decided in ``store.keyspace``, and what it may read 
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.rpc import Code, RpcError, etcd_error
 from trex_paxos.listeners.etcd.store.errors import denied
@@ -14,6 +12,7 @@ from trex_paxos.listeners.etcd.wire.calls import Admit, Visitor
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
+from trex_paxos.runtime.http.logins import Logins
 
 
 def admitting(
@@ -22,8 +21,8 @@ def admitting(
     *,
     is_local: bool,
     hosts: tuple[str, ...] = (),
-    users: Path | None = None,
-    client_ca: Path | None = None,
+    users: Logins | None = None,
+    authority: bytes | None = None,
     is_plain: bool = False,
 ) -> Admit:
     """Admits callers by the revocations that ``listener`` knows. See :class:`Guard`."""
@@ -36,23 +35,28 @@ def admitting(
         hosts=hosts,
         option="--etcd",
         users=users,
-        client_ca=client_ca,
+        authority=authority,
         is_plain=is_plain,
     )
 
     def admit(visitor: Visitor) -> Grant | None:
         named = None if visitor.is_grpc else visitor.host
         shown = Presented(visitor.session, named, visitor.origin, visitor.is_page)
+        shown = shown._replace(authorization=visitor.token, address=visitor.address)
         try:
-            if visitor.is_probe:
+            if visitor.is_probe or (users is not None and visitor.is_before_login):
                 guard.check_page(shown)
                 return None
             return guard.admit(shown).grant
         except RefusedError as refusal:
-            if refusal.reason == "not_ready":
+            if refusal.status == 503:
                 raise etcd_error(Code.UNAVAILABLE, str(refusal)) from None
             if refusal.reason in ("foreign_host", "foreign_origin"):
                 raise RpcError(Code.PERMISSION_DENIED, str(refusal), "web_page") from None
+            if refusal.status == 401 and users is not None:  # after these, clients authenticate
+                if visitor.token:
+                    raise etcd_error(Code.UNAUTHENTICATED, "invalid auth token") from None
+                raise etcd_error(Code.INVALID_ARGUMENT, "user name is empty") from None
             raise denied() from None
 
     return admit

@@ -19,11 +19,13 @@ from pathlib import Path
 import anyio
 import msgspec
 
+from trex_paxos.core.credentials import AUTHORITY_FILE
 from trex_paxos.core.monitoring.metrics import ETCD
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
+from trex_paxos.listeners.etcd.api import auth
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
 from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.metrics import OF_CALLS, OF_KEYSPACE, CallCounts
@@ -32,6 +34,7 @@ from trex_paxos.listeners.etcd.wire.calls import OpenCall
 from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.listener import DeadlineError, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
 from trex_paxos.runtime.supervisor import reporter
 from trex_paxos.voters.driver.driver import also_try, open_driver
@@ -106,17 +109,19 @@ async def _run(setup: EtcdSetup) -> None:
         if tls is not None:  # else the clients that wait at the socket would be refused
             await _catch_up(keyspace, over)
         callers = setup.callers
+        users = Logins(Path(callers.users), "--etcd") if callers.users else None
+        authority = setup.credentials / AUTHORITY_FILE
         admit = admitting(
             listener,
             setup.host,
             is_local=tls is None and not callers.is_plain(sock),
             hosts=setup.hosts,
-            users=Path(callers.users) if callers.users else None,
-            client_ca=Path(callers.client_ca) if callers.client_ca else None,
+            users=users,
+            authority=authority.read_bytes() if callers.client_ca else None,
             is_plain=callers.is_plain(sock),
         )
         async with serving(
-            endpoint.handlers,
+            endpoint.handlers | (auth.handlers(keyspace, users) if users else {}),
             sock,
             tls,
             admit,

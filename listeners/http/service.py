@@ -23,15 +23,18 @@ from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
 from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
+from trex_paxos.core.credentials import AUTHORITY_FILE
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
-from trex_paxos.runtime.http.binding import proofs
+from trex_paxos.runtime.http.binding import Callers, proofs
+from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 from trex_paxos.runtime.http.guard import Guard
+from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 from trex_paxos.runtime.supervisor import reporter
@@ -70,8 +73,11 @@ async def guarded(
         tokens=tokens,
         hosts=setup.site.hosts,
         origins=setup.site.origins,
-        users=Path(callers.users) if callers.users else None,
-        client_ca=Path(callers.client_ca) if callers.client_ca else None,
+        users=Logins(Path(callers.users), "--http") if callers.users else None,
+        authority=(setup.credentials / AUTHORITY_FILE).read_bytes() if callers.client_ca else None,
+        ceiling=Ceiling(setup.writer, replica.cluster_id)
+        if setup.writer and callers != Callers()
+        else None,
         is_plain=is_plain,
     )
     async with serving(Guarded(either, guard, watch.ready), sock, tls):

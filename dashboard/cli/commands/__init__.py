@@ -48,6 +48,7 @@ GROUPS: Final = {
     "snapshot": "snapshots",
     "cert": "certs",
     "keys": "certs",
+    "user": "user",
 }
 """Groups of commands in the order of the help, each with the module that has ``NAME_app``."""
 FOLDERS: Final = ("directory", "out", "credentials")

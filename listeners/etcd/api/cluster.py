@@ -31,7 +31,7 @@ _INSTEAD: Final = {
     "Maintenance/Hash": "`trex doctor` compares the replicas",
     "Maintenance/Downgrade": "`trex upgrade` shows the versions and the feature level",
     "Maintenance/Alarm": "TRex has no alarms. `trex doctor` shows what is wrong",
-    "Auth/": "Rights come from certificates, which `trex cert` issues and revokes",
+    "Auth/": "`trex user` edits the users of the listener's --users, and `trex cert` certificates",
     "KV/RangeStream": "Use Range, or `trex config list`",
 }
 """What to do instead of a call that is not served, by the beginning of its name."""

@@ -26,7 +26,7 @@ from trex_paxos.listeners.etcd.rpc import (
     etcd_error,
 )
 from trex_paxos.listeners.etcd.wire.messages import PROBES, LeaderRequest, RpcMethod
-from trex_paxos.runtime.http.guard import AGAIN_S
+from trex_paxos.runtime.http.guard import AGAIN_S, NEW_RIGHTS
 
 MESSAGE_BYTES_MAX: Final = 2 << 20
 """Maximum size of one request. Responses may be larger."""
@@ -52,6 +52,10 @@ WRITES: Final = re.compile(
     r".*/(Put|DeleteRange|Txn|Compact|LeaseGrant|LeaseRevoke|Lock|Unlock|Campaign|Proclaim|Resign)"
 )
 """The paths of the calls that may write to the log."""
+BEFORE_LOGIN: Final = frozenset(
+    {"/version", "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Auth/Authenticate"}
+)
+"""The calls that a client with a password makes before it has a token. Patroni makes all three."""
 _GRPC_MEDIA: Final = re.compile(rb"application/grpc(\+proto)?(;.*)?")
 _UNITS_S: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _TIMEOUT: Final = re.compile(r"[0-9]{1,9}[HMSmun]")
@@ -69,12 +73,16 @@ class Visitor(NamedTuple):
     """The header ``Origin``, which browsers send."""
     is_grpc: bool
     is_page: bool = False
+    token: str = ""
+    """What it has sent as its token of ``Authenticate``."""
     is_probe: bool = False
-    """Whether its call needs no credentials. :class:`OpenCall` sets it."""
+    """Whether its call needs no credentials. :class:`OpenCall` sets this, and what follows."""
+    is_before_login: bool = False
+    address: str = ""
 
 
 Admit: TypeAlias = Callable[[Visitor], Grant | None]
-"""Returns the grant of a visitor's certificate (None: a local caller), or raises
+"""Returns the grant of a visitor's certificate or user (None: it has neither), or raises
 :class:`RpcError`. It is asked before each call, and every ``AGAIN_S`` while the call is open."""
 CallEnded: TypeAlias = Callable[[str, RpcError, float], None]
 """Is told of each call that has ended or was refused: its gRPC path ("" if that is unknown), its
@@ -105,6 +113,12 @@ def not_grpc(headers: dict[bytes, bytes]) -> tuple[HTTPStatus, str] | None:
     if headers.get(b":method") != b"POST":
         return HTTPStatus.METHOD_NOT_ALLOWED, "Method Not Allowed: use POST"
     return None
+
+
+def address_of(transport: asyncio.BaseTransport) -> str:
+    """The client's IP address; "" if it has none."""
+    peer = transport.get_extra_info("peername")
+    return peer[0] if isinstance(peer, tuple) else ""
 
 
 def url_of(transport: asyncio.BaseTransport, host: str) -> str:
@@ -206,21 +220,21 @@ class Switchboard:
         """End the calls that would no longer be admitted."""
         while True:
             await asyncio.sleep(AGAIN_S)
-            verdicts: dict[Visitor, RpcError | None] = {}
+            verdicts: dict[tuple[Visitor, Grant | None], RpcError | None] = {}
             late_s = asyncio.get_running_loop().time() - REQUEST_S
             for call in tuple(self.open):
-                if call.visitor not in verdicts:
-                    verdicts[call.visitor] = self.refusal(call.visitor)
-                if error := verdicts[call.visitor] or call.overdue(late_s):
+                if (caller := (call.visitor, call.grant)) not in verdicts:
+                    verdicts[caller] = self.refusal(*caller)
+                if error := verdicts[caller] or call.overdue(late_s):
                     call.end(error)
 
-    def refusal(self, visitor: Visitor) -> RpcError | None:
-        """Why ``visitor`` is not admitted now; None if it is."""
+    def refusal(self, visitor: Visitor, grant: Grant | None) -> RpcError | None:
+        """Why ``visitor`` is no longer admitted with ``grant``; None if it is."""
         try:
-            self.admit(visitor)
+            is_same = self.admit(visitor) == grant
         except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
             return _as_status(error, "admit")
-        return None
+        return None if is_same else etcd_error(Code.UNAVAILABLE, NEW_RIGHTS)
 
     async def stop(self, grace_s: float) -> None:
         """Refuse new calls and end streams. Other calls get ``grace_s`` to finish."""
@@ -269,7 +283,12 @@ class OpenCall(abc.ABC):
     ) -> None:
         self.transport = transport
         self.method = method
-        self.visitor = visitor._replace(is_probe=True) if method.path in PROBES else visitor
+        self.visitor = visitor._replace(
+            is_probe=method.path in PROBES,
+            is_before_login=method.path in BEFORE_LOGIN,
+            address=address_of(transport),
+        )
+        self.grant: Grant | None = None
         self.who = ""
         """The name of the caller, once it is admitted."""
         self.status: RpcError | None = None
@@ -332,7 +351,7 @@ class OpenCall(abc.ABC):
         board, self._needs_leader = self._board, needs_leader
         try:
             caller = RpcCaller(board.admit(self.visitor), url, connection=self.transport)
-            self.who, handler = caller.name, self._handler()
+            self.who, self.grant, handler = caller.name, caller.grant, self._handler()
             self._take_place(is_exempt=is_exempt)
             if timeout is not None:
                 late = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
@@ -444,7 +463,7 @@ class OpenCall(abc.ABC):
 
     def send(self, response: bytes) -> None:
         """Queue an encoded response. A stream gets nothing that is newer than its revocation."""
-        if self.method.streaming and (error := self._board.refusal(self.visitor)):
+        if self.method.streaming and (error := self._board.refusal(self.visitor, self.grant)):
             self.end(error)
         if self.status is None:
             self.queue(response)

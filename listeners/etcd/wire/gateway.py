@@ -237,7 +237,8 @@ class JsonGateway:
             return
         host, session = headers.get("host", ""), transport.get_extra_info("ssl_object")
         is_page = scope["method"] == "POST" and "sec-fetch-site" in headers
-        visitor = Visitor(session, host, headers.get("origin"), is_grpc=False, is_page=is_page)
+        origin, token = headers.get("origin"), headers.get("authorization", "")
+        visitor = Visitor(session, host, origin, is_grpc=False, is_page=is_page, token=token)
         call = _JsonCall(self._board, connection, method, visitor)
         call.is_chunked = method.streaming and scope["http_version"] >= "1.1"
         is_probe, call.query = method.path in PAGES, scope["query_string"]

@@ -379,7 +379,9 @@ class GrpcConnection(asyncio.Protocol):
             headers[name].decode("latin-1") if name in headers else None
             for name in (b"origin", b"grpc-timeout")
         )
-        visitor = Visitor(self._transport.get_extra_info("ssl_object"), host, origin, is_grpc=True)
+        token = (headers.get(b"token") or headers.get(b"authorization", b"")).decode("latin-1")
+        session = self._transport.get_extra_info("ssl_object")
+        visitor = Visitor(session, host, origin, is_grpc=True, token=token)
         method = METHODS.get(headers.get(b":path", b"").decode("latin-1"), _UNKNOWN)
         call = _GrpcCall(self._board, self._transport, method, visitor)
         call.connection, call.stream_id = self, stream_id

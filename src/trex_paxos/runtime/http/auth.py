@@ -18,7 +18,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from trex_paxos.core.access import Grant
 from trex_paxos.runtime.http.connection import CONNECTION, Connection
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.runtime.http.guard import AGAIN_S, Admitted, Guard, Presented
+from trex_paxos.runtime.http.guard import AGAIN_S, NEW_RIGHTS, Admitted, Guard, Presented
 
 OPEN_PATHS: Final = ("/livez", "/readyz", "/metrics")
 """The paths for health probes and Prometheus."""
@@ -30,11 +30,13 @@ CLIENT_REQUESTS_MAX: Final = 64
 """The same limit per remote address or certificate, so that one client cannot use them all."""
 GRANT: Final = "trex.grant"
 """The key of the caller's :class:`Grant` in the state of an ASGI scope."""
+CEILING: Final = "trex.ceiling"
+"""The same for a further grant that limits what it reads."""
 
 
 def grant_in(scope: Scope) -> Grant | None:
-    """The grant of the caller's certificate; None for a caller without one, which is local or has a
-    token. A certificate counts even if a token is sent too."""
+    """The grant of the caller's certificate or user; None for any other caller. A certificate of
+    the cluster counts even if a token or password is sent too."""
     return cast("Grant | None", scope.get("state", {}).get(GRANT))
 
 
@@ -77,16 +79,17 @@ class Guarded:
         if scope["path"] in OPEN_PATHS:
             await self._app(scope, receive, send)
             return
-        shown = _presented(scope)
         try:
+            shown = await self._guard.with_token(_presented(scope))
             caller = await self._caller(shown)
             self._count(caller.name)
         except RefusedError as refusal:
             await refusal.response()(scope, receive, send)
             return
         scope["state"][GRANT] = caller.grant
+        scope["state"][CEILING] = caller.ceiling
         try:
-            if caller.proof is None:
+            if caller.proof is None and self._guard.ceiling is None:
                 await self._app(scope, receive, send)
             else:
                 await self._while_allowed(scope, receive, send, shown, caller)
@@ -115,9 +118,11 @@ class Guarded:
 
         def check() -> None:
             try:
-                self._guard.admit(shown)
+                if self._guard.admit(shown) != caller:
+                    refusals.append(RefusedError(503, "unavailable", NEW_RIGHTS))
             except RefusedError as refusal:
                 refusals.append(refusal)
+            if refusals:
                 request.cancel()
 
         async def keep_checking() -> None:
@@ -128,7 +133,7 @@ class Guarded:
         async def sent(message: Message) -> None:
             nonlocal has_begun
             # After the piece was made, so it has nothing newer than the list of revocations.
-            if caller.proof == "certificate":
+            if caller.grant is not None:
                 check()
             if not refusals:
                 has_begun = True

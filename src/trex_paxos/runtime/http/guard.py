@@ -9,7 +9,8 @@ plain text         as on loopback, but from any machine (``--http-insecure``, ``
 TLS                holders of a token, or of a cluster certificate that is valid and not revoked
 =================  ============================================================================
 
-If there is a token file, every caller needs a token or a certificate. The operator can allow
+If there is a file of tokens or users, every caller needs a token, a password or a certificate.
+A certificate of ``--client-ca`` is the user with its common name. The operator can allow
 further values of ``Host`` and ``Origin``, such as those of a proxy. No web page may write, whatever
 its site. A port asks again while a request is open, so a stream ends when its access does. What a
 grant allows is for the application to decide.
@@ -17,6 +18,7 @@ grant allows is for the application to decide.
 
 from __future__ import annotations
 
+import base64
 import ipaddress
 import ssl
 import time
@@ -24,18 +26,20 @@ from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from functools import lru_cache
-from pathlib import Path
 from typing import Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.http.certificates import Foreigner, foreigner_of
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.logins import CHALLENGE, Logins
 from trex_paxos.runtime.http.refusals import RefusalLog
 
 AGAIN_S: Final = 0.5
 """Seconds between two checks of a request that is open."""
+NEW_RIGHTS: Final = "your rights have changed. Send the request again"
 HOLDERS_KEPT: Final = 4096
 """Number of certificates that are kept in parsed form."""
 PRIVATE_DOMAINS: Final = (".internal", ".local", ".localhost", ".home.arpa", ".svc")
@@ -60,11 +64,13 @@ class Presented(NamedTuple):
 
 
 class Admitted(NamedTuple):
-    """A caller. ``name`` is "" for a local one, and ``grant`` None without a certificate."""
+    """A caller. ``name`` is "" for a local one, and ``grant`` None if it has no user name."""
 
     name: str
     grant: Grant | None
-    proof: Literal["certificate", "token"] | None
+    proof: Literal["certificate", "user", "token"] | None
+    ceiling: Grant | None = None
+    """A further limit on what it reads: see :attr:`Guard.ceiling`."""
 
 
 @dataclass(frozen=True)
@@ -85,11 +91,12 @@ class Guard:
     """The other sites whose pages may read."""
     option: str = "--http"
     """The option that has opened the port. The names of its other options begin with it."""
-    users: Path | None = None
-    """The file of ``--users``."""
-    client_ca: Path | None = None
-    """The file of ``--client-ca``. With it, TLS also passes certificates of other authorities, and
-    those can claim any grant."""
+    users: Logins | None = None
+    authority: bytes | None = None
+    """With ``--client-ca``: the certificate of the cluster's own authority. TLS then also passes
+    certificates of other authorities, and those can claim any grant."""
+    ceiling: Callable[[], Grant | None] | None = None
+    """Returns the rights of the write credentials, if they are to limit what all callers read."""
     is_plain: bool = False
     """Whether other machines can connect without TLS. Then ``is_local`` is false."""
     refusals: RefusalLog = field(default_factory=RefusalLog)
@@ -98,10 +105,24 @@ class Guard:
         """The caller of a request. Raises :class:`RefusedError`, whose ``reason`` is the cause."""
         self.check_page(shown)
         try:
-            return self._caller(shown)
+            caller = self._caller(shown)
         except RefusedError as refusal:
             self.log(shown, refusal)
             raise
+        return caller._replace(ceiling=self.ceiling()) if self.ceiling else caller
+
+    async def with_token(self, shown: Presented) -> Presented:
+        """``shown`` with the user's token in place of a password of HTTP's Basic, so that
+        :meth:`admit` need not wait. Raises :class:`RefusedError`."""
+        scheme, _, encoded = shown.authorization.partition(" ")
+        if self.users is None or scheme.lower() != "basic":
+            return shown
+        try:
+            name, _, password = base64.b64decode(encoded).partition(b":")
+            token = await self.users.token_for(name.decode(), password, shown.address)
+        except ValueError:
+            return shown  # it has no token either, so it is refused
+        return shown._replace(authorization=token)
 
     def log(self, shown: Presented, refusal: RefusedError) -> None:
         """Log a refusal, at a bounded rate."""
@@ -117,19 +138,53 @@ class Guard:
         return self.is_plain and self.tokens is None and self.users is None
 
     def _caller(self, shown: Presented) -> Admitted:
+        foreigner = None
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
-            grant = self._grant(certificate)
-            return Admitted(f"{grant.role} {grant.name}", grant, "certificate")
-        if self.is_local and self.tokens is None:
+            foreigner = self._foreigner(certificate)
+            if foreigner is None:
+                grant = self._grant(certificate)
+                return Admitted(f"{grant.role} {grant.name}", grant, "certificate")
+        if self.tokens is not None and self.tokens.have(shown.authorization):
+            return Admitted("" if self.is_local else shown.address, None, "token")
+        if grant_of_user := self._user(shown.authorization, foreigner):
+            return Admitted(f"user {grant_of_user.name}", grant_of_user, "user")
+        if self.is_local and self.tokens is None and self.users is None:
             return Admitted("", None, None)
         if self._is_open:
             return Admitted("", None, None)
-        if self.tokens is not None and self.tokens.have(shown.authorization):
-            return Admitted("" if self.is_local else shown.address, None, "token")
         ways = [] if self.is_local or self.is_plain else ["show a certificate of the cluster"]
         if self.tokens is not None:
             ways.append("send a good token (Authorization: Bearer TOKEN)")
-        raise RefusedError(401, "unauthorized", " or ".join(ways), {"www-authenticate": "Bearer"})
+        if self.users is not None:
+            ways.append("send the name and password of a user, which `trex user add` makes")
+        challenge = CHALLENGE if self.users else {"www-authenticate": "Bearer"}
+        raise RefusedError(401, "unauthorized", " or ".join(ways), challenge)
+
+    def _user(self, authorization: str, foreigner: Foreigner | None) -> Grant | None:
+        """The rights of a user. As in etcd, a token counts before a common name."""
+        if self.users is None:  # the write credentials limit every role
+            return Grant(foreigner.name or "unnamed", "admin") if foreigner else None
+        if authorization:
+            return self.users.bearer(authorization)
+        if foreigner is None:
+            return None
+        if grant := self.users.named(foreigner.name):
+            return grant
+        why = f"your certificate's common name {foreigner.name!r} is no user. See `trex user add`"
+        raise RefusedError(403, "forbidden", why)
+
+    def _foreigner(self, certificate: bytes) -> Foreigner | None:
+        """The holder of a certificate of ``--client-ca``; None for one of the cluster."""
+        if self.authority is None:
+            return None
+        try:
+            foreigner = foreigner_of(certificate, self.authority, self.cluster_id)
+        except ConfigError as error:
+            raise RefusedError(403, "forbidden", str(error)) from error
+        if foreigner and time.time() >= foreigner.not_after_s:
+            why = "your certificate has expired. Connect with a new one"
+            raise RefusedError(403, "forbidden", why, {"connection": "close"})
+        return foreigner
 
     def check_page(self, shown: Presented) -> None:
         """Raise :class:`RefusedError` if the request comes from a web page of another site, or is a
@@ -188,7 +243,7 @@ class Guard:
         return True
 
     def _grant(self, certificate: bytes) -> Grant:
-        """The grant of a certificate whose issuer TLS has verified."""
+        """The grant of a certificate that the cluster's authority has signed."""
         try:
             holder = _holder_of(certificate, self.cluster_id)
         except ConfigError as error:

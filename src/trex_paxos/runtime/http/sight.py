@@ -12,10 +12,10 @@ from typing import Final
 
 from starlette.types import Scope
 
-from trex_paxos.core.access import may_read, why_unreadable
+from trex_paxos.core.access import Grant, may_read, why_unreadable
 from trex_paxos.core.metadata.commands import Change, Claim
 from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.runtime.http.auth import grant_in
+from trex_paxos.runtime.http.auth import CEILING, grant_in
 from trex_paxos.runtime.http.errors import RefusedError
 
 
@@ -23,24 +23,31 @@ class Sight:
     """What the request of ``scope`` may read."""
 
     def __init__(self, scope: Scope) -> None:
-        grant = grant_in(scope)
-        self._limited: Final = grant if grant is not None and grant.read_prefixes else None
+        grants = grant_in(scope), scope.get("state", {}).get(CEILING)
+        self._limits: Final[list[Grant]] = [each for each in grants if each and each.read_prefixes]
+
+    def _hiding(self, name: str) -> Grant | None:
+        """A grant that may not read ``name``."""
+        for grant in self._limits:
+            if not may_read(grant, name):
+                return grant
+        return None
 
     def has(self, name: str) -> bool:
         """Whether it may read ``name``, and so all that begins with it. "" stands for all."""
-        return self._limited is None or may_read(self._limited, name)
+        return self._hiding(name) is None
 
     def need(self, name: str, what: str) -> None:
         """Raise :class:`RefusedError` unless it :meth:`has` ``name``. The error names ``what``."""
-        if self._limited is not None and not self.has(name):
-            raise RefusedError(403, "forbidden", why_unreadable(self._limited, what))
+        if limited := self._hiding(name):
+            raise RefusedError(403, "forbidden", why_unreadable(limited, what))
 
     def names(self, names: Ordered[str], prefix: str = "") -> Iterator[str]:
         """The readable ones of ``names`` that begin with ``prefix``. It visits no others."""
-        if self._limited is None or self.has(prefix):
+        if (hiding := self._hiding(prefix)) is None:
             yield from takewhile(lambda name: name.startswith(prefix), names.since(prefix))
             return
-        for readable in self._limited.readable or ():
+        for readable in hiding.readable or ():
             if readable.startswith(prefix):
                 yield from self.names(names, readable)
 
@@ -55,6 +62,6 @@ class Sight:
 
     def cut(self, touches: Callable[[Change], bool]) -> Callable[[Change], bool]:
         """The filter ``touches``, for the changes that it :meth:`shows` only."""
-        if self._limited is None:
+        if not self._limits:
             return touches
         return lambda change: touches(change) and self.shows(change)

@@ -15,8 +15,15 @@ def _of(name, rule, file, old, new, test):
 
 
 MUTANTS = (
-    _of("named", "a named thing is checked", SIGHT, "and not self.has(name):", "and False:", LISTS),
-    _of("list", "a list is cut", SIGHT, "or self.has(prefix):", "or True:", LISTS),
+    _of(
+        "named",
+        "a named thing is checked",
+        SIGHT,
+        "if limited := self._hiding(name):",
+        "if limited := None:",
+        LISTS,
+    ),
+    _of("list", "a list is cut", SIGHT, "hiding := self._hiding(prefix)", "hiding := None", LISTS),
     _of(
         "sql",
         "SQL is refused",

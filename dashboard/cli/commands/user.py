@@ -1,0 +1,160 @@
+"""``trex user``: edit the file that a listener reads as ``--users``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    REFUSED,
+    USAGE,
+    Json,
+    end,
+    given_text,
+    reports_errors,
+    say,
+    show,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.runtime.http.users import User
+
+user_app = typer.Typer(
+    help="Users of a listener's etcd and HTTP ports: add, list, remove.", no_args_is_help=True
+)
+Name = Annotated[
+    str, typer.Argument(metavar="NAME", help="The user, or the common name of its certificate.")
+]
+File = Annotated[
+    Path,
+    typer.Option(
+        "--users", envvar="TREX_USERS", metavar="FILE", help="The file of a listener's --users."
+    ),
+]
+
+
+@user_app.command("add")
+@reports_errors
+def user_add(
+    name: Name,
+    file: File,
+    role: Annotated[
+        str, typer.Option("--role", envvar="TREX_USER_ROLE", help="reader, writer or admin.")
+    ],
+    prefix: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--prefix",
+            envvar="TREX_USER_PREFIX",
+            help="A writer may only change what begins with this (default: all). May be repeated.",
+        ),
+    ] = None,
+    read_prefix: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--read-prefix",
+            envvar="TREX_USER_READ_PREFIX",
+            help="A reader or writer may only read what begins with this or with a --prefix "
+            "(default: all). May be repeated.",
+        ),
+    ] = None,
+    password_stdin: Annotated[
+        bool, typer.Option("--password-stdin", help="Read a new password from standard input.")
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Add a user, or replace its rights. It keeps its password unless you give a new one. A user
+    without a password needs a certificate of the listener's --client-ca.
+
+    The file is made if it is missing. Listeners that read it apply the change at once.
+    """
+    from typing import get_args
+
+    from trex_paxos.runtime.http.users import SALT_BYTES, User, UserRole, hashed
+
+    known = next((each for each in get_args(UserRole) if each == role), None)
+    if known is None:
+        end(USAGE, f"a user cannot have the role {role!r}. --role is reader, writer or admin")
+    rights = known, tuple(prefix or ()), tuple(read_prefix or ())
+    User(*rights).grant(name)
+    password = None
+    if password_stdin:
+        text = (given_text("the password", "-") or "").removesuffix("\n").removesuffix("\r")
+        if not text or "\n" in text:
+            end(USAGE, "--password-stdin needs the password on standard input, as one line")
+        password = hashed(text.encode(), os.urandom(SALT_BYTES))
+    with _edited(file) as users:
+        before = users.get(name)
+        users[name] = User(*rights, password or (before.password if before else None))
+    show([_row(name, users[name])], as_json)
+    if before is not None and before.grant(name) != users[name].grant(name):
+        say(f"{name} was a user already. Its rights were replaced.")
+
+
+@user_app.command("list")
+@reports_errors
+def user_list(file: File, as_json: Json = False) -> None:
+    """List the users and their rights."""
+    from trex_paxos.runtime.http.users import read_users
+
+    show([_row(*each) for each in read_users(file).items()], as_json, "no users")
+
+
+@user_app.command("remove")
+@reports_errors
+def user_remove(name: Name, file: File) -> None:
+    """Remove a user. Listeners that read the file end its streams within a second."""
+    with _edited(file) as users:
+        if users.pop(name, None) is None:
+            end(REFUSED, f"{file} has no user {name!r}. `trex user list` shows them")
+
+
+def _row(name: str, user: User) -> dict[str, object]:
+    return {
+        "name": name,
+        "role": user.role,
+        "prefixes": list(user.prefixes),
+        "read_prefixes": list(user.read_prefixes),
+        "has_password": user.password is not None,
+    }
+
+
+@contextmanager
+def _edited(given: Path) -> Iterator[dict[str, User]]:
+    """The users of a file, which gets them back in one step. It keeps its owner and mode, so that
+    its listener can still read it. Other edits wait, so none is lost."""
+    import fcntl
+    import tempfile
+
+    from trex_paxos.runtime.files import SETTINGS_BYTES_MAX, is_stream
+    from trex_paxos.runtime.http.users import encode_users, read_users
+
+    file = Path(os.path.realpath(given))
+    if is_stream(given) or not file.parent.is_dir():
+        end(USAGE, f"--users {given}: name a regular file, in a folder that exists")
+    folder = os.open(file.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        before = file.stat() if file.exists() else None
+        users = read_users(given) if before else {}
+        yield users
+        if len(data := encode_users(users)) > SETTINGS_BYTES_MAX:
+            end(REFUSED, f"{given} would be above {SETTINGS_BYTES_MAX >> 20} MiB. Remove users")
+        with tempfile.TemporaryDirectory(prefix=f".{file.name}.", dir=file.parent) as place:
+            draft = Path(place, file.name)
+            with draft.open("wb") as out:
+                if before:
+                    os.fchown(out.fileno(), before.st_uid, before.st_gid)
+                os.fchmod(out.fileno(), before.st_mode & 0o777 if before else 0o600)
+                out.write(data)
+                out.flush()
+                os.fsync(out.fileno())
+            draft.replace(file)
+        os.fsync(folder)
+    finally:
+        os.close(folder)

@@ -1,0 +1,65 @@
+"""What a port reads in certificates, beside the grant of a caller of the cluster."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+from trex_paxos.core.access import NAME_CHARS_MAX, Grant, holder_of
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import CERTIFICATE_FILE
+from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.http.credentials import _stamp_of
+
+
+class Foreigner(NamedTuple):
+    """The holder of a certificate of another authority. ``name`` is its common name; "" unless it
+    has exactly one that a user can have."""
+
+    name: str
+    not_after_s: float
+
+
+@lru_cache(4096)
+def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> Foreigner | None:
+    """None if the cluster's ``authority`` (PEM) has signed ``certificate`` (DER). Only that
+    signature counts: another authority can write any issuer. Raises :class:`ConfigError`."""
+    try:
+        read = x509.load_der_x509_certificate(certificate)
+        names = read.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ConfigError("the certificate cannot be read") from error
+    for own in x509.load_pem_x509_certificates(authority):
+        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+            read.verify_directly_issued_by(own)
+            return None
+    try:
+        holder_of(certificate, cluster_id)
+    except ConfigError:
+        name = str(names[0].value) if len(names) == 1 else ""
+        is_usable = name.isprintable() and len(name) <= NAME_CHARS_MAX
+        return Foreigner(name if is_usable else "", read.not_valid_after_utc.timestamp())
+    raise ConfigError("the certificate names a role of the cluster, but is of another authority")
+
+
+class Ceiling:
+    """The rights of the listener's write credentials in ``folder``."""
+
+    def __init__(self, folder: Path, cluster_id: bytes) -> None:
+        self._file = folder / CERTIFICATE_FILE
+        self._cluster_id = cluster_id
+        self._stamp: tuple[int, ...] = ()
+        self._grant: Grant | None = None
+
+    def __call__(self) -> Grant | None:
+        """The newest that could be read; None if there never were any."""
+        if (stamp := _stamp_of(self._file)) != self._stamp:
+            with suppress(OSError, ConfigError):  # the writer logs it
+                self._grant = holder_of(read_regular(self._file)[0], self._cluster_id).grant
+                self._stamp = stamp
+        return self._grant

@@ -1,0 +1,90 @@
+"""The file of ``--users``: names with their rights, and perhaps the hash of a password.
+
+A token is derived from that hash. So it holds at every port that has the same file, until the
+password changes, and the file is as secret as the passwords.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Final, Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.access import Grant
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import why_exposed
+from trex_paxos.runtime.files import read_regular
+
+SALT_BYTES: Final = 16
+UserRole: TypeAlias = Literal["reader", "writer", "admin"]
+
+
+class Password(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What is kept of a password."""
+
+    salt: Annotated[bytes, msgspec.Meta(min_length=SALT_BYTES)]
+    scrypt: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+
+    @property
+    def token(self) -> str:
+        """What a caller gets for the password."""
+        return hmac.new(self.scrypt, b"trex token", "sha256").hexdigest()
+
+
+def hashed(password: bytes, salt: bytes) -> Password:
+    """Hash ``password``. It takes 16 MiB and about 0.2 s, without the GIL."""
+    return Password(salt, hashlib.scrypt(password, salt=salt, n=1 << 14, r=8, p=5, dklen=32))
+
+
+class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One entry. An unknown key is refused: it may be a limit that is misspelt, or newer."""
+
+    role: UserRole
+    prefixes: tuple[str, ...] = ()
+    read_prefixes: tuple[str, ...] = ()
+    password: Password | None = None
+
+    def grant(self, name: str) -> Grant:
+        """Its rights. Raises :class:`ConfigError` if they make no sense."""
+        return Grant(name, self.role, self.prefixes, self.read_prefixes)
+
+
+class _UsersFile(msgspec.Struct, forbid_unknown_fields=True):
+    format: Literal[1]
+    users: dict[str, User]
+
+
+def read_users(file: Path) -> dict[str, User]:
+    """The users in ``file``, by name. Raises :class:`ConfigError`."""
+    try:
+        data, status = read_regular(file)
+    except OSError as error:
+        raise ConfigError(
+            f"--users {file} cannot be read: {error.strerror}. `trex user add` makes such a file"
+        ) from error
+    if why := why_exposed(status.st_mode, status.st_uid, os.getuid() or status.st_uid):
+        raise ConfigError(f"--users {file} must be secret, but {why}")
+    try:
+        users = msgspec.json.decode(data, type=_UsersFile).users
+        for name, user in users.items():
+            user.grant(name)
+    except (ValueError, ConfigError) as error:
+        raise ConfigError(f"--users {file} is damaged: {error}. Mend or restore it") from error
+    passwords = [user.password.scrypt for user in users.values() if user.password]
+    if len(set(passwords)) < len(passwords):
+        raise ConfigError(
+            f"--users {file} has a password that was copied to another user, so both would have "
+            "one token. Delete the copy, and set it with `trex user add`"
+        )
+    return users
+
+
+def encode_users(users: Mapping[str, User]) -> bytes:
+    """The content of a file with ``users``."""
+    content = _UsersFile(1, dict(sorted(users.items())))
+    return msgspec.json.format(msgspec.json.encode(content)) + b"\n"
