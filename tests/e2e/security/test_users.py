@@ -1,0 +1,94 @@
+"""Users of a real listener on loopback, whose write credentials have limits."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+
+import httpx
+import pytest
+
+from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
+from tests.runtime.test_users import trex_user
+from trex_paxos import connect_blocking
+from trex_paxos.core.access import Grant
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+
+@pytest.fixture
+def file(cluster, ports):  # noqa: F811
+    path = cluster.directory / "users.json"
+    trex_user(path, "add root --role admin", "secret")
+    own = Grant("etcd", "writer", ("app/",), ("shared/",))
+    cluster.authority.issue(own, cluster.credentials("etcd"))
+    cluster.start_voters()
+    http, etcd = f"--http=127.0.0.1:{ports[0]}", f"--etcd=127.0.0.1:{ports[1]}"
+    listener = start(cluster, http, "--http-write", etcd, f"--users={path}")
+    with connect_blocking(cluster.config_path, cluster.credentials("admin")) as admin:
+        for key in ("shared/a", "other/a"):
+            admin.put(key, "planted")
+    for name in ("listener.http.ready", "listener.etcd.ready"):
+        event(listener, name)
+    return path
+
+
+def said(response):
+    return response.json()["code"], response.json()["error"].removeprefix("etcdserver: ")
+
+
+def test_a_password_from_the_login_to_the_removal(file, ports):  # noqa: F811
+    with client(ports[0]) as web, client(ports[1]) as etcd:
+
+        def log_in(password):
+            return etcd.post("/v3/auth/authenticate", json={"name": "root", "password": password})
+
+        # In the order of Patroni.
+        assert etcd.get("/version").is_success
+        assert etcd.post("/v3/cluster/member/list").is_success
+        assert said(put(etcd)) == (3, "user name is empty")
+        assert said(put(etcd, headers={"authorization": "old"})) == (16, "invalid auth token")
+        etcd.headers["authorization"] = log_in("secret").json()["token"]
+        assert said(log_in("wrong")) == (3, "authentication failed, invalid user ID or password")
+        assert etcd.post("/v3/auth/status").json()["enabled"]
+        assert "`trex user`" in etcd.post("/v3/auth/user/add").text
+        assert web.get("/v1/config").status_code == 401
+        web.auth = ("root", "secret")
+
+        # An admin has only the rights of the write credentials.
+        assert [put(etcd, key).status_code for key in (b"app/a", b"other/a")] == [200, 403]
+        assert web.put("/v1/config/other/a").status_code == 403
+        assert web.get("/v1/config/other/a").status_code == 403
+        assert web.post("/v1/sql", json={"sql": "SELECT 1"}).status_code == 403
+        listed = web.get("/v1/config?read=linearizable").text
+        assert ("shared/a" in listed, "other/a" in listed) == (True, False)
+
+        for edit, why in (("add root --role reader", "rights have"), ("remove root", "auth token")):
+            watch = {"create_request": {"key": "YXBwL2E="}}
+            with (
+                etcd.stream("POST", "/v3/watch", json=watch) as watching,
+                web.stream("GET", "/v1/changes?since=0") as changes,
+            ):
+                lines = watching.iter_lines()
+                assert json.loads(next(lines))["result"]["created"]
+                trex_user(file, edit)
+                assert why in next(lines)
+                with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):  # noqa: PT012
+                    for count, _ in enumerate(changes.iter_lines()):
+                        assert count < 10, "it is still kept alive"
+
+
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="no etcdctl")
+def test_etcdctl_with_a_password(file, ports):  # noqa: F811
+    def etcdctl(words):
+        place = f"--endpoints=127.0.0.1:{ports[1]}", f"--command-timeout={SOON_S}s"
+        ran = subprocess.run(
+            ["etcdctl", *place, *words.split()], capture_output=True, text=True, check=False
+        )
+        return ran.stdout + ran.stderr
+
+    assert "planted" in etcdctl("--user root:secret get shared/a")
+    assert "user name is empty" in etcdctl("get shared/a")
+    trex_user(file, "add root --role admin", "other")
+    assert "authentication failed" in etcdctl("--user root:secret get shared/a")

@@ -1,0 +1,174 @@
+"""Users, passwords and certificates of other authorities, at the guard of both ports."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime as dt
+import json
+import threading
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding
+from typer.testing import CliRunner
+
+from trex_paxos.core.access import Grant, uri_of
+from trex_paxos.dashboard.cli.__main__ import app
+from trex_paxos.runtime.http import logins, users
+from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.guard import Guard, Presented
+from trex_paxos.runtime.http.logins import Logins
+
+CLUSTER = bytes(16)
+OURS, THEIRS = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
+ANN = Grant("ann", "writer", ("app/",))
+
+
+def certificate(name, signer, uri="", days=1):
+    """All have the same issuer, so only the signature tells who has made them."""
+    now, subject = dt.datetime.now(dt.UTC), x509.Name.from_rfc4514_string
+    dates = now - dt.timedelta(2), now + dt.timedelta(days)
+    made = x509.CertificateBuilder(
+        subject("CN=ca"), subject(f"CN={name}"), signer.public_key(), 1, *dates
+    )
+    if uri:
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+        made = made.add_extension(names, critical=False)
+    return made.sign(signer, None)
+
+
+AUTHORITY = certificate("ca", OURS).public_bytes(Encoding.PEM)
+GUARD = Guard(CLUSTER, frozenset, "host", is_local=False, authority=AUTHORITY)
+
+
+def verdict(guard, shown=None, token=""):
+    session = shown and SimpleNamespace(getpeercert=lambda **_: shown.public_bytes(Encoding.DER))
+    try:
+        return guard.admit(Presented(session, None, None, authorization=token)).grant
+    except RefusedError as refusal:
+        return refusal.status
+
+
+def trex_user(file, words, password=None):
+    more = ["--users", str(file)] + ["--password-stdin"] * (password is not None)
+    return CliRunner().invoke(app, ["user", *words.split(), *more], password)
+
+
+@pytest.fixture
+def file(tmp_path, monkeypatch):
+    scrypt = users.hashlib.scrypt
+    monkeypatch.setattr(users.hashlib, "scrypt", lambda x, **k: scrypt(x, **k | {"n": 2}))
+    monkeypatch.setattr(logins, "PAUSE_S", 0)
+    path = tmp_path / "users.json"
+    assert trex_user(path, "add ann --role writer --prefix app/", "secret\n").exit_code == 0
+    return path
+
+
+async def outcome(known, name, password, address="a"):
+    try:
+        return await known.token_for(name, password, address)
+    except RefusedError as refusal:
+        return refusal.status
+
+
+def test_only_the_signature_makes_a_certificate_one_of_the_cluster():
+    uri = uri_of(ANN, CLUSTER)
+    assert verdict(GUARD, certificate("x", OURS, uri)) == ANN
+    assert verdict(GUARD, certificate("x", THEIRS, uri)) == 403
+    assert verdict(GUARD, certificate("x", OURS, uri_of(ANN, b"x" * 16))) == 403
+    assert verdict(GUARD, certificate("x", THEIRS)) == Grant("x", "admin")
+    assert verdict(GUARD, certificate("x", THEIRS, days=-1)) == 403
+    assert verdict(replace(GUARD, authority=None), certificate("x", THEIRS)) == 403
+
+
+async def test_with_users_everybody_needs_a_proof(file):
+    guard = replace(GUARD, users=Logins(file, "--http"))
+    token = await outcome(guard.users, "ann", b"secret")
+    assert verdict(guard, certificate("ann", THEIRS)) == ANN
+    assert verdict(guard, certificate("bob", THEIRS)) == 403
+    assert verdict(guard, certificate("bob", THEIRS), token) == ANN
+    for port in (guard, replace(guard, is_local=True), replace(guard, is_plain=True)):
+        assert [verdict(port, None, each) for each in ("", "bad", token)] == [401, 401, ANN]
+
+
+async def test_a_token_holds_at_every_port_until_the_password_changes(file):
+    here, there = Logins(file, "--http"), Logins(file, "--etcd")
+    token = await outcome(here, "ann", b"secret")
+    assert there.bearer(token) == there.bearer(f"Bearer {token}") == ANN
+    assert await outcome(here, "ann", b"wrong") == await outcome(here, "bob", b"secret") == 401
+    trex_user(file, "add ann --role reader")
+    assert there.bearer(token) == Grant("ann", "reader")
+    trex_user(file, "add ann --role reader", "other")
+    assert there.bearer(token) is None
+    assert await outcome(here, "ann", b"secret") == 401
+    token = await outcome(here, "ann", b"other")
+    trex_user(file, "remove ann")
+    assert (there.bearer(token), there.named("ann")) == (None, None)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda file: file.unlink(),
+        lambda file: file.chmod(0o644),
+        lambda file: file.write_text(file.read_text()[:-9]),
+        lambda file: file.write_text(file.read_text().replace("prefixes", "prefix")),
+    ],
+)
+def test_a_file_that_cannot_be_used_admits_nobody_until_it_is_mended(file, damage, caplog):
+    guard, text = replace(GUARD, users=Logins(file, "--http")), file.read_text()
+    damage(file)
+    assert [verdict(guard, certificate("ann", THEIRS)) for _ in "12"] == [503, 503]
+    assert caplog.messages.count("users.refused") == 1
+    file.write_text(text)
+    file.chmod(0o600)
+    assert verdict(guard, certificate("ann", THEIRS)) == ANN
+
+
+async def test_a_guess_holds_up_only_its_address_and_name(file, monkeypatch):
+    known = Logins(file, "--http")
+    token = await outcome(known, "ann", b"secret")
+    monkeypatch.setattr(logins, "PAUSE_S", 3600)
+    assert await outcome(known, "ann", b"wrong") == 401
+    monkeypatch.setattr(logins, "LOGIN_S", 0)
+    assert await outcome(known, "ann", b"secret") == 429
+    assert await outcome(known, "ann", b"secret", "b") == token
+
+
+async def test_a_check_stalls_nobody_and_a_guess_that_is_given_up_counts(file, monkeypatch):
+    known, began, release = Logins(file, "--http"), threading.Event(), threading.Event()
+    token = await outcome(known, "ann", b"secret")
+    monkeypatch.setattr(logins, "hashed", lambda *_: (began.set(), release.wait(60)))
+    monkeypatch.setattr(logins, "PAUSE_S", 3600)
+    guess = asyncio.create_task(outcome(known, "ann", b"wrong"))
+    try:
+        await asyncio.to_thread(began.wait, 60)
+        assert await outcome(known, "ann", b"secret", "b") == token
+        assert guess.cancel()
+        await asyncio.wait([guess])
+    finally:
+        release.set()
+    monkeypatch.setattr(logins, "LOGIN_S", 0)
+    assert await outcome(known, "ann", b"secret") == 429
+
+
+def test_the_command_keeps_the_file_secret_and_changes_nothing_if_it_refuses(file):
+    text = file.read_text()
+    assert (file.stat().st_mode & 0o777, "secret" in text) == (0o600, False)
+    for words, password, code in (
+        ("add bob --role voter", None, 2),
+        ("add bob --role reader --prefix a", None, 1),
+        ("add bob --role reader", "\n", 2),
+        ("remove bob", None, 1),
+    ):
+        assert (trex_user(file, words, password).exit_code, file.read_text()) == (code, text)
+    rights = {"role": "writer", "prefixes": ["app/"], "read_prefixes": []}
+    listed = json.loads(trex_user(file, "list --json").stdout)
+    assert listed == [{"name": "ann", **rights, "has_password": True}]
+    copied = json.loads(text)
+    copied["users"]["bob"] = copied["users"]["ann"]
+    file.write_text(json.dumps(copied))
+    assert "was copied" in trex_user(file, "add eve --role admin").stderr
