@@ -16,14 +16,18 @@ from __future__ import annotations
 
 import tempfile
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests import company
+from tests.e2e.harness import config_of
 from tests.e2e.security import ways
 from tests.e2e.security.ways import Caller, Target, answer_of
 from tests.etcd.test_process import event, start, until
-from trex_paxos.core.access import Grant
+from tests.runtime.test_users import trex_user
+from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.metadata.commands import GRANTED, LEASE_TTL_MS_MAX, ClaimPut
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
@@ -41,6 +45,16 @@ GRANTS = {
     "both": Grant("both", "writer", ("app/",), ("shared/",)),
     "revoked": Grant("gone", "admin"),
 }
+AT_PORTS = {
+    "password": "both",
+    "password and stranger": "prefix",
+    "common name": "read-prefix",
+    "stranger": "revoked",
+    "forged": "revoked",
+    "nobody": "revoked",
+}
+"""Callers that only a listener's ports know, each with the column that holds for it there. A
+stranger has a certificate of --client-ca and is no user. A forged one claims to be an admin's."""
 ZONES = ("app", "shared", "other")
 HIDDEN = {"read-prefix": ("app", "other"), "both": ("other",), "revoked": ZONES}
 
@@ -190,17 +204,31 @@ def callers():
         issue(Grant("etcd", "writer"), own, for_etcd=True, hosts=["127.0.0.1"])
         for grant in GRANTS.values():
             issue(grant, cluster.credentials(grant.name), for_etcd=True)
+        users, authority = Path(place, "users.json"), company.certificate(Path(place), "company")
+        trex_user(users, "add ann --role writer --prefix app/ --read-prefix shared/", "first")
+        trex_user(users, "add bob --role writer --prefix app/", "second")
+        trex_user(users, "add carol --role reader --read-prefix shared/")
         cluster.start_voters()
         listener = start(
             cluster,
             *(f"--http=127.0.0.1:{ports[0]}", f"--http-certificate={own}", "--http-write"),
             *(f"--etcd=127.0.0.1:{ports[1]}", f"--etcd-certificate={own}"),
+            *(f"--users={users}", f"--client-ca={authority.with_suffix('.crt')}"),
         )
         made = {key: Caller(stack, cluster, grant.name, ports) for key, grant in GRANTS.items()}
+        claim = uri_of(GRANTS["admin"], config_of(cluster).cluster_id_bytes)
+        foreign = partial(company.certificate, Path(place))
+        stranger = foreign("stranger", "company")
+        forged = foreign("ann", "company", f"subjectAltName=URI:{claim}")
+        shown = "", stranger, foreign("carol", "company"), stranger, forged, ""
+        for key, instead in zip(AT_PORTS, shown, strict=True):
+            made[key] = Caller(stack, cluster, "a-reader", ports, instead)
         made["admin"].trex("cert", "revoke", GRANTS["revoked"].name)
         for name in ("listener.http.ready", "listener.etcd.ready"):
             event(listener, name)
         until(made["admin"].ports_are_current)
+        made["password"].log_in("ann", "first")
+        made["password and stranger"].log_in("bob", "second")
         yield made
 
 
@@ -229,5 +257,12 @@ def test_every_way_against_every_role_and_limit(callers):
         for row, cells in table.items()
         for column, cell in zip(columns, cells, strict=True)
         if cell != "-" and (found := trial.cell(row, column, callers[column])) != cell
+    ]
+    wrong += [
+        f"{row}, {who}: {found} instead of {cell}"
+        for row, cells in table.items()
+        if row.startswith(("http", "grpc", "json", "sql"))
+        for who, like in AT_PORTS.items()
+        if (found := trial.cell(row, like, callers[who])) != (cell := cells[columns.index(like)])
     ]
     assert not wrong, "\n".join(wrong)

@@ -33,6 +33,7 @@ from trex_paxos.voters.driver.errors import Unauthorized
 PATIENT_S = 60
 ALL = {"key": b"\0", "range_end": b"\0"}
 DENIED = grpc.StatusCode.PERMISSION_DENIED
+NO_USER = "etcdserver: user name is empty"
 
 
 class DeniedError(Exception):
@@ -57,15 +58,22 @@ class Target(NamedTuple):
 
 
 class Caller:
-    """The holder of the credentials ``name``, with a connection to each port."""
+    """The holder of the credentials ``name``, with a connection to each port. At the listener's
+    ports it shows the PEM file ``instead`` if that is given; "" is no certificate."""
 
-    def __init__(self, stack: ExitStack, cluster: LocalCluster, name: str, ports) -> None:
+    def __init__(
+        self, stack: ExitStack, cluster: LocalCluster, name: str, ports, instead=None
+    ) -> None:
+        self.metadata: list[tuple[str, str]] = []
+        self.password: tuple[str, str] | None = None
         self.cluster, self.folder = cluster, cluster.credentials(name)
         self.http_url, self.etcd_url = (f"https://127.0.0.1:{port}" for port in ports[:2])
         ca, certificate, key = (self.folder / each for each in ("ca.pem", "node.pem", "node.key"))
         context = ssl.create_default_context(cafile=ca)
-        context.load_cert_chain(certificate, key)
-        papers = grpc.ssl_channel_credentials(*(f.read_bytes() for f in (ca, key, certificate)))
+        own = (key, certificate) if instead is None else (instead, instead) if instead else ()
+        if own:
+            context.load_cert_chain(*reversed(own))
+        papers = grpc.ssl_channel_credentials(*(f.read_bytes() for f in (ca, *own)))
         self.client = stack.enter_context(
             connect_blocking(cluster.config_path, self.folder, deadline_s=PATIENT_S)
         )
@@ -75,6 +83,13 @@ class Caller:
         self.channel = stack.enter_context(
             grpc.secure_channel(f"127.0.0.1:{ports[1]}", papers, [("grpc.enable_http_proxy", 0)])
         )
+
+    def log_in(self, name: str, password: str) -> None:
+        """Send the password to the HTTP port from now on, and its token to etcd's."""
+        login = {"name": name, "password": password}
+        token = self.web.post(f"{self.etcd_url}/v3/auth/authenticate", json=login).json()["token"]
+        self.password, self.metadata = (name, password), [("token", token)]
+        self.web.headers["authorization"] = token
 
     def ports_are_current(self) -> bool:
         """Whether both ports of the listener have answered a linearizable read."""
@@ -94,7 +109,7 @@ class Caller:
     def http(self, method: str, path: str, **more) -> str:
         level = "read=linearizable&" * (method == "GET" or path == "sql")
         url = f"{self.http_url}/v1/{path}{'&' if '?' in path else '?'}{level}wait={PATIENT_S}s"
-        return _text_of(self.web.request(method, url, **more), 412)
+        return _text_of(self.web.request(method, url, auth=self.password, **more), 412)
 
     def events(self) -> str:
         """The first event of all changes, which has the whole state."""
@@ -108,13 +123,13 @@ class Caller:
         found = method_named(method)
         request = found.request(**fields).SerializeToString()
         call = self.channel.stream_stream(found.path, None, found.response.FromString)
-        responses = call(iter([request]), timeout=PATIENT_S)
+        responses = call(iter([request]), timeout=PATIENT_S, metadata=self.metadata)
         try:
             response = next(responses)
             if method == "Watch" and not response.canceled:
                 response = next(responses)
         except grpc.RpcError as error:
-            if error.code() != DENIED:
+            if error.code() != DENIED and error.details() != NO_USER:
                 raise
             raise DeniedError(error.details()) from None
         finally:
@@ -161,7 +176,7 @@ class Caller:
 
 def _text_of(response: httpx.Response, *also: int) -> str:
     text = response.text
-    if response.status_code in (401, 403):
+    if response.status_code in (401, 403) or NO_USER in text:
         raise DeniedError(text)
     assert response.status_code in (200, *also), text
     return text
