@@ -26,6 +26,8 @@ class Reports:
         """Whether a report has been sent."""
         self.etcd = self.http = 0
         """The states of the listener's etcd endpoint and HTTP service; 0: it has none."""
+        self.is_plain = False
+        """Whether the listener serves other machines without TLS."""
         self._timer: asyncio.TimerHandle | None = None
         if replica.reports:
             self._schedule()
@@ -93,6 +95,7 @@ class Reports:
                 service_level_known=replica.service.service.level_known if replica.service else 0,
                 etcd=self.etcd,
                 http=self.http,
+                is_plain=self.is_plain,
             )
         )
         self._reported = True

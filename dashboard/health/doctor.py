@@ -723,6 +723,15 @@ def _listeners(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
     if serving := states.count(EtcdState.SERVES):
         yield Finding("etcd", "ok", "cluster", f"served by {plural(serving, 'listener')}")
+    heard = (each for each in evidence.view.listeners.values() if not each.silent)
+    if plain := sorted(each.report.name for each in heard if each.report.is_plain):
+        yield Finding(
+            "listeners", "warn", "cluster",
+            f"{plural(len(plain), 'listener')} without TLS on an address that other machines "
+            f"reach: {', '.join(plain[: topics.NAMES_SHOWN])}",
+            "Keys, values and passwords travel in plain text. Unless the network is private, "
+            "remove --etcd-insecure and --http-insecure.",
+        )  # fmt: skip
     most = max(digests, key=lambda each: each.known)
     if most.known <= seen:
         yield Finding("listeners", "ok", "cluster", f"{plural(seen, 'listener')} known")

@@ -105,21 +105,24 @@ def check_writer(folder: Path, cluster: ClusterConfig) -> None:
 
 
 def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:
-    """The TLS settings for serving on ``sock``; None if only this machine can reach it and no
-    certificate was named. Raises :class:`ConfigError`."""
+    """The TLS settings for serving on ``sock``; None if no certificate was named, and only this
+    machine can reach it or plain text is allowed. Raises :class:`ConfigError`."""
     if setup.certificate is None and (is_local(sock) or setup.callers.is_insecure):
         return None
-    given, option = setup.certificate, "--etcd-certificate"
+    given, option, client_ca = setup.certificate, "--etcd-certificate", setup.callers.client_ca
     if given is not None and not given.is_dir():
-        return Tls(Credentials(setup.credentials, setup.cluster.cluster_id_bytes), given, option)
+        own = Credentials(setup.credentials, setup.cluster.cluster_id_bytes)
+        return Tls(own, given, "--etcd", client_ca)
     folder = given or setup.writer
     if not etcd_hosts(folder):
         raise ConfigError(
             f"--etcd serves TLS here, but {folder} has no certificate that names a host, as etcd's "
             "clients require. Issue one with `trex cert issue --role writer --for-etcd --host NAME "
-            f"{folder.name}`, or name your own with {option}"
+            f"{folder.name}`, or name your own with {option}. On a private network, "
+            "--etcd-insecure serves plain text"
         )
-    return Tls(_credentials(option, folder, setup.cluster), None)
+    held = _credentials(option, folder, setup.cluster)
+    return Tls(held, None, "--etcd", client_ca, is_named=given is not None)
 
 
 def _credentials(option: str, folder: Path, cluster: ClusterConfig) -> Credentials:

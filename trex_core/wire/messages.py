@@ -578,6 +578,8 @@ class ListenerReport(
     """The state of its etcd endpoint (``monitoring.vitals.EtcdState``); 0: it has none."""
     http: Number = 0
     """The same for its HTTP service."""
+    is_plain: bool = False
+    """Whether it serves HTTP or etcd's API to other machines without TLS."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -326,6 +326,14 @@ def test_a_listener_that_was_started_again_is_not_silent_as_what_it_was_before()
     assert (line.level, code) == ("ok", ALL_WELL)
 
 
+def test_a_listener_that_serves_plain_text_is_a_warning():
+    report = ListenerReport("cache-1", 1, 70, 70, 70, 0, True, 0, 0, 0, 0, 50, "1.0", is_plain=True)
+    shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
+    (line, *_), code = said(evidence(view=shown), "listeners")
+    assert (line.level, code) == ("warn", WRONG)
+    assert "cache-1" in line.words and "--etcd-insecure" in line.advice
+
+
 @pytest.mark.parametrize(
     ("lacks_keys", "words"), [(True, "its keys.toml lacks"), (False, "it can follow no voter")]
 )

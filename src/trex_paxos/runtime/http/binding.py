@@ -107,18 +107,30 @@ def proofs(
         return tokens, None
     if sock.family == socket.AF_UNIX:
         raise ConfigError("--http-certificate is for a port that other machines or users reach")
+    client_ca = site.callers.client_ca
     if certificate is not None and certificate.is_dir():
         try:
-            return tokens, Tls(Credentials(certificate, cluster.cluster_id_bytes), None)
+            named = Credentials(certificate, cluster.cluster_id_bytes)
         except ConfigError as error:
             why = str(error).replace("--credentials or TREX_CREDENTIALS", "--http-certificate")
             raise ConfigError(why) from error
-    return tokens, Tls(Credentials(credentials, cluster.cluster_id_bytes), certificate)
+        return tokens, Tls(named, None, "--http", client_ca, is_named=True)
+    own = Credentials(credentials, cluster.cluster_id_bytes)
+    return tokens, Tls(own, certificate, "--http", client_ca)
 
 
 def is_local(sock: socket.socket) -> bool:
     """Whether only this machine can connect to ``sock``."""
     return sock.family == socket.AF_UNIX or is_loopback(sock.getsockname()[0])
+
+
+def is_exposed(option: str, address: str) -> bool:
+    """Whether other machines can connect to ``address``, on which ``option`` listens."""
+    where = _parsed(option, address)
+    try:
+        return not isinstance(where, Path) and not is_loopback(address_of(where[0]))
+    except OSError:  # listening there fails, and says why
+        return True
 
 
 def allowed_host(option: str, text: str) -> str:

@@ -18,6 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from trex_paxos.runtime.http.errors import Failure
+from trex_paxos.runtime.http.refusals import RefusalLog
 
 CONNECTIONS_MAX: Final = 512
 """Maximum number of connections. A further one evicts the connection that has been idle longest."""
@@ -27,6 +28,8 @@ WRITE_S: Final = 30.0
 """A client that reads none of its response for this many seconds is disconnected."""
 CONNECTION: Final = "trex_connection"
 """The key of the :class:`Connection` in the state of an ASGI scope."""
+_TLS_HELLO: Final = b"\x16\x03"
+_REFUSALS: Final = RefusalLog()
 
 
 class Connection(H11Protocol):
@@ -89,6 +92,13 @@ class Connection(H11Protocol):
         if self._requests:  # it is in the middle of another answer
             self.abort()
             return
+        if self.conn.trailing_data[0].startswith(_TLS_HELLO):
+            why = (
+                "it speaks TLS, and this port plain text. Use http://, or turn TLS on with "
+                "--etcd-certificate or --http-certificate"
+            )
+            port, (address, _) = str(self.server and self.server[1]), self.client or ("", 0)
+            _REFUSALS.add(port, "tls", address, why)
         body = msgspec.json.encode(Failure("malformed", msg))
         head = "400 Bad Request\r\ncontent-type: application/json\r\nconnection: close"
         length = f"content-length: {len(body)}"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import ssl
 import time
 from collections import Counter
 from typing import Final
 
+from trex_paxos.runtime.credentials import TlsFault, tls_fault
 from trex_paxos.runtime.logs import log_event
 
 QUIET_S: Final = 10.0
@@ -31,3 +33,24 @@ class RefusalLog:
             fields: dict[str, object] = {"port": option, "caller": address, "cause": cause}
             fields |= {"why": why, "times": self._times.pop(cause)}
             log_event(LOG, logging.WARNING, "port.caller.refused", fields)
+
+
+def why_no_handshake(error: ssl.SSLError, option: str, *, has_tls12: bool) -> tuple[str, str]:
+    """The ``cause`` and ``why`` of a handshake that has failed at the port of ``option``."""
+    name, fault = f"{error.reason or error}".replace("_", " ").lower(), tls_fault(error)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        why = f"its certificate is refused ({error.verify_message})"
+        if fault is TlsFault.UNTRUSTED:
+            return "client_authority", f"{why}. --client-ca admits those of another authority"
+        return "client_dates", f"{why}. Check the clocks, or renew it"
+    if fault is TlsFault.NO_TLS or "http request" in name:
+        why = f"it speaks plain text, and this port TLS. Use https://, or {option}-insecure"
+        return "plain_text", f"{why} on a private network"
+    if "unsupported protocol" in name:
+        if has_tls12:
+            return "tls_version", "its TLS is older than 1.2. Upgrade the client"
+        return "tls_version", f"its TLS is older than 1.3. With {option}-certificate, 1.2 is enough"
+    return "server_certificate", (
+        f"TLS has failed ({name}). If the client does not accept this port's certificate, give it "
+        f"the authority's, or name another with {option}-certificate"
+    )

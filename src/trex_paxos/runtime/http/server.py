@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from email.utils import formatdate
@@ -18,6 +19,7 @@ from uvicorn.server import ServerState
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.http.connection import IDLE_S, Connection
 from trex_paxos.runtime.http.credentials import Tls
+from trex_paxos.runtime.http.refusals import RefusalLog, why_no_handshake
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
 
@@ -38,29 +40,47 @@ class SharedPort(NamedTuple):
 
 
 class _RenewedAcceptor(Acceptor):
-    """An acceptor whose certificate can be replaced."""
+    """An acceptor whose certificate can be replaced, and which logs failed handshakes."""
 
-    alpn: tuple[str, ...] = ()
+    def __init__(
+        self,
+        sock: socket.socket,
+        factory: Callable[[], asyncio.Protocol],
+        tls: Tls | None,
+        alpn: tuple[str, ...],
+    ) -> None:
+        super().__init__(sock, factory)
+        self._tls = tls
+        self._alpn = alpn
+        self._refusals = RefusalLog()
+        self._use_context()
 
-    def refresh(self, tls: Tls) -> None:
+    def refresh(self) -> None:
         """Load renewed certificates for new connections. Raises :class:`ConfigError`."""
-        tls.refresh()
-        self.use(tls)
+        if self._tls is not None:
+            self._tls.refresh()
+            self._use_context()
 
-    def use(self, tls: Tls) -> None:
-        """Give new connections the present context of ``tls``."""
-        if self.alpn:
-            tls.context.set_alpn_protocols(self.alpn)
-        self._context = tls.context
+    def _use_context(self) -> None:
+        if self._tls is not None:
+            self._context = self._tls.context
+            if self._alpn:
+                self._context.set_alpn_protocols(self._alpn)
+
+    def handshake_failed(self, error: OSError, address: str) -> None:
+        """Log it, unless the caller has only left, as a load balancer's check does."""
+        has_left = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError)
+        if (tls := self._tls) and isinstance(error, ssl.SSLError) and not has_left:
+            cause, why = why_no_handshake(error, tls.option, has_tls12=tls.has_tls12)
+            self._refusals.add(tls.option, cause, address, why)
 
 
-async def _refresh(state: ServerState, acceptor: _RenewedAcceptor, tls: Tls | None) -> None:
+async def _refresh(state: ServerState, acceptor: _RenewedAcceptor) -> None:
     """Once a second, update the ``Date`` header and load renewed certificates."""
     while True:
         state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
         try:
-            if tls is not None:
-                acceptor.refresh(tls)
+            acceptor.refresh()
         except (ConfigError, OSError) as error:
             log_event(LOG, logging.ERROR, "http.credentials.refused", {"why": str(error)})
         await anyio.sleep(REFRESH_S)
@@ -85,13 +105,9 @@ async def serving(
     )
     config.load()
     state = ServerState()
-    context = tls.context if tls is not None else None
     protocol, alpn = shared or SharedPort(lambda config, state: Connection(config, state, {}), ())
-    acceptor = _RenewedAcceptor(sock, lambda: protocol(config, state), context)
-    acceptor.alpn = alpn
-    if tls is not None:
-        acceptor.use(tls)
-    refreshing = asyncio.create_task(_refresh(state, acceptor, tls))
+    acceptor = _RenewedAcceptor(sock, lambda: protocol(config, state), tls, alpn)
+    refreshing = asyncio.create_task(_refresh(state, acceptor))
     try:
         yield
     finally:

@@ -80,8 +80,9 @@ class Acceptor:
             why = str(error) or "there is no memory left"
             log_event(LOG, logging.WARNING, "connection.accept.failed", {"why": why})
 
-    def handshake_failed(self, error: OSError) -> None:
-        """Called when a new connection has ended before it got a protocol. May be overridden."""
+    def handshake_failed(self, error: OSError, address: str) -> None:
+        """Called when a new connection from ``address`` has ended before it got a protocol. May be
+        overridden."""
 
     def drop_oldest(self) -> None:
         """Close the oldest connection without a protocol. This does not count as a failed
@@ -120,6 +121,9 @@ class Acceptor:
         self._failing = False
 
     async def _connect(self, sock: socket.socket) -> None:
+        address = ""
+        with suppress(OSError):  # it has been reset already
+            address = "" if sock.family == socket.AF_UNIX else sock.getpeername()[0]
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,
@@ -130,7 +134,7 @@ class Acceptor:
             )
         except OSError as error:
             if sock in self.new:
-                self.handshake_failed(error)
+                self.handshake_failed(error, address)
         finally:
             self.new.pop(sock, None)
 
@@ -180,7 +184,7 @@ class TlsAcceptor(Acceptor):
         """Count the failure."""
         self._count("accept_failed")
 
-    def handshake_failed(self, error: OSError) -> None:
+    def handshake_failed(self, error: OSError, address: str) -> None:  # noqa: ARG002
         """Count the failure, and report it if TLS rejected the connection."""
         if not isinstance(error, ssl.SSLError):
             self._count("tls_unfinished")

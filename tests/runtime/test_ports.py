@@ -1,0 +1,223 @@
+"""Which connections the HTTP port and the etcd port take, and what they log of the others."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from contextlib import asynccontextmanager, suppress
+from types import SimpleNamespace
+
+import anyio
+import pytest
+from starlette.responses import Response
+
+from tests.company import AUTHORITY, certificate
+from tests.credentials import papers
+from tests.voters.archive.test_archive import CONFIG
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.listeners.__main__ import _check_ports, _Port
+from trex_paxos.runtime.http import refusals
+from trex_paxos.runtime.http.binding import Callers, Site, proofs
+from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.guard import Guard, Presented
+from trex_paxos.runtime.http.server import serving
+from trex_paxos.runtime.logs import event_of, fields_of
+from trex_paxos.runtime.net.sockets import server_socket
+
+HERE = "127.0.0.1"
+OLD = ssl.TLSVersion.TLSv1_2
+
+
+@pytest.fixture(scope="module")
+def company(tmp_path_factory):
+    """A folder with root > team > app, other > visitor, and root > server."""
+    made = tmp_path_factory.mktemp("company")
+    for name, *rest in (
+        ("root",),
+        ("other",),
+        ("team", "root", AUTHORITY),
+        ("app", "team"),
+        ("visitor", "other"),
+        ("server", "root"),
+    ):
+        certificate(made, name, *rest)
+    (made / "chain.pem").write_text(joined(made, "app.pem", "team.crt"))
+    return made
+
+
+def joined(where, *names):
+    return "".join((where / name).read_text() for name in names)
+
+
+class Elsewhere:
+    """A socket that other machines reach."""
+
+    family = None
+
+    def getsockname(self):
+        return "192.0.2.1", 1
+
+
+def tls_of(shown="", client_ca=""):
+    site = Site(certificate=str(shown), callers=Callers(str(client_ca)))
+    return proofs(site, Elsewhere(), CONFIG, papers(CONFIG, "listener").folder)[1]
+
+
+def client(shows=None, version=ssl.TLSVersion.TLSv1_3):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.maximum_version = version
+    if shows:
+        context.load_cert_chain(shows)
+    return context
+
+
+@asynccontextmanager
+async def port(tls):
+    """Yields a function that tells whether a client with a TLS context gets an answer."""
+    sock = server_socket(HERE, 0, 8)
+
+    async def is_answered(context):
+        with suppress(OSError), anyio.fail_after(60):
+            reader, writer = await asyncio.open_connection(*sock.getsockname(), ssl=context)
+            try:
+                writer.write(b"GET / HTTP/1.0\r\n\r\n")
+                return b"200" in await reader.readline()
+            finally:
+                writer.transport.abort()
+        return False
+
+    async with serving(Response(), sock, tls):
+        yield is_answered
+
+
+def logged(caplog, event="port.caller.refused"):
+    return [fields_of(each) for each in caplog.records if event_of(each) == event]
+
+
+@pytest.mark.parametrize(
+    ("bundle", "admitted"),
+    [
+        ((), set()),
+        (("root.crt",), {"chain"}),
+        (("team.crt",), {"chain", "app"}),
+        (("other.crt", "team.crt", "root.crt"), {"chain", "app", "visitor"}),
+    ],
+)
+async def test_tls_takes_the_authorities_of_the_bundle_and_the_clusters(
+    company, tmp_path, bundle, admitted
+):
+    (tmp_path / "ca").write_text("# Société\n" + joined(company, *bundle))
+    async with port(tls_of(client_ca=tmp_path / "ca" if bundle else "")) as is_answered:
+        for name in ("chain", "app", "visitor"):
+            assert await is_answered(client(company / f"{name}.pem")) == (name in admitted), name
+        assert await is_answered(papers(CONFIG).client)
+
+
+def test_a_changed_bundle_is_read_again_and_a_bad_one_is_refused(company, tmp_path):
+    file = tmp_path / "ca"
+    with pytest.raises(ConfigError, match=r"--client-ca .*No such file"):
+        tls_of(client_ca=file)
+    file.write_text(joined(company, "root.crt"))
+    tls = tls_of(client_ca=file)
+
+    def trusted():
+        return {each["subject"][0][0][1] for each in tls.context.get_ca_certs()} & {"root", "other"}
+
+    file.write_text(joined(company, "other.crt"))
+    tls.refresh()
+    assert trusted() == {"other"}
+    for bad in ("", "words", joined(company, "root.key")):
+        file.write_text(bad)
+        with pytest.raises(ConfigError, match="one or more authorities"):
+            tls.refresh()
+        assert trusted() == {"other"}
+
+
+async def test_tls_12_needs_a_certificate_that_the_operator_has_named(company):
+    for shown in ("", company / "server.pem", papers(CONFIG, "listener").folder):
+        async with port(tls_of(shown)) as is_answered:
+            assert await is_answered(client(version=OLD)) == bool(shown)
+
+
+async def test_a_failed_handshake_is_logged_with_the_option_that_helps(company, caplog):
+    doubting = ssl.create_default_context(cafile=company / "other.crt")
+    sock = server_socket(HERE, 0, 8)
+
+    def doubt():  # asyncio's client leaves without saying why
+        with suppress(ssl.SSLError), socket.create_connection(sock.getsockname()) as plain:
+            doubting.wrap_socket(plain, server_hostname=HERE)
+
+    async with serving(Response(), sock, tls_of()):
+        socket.create_connection(sock.getsockname()).close()  # a load balancer's check
+        await anyio.to_thread.run_sync(doubt)
+        with anyio.fail_after(60):
+            while not logged(caplog):
+                await anyio.sleep(0.01)
+    async with port(tls_of()) as is_answered:
+        for context in (None, None, client(company / "app.pem"), client(version=OLD)):
+            assert not await is_answered(context)
+        assert await is_answered(client())
+    async with port(None) as is_answered:
+        assert not await is_answered(client())
+    options = {
+        "server_certificate": "--http-certificate",
+        "plain_text": "--http-insecure",
+        "client_authority": "--client-ca",
+        "tls_version": "--http-certificate",
+        "tls": "--http-certificate",
+    }
+    assert [line["cause"] for line in logged(caplog)] == list(options)
+    for line in logged(caplog):
+        assert options[line["cause"]] in line["why"] and line["caller"] == HERE
+
+
+def test_refusals_of_one_cause_are_counted_between_two_lines(caplog, monkeypatch):
+    log, clock = refusals.RefusalLog(), SimpleNamespace()
+    monkeypatch.setattr(refusals, "time", clock)
+    for now_s, cause in ((0, "a"), (1, "a"), (2, "b"), (9, "a"), (10, "a")):
+        clock.monotonic = lambda now_s=now_s: now_s
+        log.add("--etcd", cause, HERE, "why")
+    lines = [(line["cause"], line["times"]) for line in logged(caplog)]
+    assert lines == [("a", 1), ("b", 1), ("a", 3)]
+
+
+def test_plain_text_admits_programs_but_no_web_page(caplog):
+    guard = Guard(b"", set, "0.0.0.0", is_local=False, is_plain=True, hosts=("trex.example.com",))
+
+    def refusal(host, origin=None, *, only_reads=True):
+        try:
+            guard.admit(Presented(None, host, origin, only_reads=only_reads))
+        except RefusedError as error:
+            return error.reason
+        return None
+
+    for host in ("etcd:2379", "10.0.0.7", "[fd00::7]:80", "a.b.svc", "trex.example.com:80"):
+        assert refusal(host) is None, host
+        assert refusal(host, "http://example.org") == "foreign_origin"
+        assert refusal(host, f"http://{host}", only_reads=False) == "foreign_origin"
+    for host in ("example.org", "example.org.:80", "10.0.0.7.example.org", "a.local.example.org"):
+        assert refusal(host) == "foreign_host", host
+        assert refusal(host, only_reads=False) is None
+    assert "--http-allow-host" in logged(caplog)[-1]["why"]
+
+
+def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):
+    local, public = _Port("--etcd", f"{HERE}:1", None, False), "192.0.2.1:1"
+    plain = local._replace(address=public, is_insecure=True)
+    for given, client_ca, users, words in (
+        (plain._replace(certificate=tmp_path), None, None, "Give one of them"),
+        (plain._replace(address=""), None, None, "needs an address"),
+        (local, tmp_path, None, "serves TLS"),
+        (plain, tmp_path, None, "serves TLS"),
+        (local._replace(address=""), None, tmp_path, "needs a port"),
+    ):
+        with pytest.raises(ConfigError, match=words):
+            _check_ports((given,), client_ca, users)
+    caplog.clear()
+    assert not _check_ports((local._replace(is_insecure=True),), None, None)
+    assert not caplog.records
+    assert _check_ports((plain, _Port("--http", public, None, False)), tmp_path, None)
+    assert [each.levelno for each in caplog.records] == [logging.WARNING]
