@@ -69,6 +69,7 @@ from trex_paxos.core.wire.messages import (
     AskOther,
     CatchupEntries,
     Eras,
+    ListenerDigest,
     ListenerReport,
     RepairRequest,
     Seat,
@@ -315,6 +316,8 @@ class ListenerReplica:
         self._revoked: frozenset[str] = frozenset()
         self._read_revoked(self.state)
         self._roster = Roster()
+        self.on_listeners: Callable[[ListenerDigest], None] = lambda _: None
+        """Gets what each heartbeat says of the listeners."""
         self._listeners_at_leader = 0
         """The number of listeners that the leader expects. Without multicast, few of their
         reports arrive here."""
@@ -500,6 +503,7 @@ class ListenerReplica:
             # What a new leader proposes again may have been acknowledged by the one before.
             self._be_ready_at(max(message.tip_slot, digest.proposed))
         self.differences.hear(digest.agreed)
+        self.on_listeners(digest.listeners)
         if self._observer is not None:
             self._observer.heard(sender, message)
 

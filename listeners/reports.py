@@ -28,6 +28,8 @@ class Reports:
         """The states of the listener's etcd endpoint and HTTP service; 0: it has none."""
         self.is_plain = False
         """Whether the listener serves other machines without TLS."""
+        self.etcd_place = "", 0
+        """The address and the group of that endpoint."""
         self._timer: asyncio.TimerHandle | None = None
         if replica.reports:
             self._schedule()
@@ -96,6 +98,8 @@ class Reports:
                 etcd=self.etcd,
                 http=self.http,
                 is_plain=self.is_plain,
+                etcd_address=self.etcd_place[0],
+                etcd_group=self.etcd_place[1],
             )
         )
         self._reported = True

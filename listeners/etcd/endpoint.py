@@ -10,12 +10,13 @@ from trex_paxos.listeners.children.etcd_launcher import VERSION
 from trex_paxos.listeners.etcd.api import cluster, kv, leases, locks, probes
 from trex_paxos.listeners.etcd.api.chores import Chores
 from trex_paxos.listeners.etcd.api.gate import gated
+from trex_paxos.listeners.etcd.api.members import Members
 from trex_paxos.listeners.etcd.rpc import Handlers
 from trex_paxos.listeners.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
 from trex_paxos.listeners.etcd.store.keyspace import REQUEST_S, Keyspace
 from trex_paxos.listeners.etcd.watch import streams
 from trex_paxos.listeners.etcd.watch.hub import WatchHub, open_hub
-from trex_paxos.listeners.listener import Listener
+from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters.driver.driver import Driver
 
@@ -26,7 +27,9 @@ class EndpointOptions(NamedTuple):
     name: str = ""
     """Its name as a member; "": that of its listener."""
     advertise: tuple[str, ...] = ()
-    """The URLs that ``MemberList`` gives; without any, the one that the caller has used."""
+    """The URLs that ``MemberList`` gives; without any, see ``api.members``."""
+    has_port: bool = False
+    """Whether other endpoints can list it, and it them."""
     version: str = VERSION
     history_bytes: int = HISTORY_BYTES
     history_events: int = HISTORY_EVENTS_MAX
@@ -39,6 +42,7 @@ class EtcdEndpoint(NamedTuple):
     keyspace: Keyspace
     handlers: Handlers
     watches: WatchHub
+    members: Members
 
 
 @in_own_task
@@ -51,6 +55,8 @@ async def open_endpoint(
     name = options.name or listener.name
     history = KeyHistory(listener, options.history_bytes, options.history_events)
     keyspace = Keyspace(listener, driver, history, name, options.request_s)
+    members = Members(name, has_port=options.has_port)
+    replica_of(listener).on_listeners = members.hear
     handlers = kv.handlers(keyspace)
     async with AsyncExitStack() as stack:
         stack.enter_context(history.following())
@@ -59,7 +65,7 @@ async def open_endpoint(
         chores = Chores()
         stack.push_async_callback(chores.aclose)
         handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
-        handlers |= cluster.handlers(keyspace, name, options.advertise, options.version)
+        handlers |= cluster.handlers(keyspace, name, options.advertise, options.version, members)
         handlers = gated(keyspace, handlers) | probes.handlers(keyspace, chores, options.version)
 
-        yield EtcdEndpoint(keyspace, handlers, watches)
+        yield EtcdEndpoint(keyspace, handlers, watches, members)

@@ -7,14 +7,17 @@ metrics to its listener, and ends with that listener.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import resource
 import socket
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 import anyio
 import msgspec
@@ -26,9 +29,11 @@ from trex_paxos.listeners.children.child import asked_to_end, open_follower, run
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.etcd.api import auth
+from trex_paxos.listeners.etcd.api.members import Members, Place
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
 from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.metrics import OF_CALLS, OF_KEYSPACE, CallCounts
+from trex_paxos.listeners.etcd.place import group_of, place_of
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.calls import OpenCall
 from trex_paxos.listeners.etcd.wire.port import serving
@@ -38,6 +43,9 @@ from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
 from trex_paxos.runtime.supervisor import reporter
 from trex_paxos.voters.driver.driver import also_try, open_driver
+
+PLACE_S: Final = 60.0
+"""Seconds between two looks at its own address."""
 
 
 def _state(endpoint: EtcdEndpoint, writer: FolderWriter) -> EtcdState:
@@ -63,6 +71,8 @@ def _vitals(
         history_changes=history.events,
         history_bytes=history.size_bytes,
         certificate_until_s=writer.holder.not_after_s if writer.holder else 0,
+        address=endpoint.members.place.address,
+        group=endpoint.members.group,
     )
 
 
@@ -80,13 +90,29 @@ async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
         tasks.cancel_scope.cancel()
 
 
+async def _keep_place(
+    members: Members, writer: EtcdWriter, find: Callable[[], Place], over: asyncio.Event
+) -> None:
+    """Look again and again: addresses, certificates and credentials may all change."""
+    found_s = -math.inf
+    while not over.is_set():
+        if time.monotonic() - found_s > PLACE_S:
+            members.place, found_s = await anyio.to_thread.run_sync(find), time.monotonic()
+        members.group = group_of(members.place, writer.holder.grant if writer.holder else None)
+        with anyio.move_on_after(REPORT_S):
+            await over.wait()
+
+
 async def _run(setup: EtcdSetup) -> None:
     over, counts = asked_to_end(), CallCounts()
     sock = socket.socket(fileno=setup.fd)
     tls = etcd_tls(setup, sock)
     cluster, name = setup.cluster, setup.name
     options = EndpointOptions(
-        advertise=setup.advertise, version=setup.version, history_bytes=setup.history_mib << 20
+        advertise=setup.advertise,
+        has_port=bool(setup.host),
+        version=setup.version,
+        history_bytes=setup.history_mib << 20,
     )
     async with (
         open_follower(cluster, setup.credentials, name) as listener,
@@ -99,6 +125,9 @@ async def _run(setup: EtcdSetup) -> None:
         also_try(reader, lambda: replica_of(listener).seats)
         writer = FolderWriter(keyspace, listener, cluster, setup.writer, "etcd", "etcd's clients")
         await tasks.start(writer.run)
+        if options.has_port:
+            find = partial(place_of, setup, *sock.getsockname()[:2], is_tls=tls is not None)
+            tasks.start_soon(_keep_place, endpoint.members, writer, find, over)
         calls: Collection[OpenCall] = ()
 
         async def metrics(*_: object) -> bytes:

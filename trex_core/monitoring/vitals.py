@@ -167,6 +167,9 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     history_bytes: int = 0
     certificate_until_s: int = 0
     """When the certificate with which it writes expires; 0: it has none."""
+    address: str = ""
+    group: int = 0
+    """With ``address``, for the member lists of the others: see ``ListenerReport``."""
 
     def state_at(self, now_s: float) -> EtcdState:
         """Its state at monotonic time ``now_s``, if this is its newest report."""

@@ -49,6 +49,8 @@ VERSION_BYTES_MAX: Final = 64
 """Longest version in a report, in bytes."""
 HELPS_CHARS_MAX: Final = 47
 """Longest ``address:port`` of a report."""
+ETCD_ADDRESS_BYTES_MAX: Final = 96
+"""Longest ``host:port`` of an etcd endpoint in a report."""
 DIGEST_BYTES: Final = 27
 """An upper bound on the size of an encoded ListenerDigest without its rows."""
 
@@ -84,6 +86,7 @@ def sane(report: ListenerReport) -> bool:
         0 < len(report.name.encode(errors="replace")) <= NAME_BYTES_MAX
         and len(report.version.encode(errors="replace")) <= VERSION_BYTES_MAX
         and (not (report.helps or report.helps_ipv6) or _could_help(report))
+        and len(report.etcd_address.encode(errors="replace")) <= ETCD_ADDRESS_BYTES_MAX
         and report.stored >= -1
         and min(_numbers(report)) >= 0
         and max(report.stored, *_numbers(report)) <= _NUMBER_MAX
@@ -129,6 +132,7 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
         report.uptime_s,
         report.level_known,
         report.service_level_known,
+        report.etcd_group,
     )
 
 

@@ -580,6 +580,10 @@ class ListenerReport(
     """The same for its HTTP service."""
     is_plain: bool = False
     """Whether it serves HTTP or etcd's API to other machines without TLS."""
+    etcd_address: str = ""
+    """The ``host:port`` at which clients reach that endpoint; "": unknown."""
+    etcd_group: Number = 0
+    """Equal for endpoints that a client can use for one another; 0: none, or not known yet."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):

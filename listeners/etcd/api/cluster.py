@@ -1,13 +1,13 @@
 """etcd's Cluster, Maintenance and Auth services.
 
-To its clients an endpoint is a cluster of one member. They connect to what is listed, so the voters
-are never shown.
+Clients connect to the members that are listed, so those are endpoints, and never the voters.
 """
 
 from __future__ import annotations
 
 from typing import Final, NoReturn
 
+from trex_paxos.listeners.etcd.api.members import Members
 from trex_paxos.listeners.etcd.rpc import (
     Code,
     Handlers,
@@ -17,7 +17,7 @@ from trex_paxos.listeners.etcd.rpc import (
     Unary,
     etcd_error,
 )
-from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace
+from trex_paxos.listeners.etcd.store.keyspace import RAFT_TERM, Keyspace, id_of
 from trex_paxos.listeners.etcd.wire import messages
 
 NO_SIZE: Final = 1
@@ -37,10 +37,12 @@ _INSTEAD: Final = {
 """What to do instead of a call that is not served, by the beginning of its name."""
 
 
-def handlers(keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str) -> Handlers:
+def handlers(
+    keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str, members: Members
+) -> Handlers:
     """The handlers of these services, and a refusal for each call that no service has. ``name`` is
-    the member's, and ``advertise`` its URLs; without any, it has the one that the caller used."""
-    service = ClusterService(keyspace, name, advertise, version)
+    the member's, and ``advertise`` its URLs; without any, ``members`` makes the list."""
+    service = ClusterService(keyspace, name, advertise, version, members)
     return {
         **{
             path: _refusing(path)
@@ -60,8 +62,14 @@ class ClusterService:
     """The calls that describe an endpoint. As in etcd, most of them need no leader."""
 
     def __init__(
-        self, keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str
+        self,
+        keyspace: Keyspace,
+        name: str,
+        advertise: tuple[str, ...],
+        version: str,
+        members: Members,
     ) -> None:
+        self._members = members
         self._version = version
         self._keyspace = keyspace
         self._name = name
@@ -69,11 +77,16 @@ class ClusterService:
 
     async def member_list(self, _request: Proto, caller: RpcCaller) -> bytes:
         """MemberList."""
-        urls = self._advertise or (caller.url,)
-        member = messages.Member(
-            ID=self._keyspace.member_id, name=self._name, peerURLs=urls, clientURLs=urls
+        listed = (
+            {self._name: list(self._advertise)}
+            if self._advertise
+            else await self._members.urls(caller)
         )
-        return self._encoded(messages.MemberListResponse, members=[member])
+        members = [
+            messages.Member(ID=id_of(name.encode()), name=name, peerURLs=urls, clientURLs=urls)
+            for name, urls in sorted(listed.items())
+        ]
+        return self._encoded(messages.MemberListResponse, members=members)
 
     async def status(self, _request: Proto, caller: RpcCaller) -> bytes:
         """Status. The size tells of all keys, so a caller with a limit on reading gets none."""

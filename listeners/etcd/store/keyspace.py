@@ -66,8 +66,8 @@ class Keyspace:
         self.request_s = request_s
         self.slicer: Final = Slicer(request_s)
         self._replica = replica_of(listener)
-        self.cluster_id: Final = _id_of(self._replica.cluster_id)
-        self.member_id: Final = _id_of(name.encode())
+        self.cluster_id: Final = id_of(self._replica.cluster_id)
+        self.member_id: Final = id_of(name.encode())
         self._is_usable = False
         """Whether it has once been up to date with a cluster that has level 4."""
         self._told = 0
@@ -226,6 +226,6 @@ def _allowed(command: Level4, *grants: Grant | None) -> Level4:
     return command
 
 
-def _id_of(name: bytes) -> int:
+def id_of(name: bytes) -> int:
     """A number above 0 that fits a signed 64-bit field."""
     return int.from_bytes(hashlib.sha256(name).digest()[:8]) >> 1 or 1

@@ -140,15 +140,17 @@ class Credentials:
             ) from error
 
 
-def etcd_hosts(folder: Path, file: str = CERTIFICATE_FILE) -> tuple[str, ...] | None:
+def etcd_hosts(
+    folder: Path, file: str = CERTIFICATE_FILE, *, any_key: bool = False
+) -> tuple[str, ...] | None:
     """The hosts that the certificate in ``folder`` names; None unless it has one that was issued
-    for etcd's clients."""
+    for etcd's clients, or ``any_key`` will do."""
     try:
         read = x509.load_pem_x509_certificate(read_regular(folder / file)[0])
         names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, ValueError, x509.ExtensionNotFound):
         return None
-    if not isinstance(read.public_key(), EllipticCurvePublicKey):
+    if not any_key and not isinstance(read.public_key(), EllipticCurvePublicKey):
         return None
     hosts = (each for each in names if isinstance(each, x509.DNSName | x509.IPAddress))
     return tuple(str(each.value) for each in hosts)

@@ -295,6 +295,8 @@ def bad(**changes):
         bad(name="ä" * NAME_BYTES_MAX),
         bad(version="1" * (VERSION_BYTES_MAX + 1)),
         bad(stored=-2),
+        bad(etcd_address="a" * 97),
+        bad(etcd_group=-1),
         *[
             bad(**{field: value})
             for value in (-1, 1 << 63)
