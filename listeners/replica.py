@@ -95,7 +95,14 @@ from trex_paxos.listeners.options import ListenerOptions, Observer, store_limits
 from trex_paxos.listeners.read_barrier import ReadBarrier
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.detours import Detours
-from trex_paxos.listeners.source.network import Asked, Network, Newest, Remembering, Signed
+from trex_paxos.listeners.source.network import (
+    Archives,
+    Asked,
+    Network,
+    Newest,
+    Remembering,
+    Signed,
+)
 from trex_paxos.listeners.source.receiver import LED_MS, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -360,6 +367,16 @@ class ListenerReplica:
     def seats(self) -> tuple[Seat, ...]:
         """The voters of the current and the coming era according to the log, the newest last."""
         return self._voters.seats
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """The ids of the voters that can be asked."""
+        return self._voters.ids
+
+    def past(self) -> Archives | None:
+        """A new catch-up client for old slots, if the network has such. The caller closes it."""
+        network = self._network
+        return network.past(Counter(), self.revoked) if isinstance(network, Remembering) else None
 
     @property
     def machine(self) -> str:

@@ -9,6 +9,11 @@ A snapshot alone is also a seed. Format, big endian::
                32 BLAKE2b-256 of all bytes before these 32
 
 The version is 2 if the tail has fixed values, which older programs would ignore, and otherwise 1.
+
+A seed for ``etcdctl snapshot save`` goes on as etcd's clients demand::
+
+    padding    the byte 1, then zeros up to a multiple of 512 bytes
+    checksum   32 SHA-256 of all bytes before these 32
 """
 
 from __future__ import annotations
@@ -31,10 +36,12 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.paxos.state import Run
 from trex_paxos.core.snapshot import (
     DIGEST_BYTES,
+    END_BYTES,
     NOT_FORMED,
     Snapshot,
     SnapshotError,
     decode_snapshot,
+    end_block,
 )
 from trex_paxos.core.wire.messages import Ballot, Era, Kind, Number, Value
 
@@ -46,6 +53,8 @@ slot, so that it never reuses a slot number that a client may have seen."""
 AFTER_SLOT_MAX: Final = 1 << 52
 """The highest slot that an operator may name. Later slots still fit into a JSON number, and into
 the name of a snapshot file."""
+SECTOR_BYTES: Final = 512
+SHA256_BYTES: Final = 32
 
 _END: Final = struct.Struct(">Q6sH32s")
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -132,16 +141,60 @@ def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
     for piece in snapshot:
         digest.update(piece)
         yield piece
+    yield _after_snapshot(digest, tail)
+
+
+def _after_snapshot(digest: hashlib.blake2b, tail: SeedTail) -> bytes:
     fields = msgspec.structs.astuple(tail)
     data = _encoder.encode(fields if tail.machine or tail.fixed else fields[:_FIRST_FIELDS])
     end = _END.pack(len(data), MAGIC, 2 if tail.fixed else 1, b"")[:-DIGEST_BYTES]
     digest.update(data + end)
-    yield data + end + digest.digest()
+    return data + end + digest.digest()
+
+
+class EtcdSeed:
+    """Encodes a seed for etcd's clients while its snapshot arrives. The file is all that
+    :meth:`add` and :meth:`end` return."""
+
+    def __init__(self) -> None:
+        self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
+        self._checksum = hashlib.sha256()
+        self._size = 0
+        self._held = b""
+
+    def add(self, piece: bytes) -> bytes:
+        """Take the next ``piece`` of the snapshot. What may be its last block is held back."""
+        data = self._held + piece
+        data, self._held = data[:-END_BYTES], data[-END_BYTES:]
+        self._digest.update(data)
+        self._checksum.update(data)
+        self._size += len(data)
+        return data
+
+    def end(self, tail: SeedTail) -> bytes:
+        """The rest of the file. Raises :class:`SnapshotError` if the snapshot is not intact."""
+        if self._held != end_block(self._digest.digest()):
+            raise SnapshotError("digest: the snapshot was cut or changed")
+        self._digest.update(self._held)
+        data = self._held + _after_snapshot(self._digest, tail) + b"\1"
+        data += bytes(-(self._size + len(data)) % SECTOR_BYTES)
+        self._checksum.update(data)
+        return data + self._checksum.digest()
+
+
+def _without_checksum(data: bytes) -> bytes:
+    """The seed in a file of :class:`EtcdSeed`. Other bytes stay as they are."""
+    if len(data) % SECTOR_BYTES != SHA256_BYTES:
+        return data
+    if hashlib.sha256(memoryview(data)[:-SHA256_BYTES]).digest() != data[-SHA256_BYTES:]:
+        return data
+    return data[: data.rfind(b"\1", 0, -SHA256_BYTES)]
 
 
 def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
     """Split a seed into its snapshot bytes (unverified) and its tail (verified). Raises
     :class:`SnapshotError`."""
+    data = _without_checksum(data)
     if len(data) < _END.size:
         return data, SeedTail()
     length, magic, version, digest = _END.unpack_from(data, len(data) - _END.size)

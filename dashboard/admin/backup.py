@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
@@ -27,13 +26,11 @@ from trex_paxos.core.seed import (
     name_to_record,
 )
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot, encode_snapshot
-from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest
 from trex_paxos.listeners.machines import is_more_than_metadata
 from trex_paxos.listeners.replica import STORE_FILE
-from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
-from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import StoreError
+from trex_paxos.listeners.writes import snapshots
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.files import input_name
 from trex_paxos.voters import machines
@@ -44,10 +41,6 @@ from trex_paxos.voters.recovery.seed_file import read_seed_file
 TRIES: Final = 3
 """Download attempts. A voter may delete a snapshot during the download because it has newer ones;
 the next attempt takes the newest."""
-LOOK_AGAIN_S: Final = 0.05
-"""Seconds between two checks of whether a voter has caught up."""
-CONNECT_AGAIN_S: Final = 0.25
-"""Seconds between two attempts to reach an archive."""
 IF_OWN: Final = (
     ". If it is from a `Machine` of your own whose bytes begin like those of the built-in one, "
     "restore it with `trex init --seed FILE --machine MODULE:CLASS`"
@@ -82,16 +75,11 @@ async def take(driver: Driver, credentials: Credentials, voter: int, deadline_s:
     """Return a backup: a snapshot from ``voter`` (0: the leader) with every write that was
     acknowledged before this call. ``deadline_s`` limits the time to write the snapshot; the
     download has no limit while it makes progress. Raises ``TrexError``."""
-    least = await driver.settled_slot(deadline_s)
-    leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
-    chosen = voter or leader.voter
-    status = await driver.status(chosen, deadline_s)
-    seat = status.seat  # a non-voting node is in no era
-    places = Voters(driver.cluster, () if seat is None else (seat,))
     for _ in range(TRIES):
-        slot = await _written(driver, chosen, least, deadline_s)
-        data = await _fetched(places, credentials, chosen, slot, deadline_s)
-        if data is not None:
+        chosen, status, _ = which = await snapshots.written(driver, voter, deadline_s)
+        with suppress(snapshots.SnapshotGoneError):
+            pieces = snapshots.pieces(driver, credentials, which, deadline_s)
+            data = b"".join([piece async for piece in pieces])
             break
     else:
         raise Unavailable(f"voter {chosen} deletes its snapshots faster than they are read")
@@ -126,57 +114,6 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
     machine = state_chunks(held.metadata)
     pieces = encode_snapshot(held.slot, held.chain, held.genesis, held.sessions, machine, held.eras)
     return b"".join(encode_seed(pieces, SeedTail(cluster.cluster_id_bytes, cluster.name)))
-
-
-async def _written(driver: Driver, voter: int, least: int, deadline_s: float) -> int:
-    """Have ``voter`` write a snapshot at slot ``least`` or above, and return its slot."""
-    slot = 0
-    with anyio.move_on_after(deadline_s):
-        while (slot := await driver.snapshot_now(voter, deadline_s)) < least:
-            await anyio.sleep(LOOK_AGAIN_S)
-    if slot < least:
-        raise Unavailable(
-            f"voter {voter} is behind: it has slot {slot}, and the cluster {least}. Try again, or "
-            "name another voter with --voter"
-        )
-    return slot
-
-
-async def _fetched(
-    places: Voters, credentials: Credentials, voter: int, slot: int, deadline_s: float
-) -> bytes | None:
-    """The snapshot of ``voter`` at ``slot``; None if it is no longer there. Waits ``deadline_s``
-    for the voter's archive, which starts a little after the voter."""
-    ends_s = anyio.current_time() + deadline_s
-    while True:
-        try:
-            return await _downloaded(places, credentials, voter, slot)
-        except CatchupError as error:
-            if anyio.current_time() + CONNECT_AGAIN_S >= ends_s:
-                raise Unavailable(f"the snapshot cannot be downloaded from {error}") from error
-        await anyio.sleep(CONNECT_AGAIN_S)
-
-
-async def _downloaded(
-    places: Voters, credentials: Credentials, voter: int, slot: int
-) -> bytes | None:
-    archive = CatchupConnection(
-        places.cluster, credentials, Counter(), {}, frozenset, lambda: places
-    )
-    data = bytearray()
-    try:
-        while True:
-            match await archive.ask(voter, SnapshotRequest(slot, len(data))):
-                case SnapshotChunk(data=b""):
-                    return bytes(data)
-                case SnapshotChunk(data=chunk):
-                    data += chunk
-                case AskOther():
-                    return None
-                case answer:
-                    raise Unavailable(f"voter {voter} answered with {type(answer).__name__}")
-    finally:
-        await archive.hang_up()
 
 
 def contents(file: Path, data: bytes) -> Contents:

@@ -7,13 +7,14 @@ from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 from trex_paxos.listeners.children.etcd_launcher import VERSION
-from trex_paxos.listeners.etcd.api import cluster, kv, leases, locks, probes
+from trex_paxos.listeners.etcd.api import backup, cluster, kv, leases, locks, probes
 from trex_paxos.listeners.etcd.api.chores import Chores
 from trex_paxos.listeners.etcd.api.gate import gated
 from trex_paxos.listeners.etcd.api.members import Members
 from trex_paxos.listeners.etcd.rpc import Handlers
 from trex_paxos.listeners.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
 from trex_paxos.listeners.etcd.store.keyspace import REQUEST_S, Keyspace
+from trex_paxos.listeners.etcd.store.refill import refilling
 from trex_paxos.listeners.etcd.watch import streams
 from trex_paxos.listeners.etcd.watch.hub import WatchHub, open_hub
 from trex_paxos.listeners.listener import Listener, replica_of
@@ -57,9 +58,10 @@ async def open_endpoint(
     keyspace = Keyspace(listener, driver, history, name, options.request_s)
     members = Members(name, has_port=options.has_port)
     replica_of(listener).on_listeners = members.hear
-    handlers = kv.handlers(keyspace)
+    handlers = kv.handlers(keyspace) | backup.handlers(keyspace)
     async with AsyncExitStack() as stack:
         stack.enter_context(history.following())
+        await stack.enter_async_context(refilling(history, replica_of(listener)))
         watches = await stack.enter_async_context(open_hub(keyspace))
         handlers |= streams.handlers(watches)
         chores = Chores()

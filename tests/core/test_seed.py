@@ -5,6 +5,7 @@ The merge rules are compared with a model of voters that follow Paxos.
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import random
 
@@ -20,6 +21,7 @@ from trex_paxos.core.paxos.state import Run, overlay
 from trex_paxos.core.seed import (
     LIFE_SLOTS,
     NOT_FORMED,
+    EtcdSeed,
     Seed,
     SeedError,
     SeedTail,
@@ -73,6 +75,42 @@ def test_every_flipped_byte_and_every_cut_is_noticed():
     for end in (*range(whole), *range(whole + 1, len(data))):
         with pytest.raises(SnapshotError):
             decode_seed("", data[:end])
+
+
+def for_etcd(data, piece_bytes=50, tail=TAIL):
+    file = EtcdSeed()
+    pieces = [file.add(data[at : at + piece_bytes]) for at in range(0, len(data), piece_bytes)]
+    return b"".join(pieces) + file.end(tail)
+
+
+def test_a_seed_of_any_size_passes_the_checks_of_etcdctl():
+    for size in range(520):
+        tail = SeedTail(CLUSTER, "x" * size)
+        data = for_etcd(snapshot(), 1 + size, tail)
+        assert len(data) % 512 == 32 and hashlib.sha256(data[:-32]).digest() == data[-32:]
+        plain = b"".join(encode_seed([snapshot()], tail))
+        assert data.startswith(plain)
+        assert decode_seed("", data) == decode_seed("", plain)
+
+
+def test_a_file_of_etcdctl_that_is_changed_or_cut_is_refused():
+    data = for_etcd(snapshot())
+    intact = len(snapshot()), len(b"".join(encode_seed([snapshot()], TAIL)))
+    for at in range(len(data)):
+        with pytest.raises(SnapshotError):
+            decode_seed("", data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
+        if at not in intact:
+            with pytest.raises(SnapshotError):
+                decode_seed("", data[:at])
+
+
+def test_a_snapshot_that_arrives_damaged_gets_no_checksum():
+    for data in (b"", snapshot()[:-1], snapshot().replace(b"machine", b"mAchine")):
+        with pytest.raises(SnapshotError, match="cut or changed"):
+            for_etcd(data)
+    for at in range(len(snapshot())):
+        with pytest.raises(SnapshotError, match="cut or changed"):
+            for_etcd(snapshot()[:at] + bytes([snapshot()[at] ^ 1]) + snapshot()[at + 1 :])
 
 
 def test_a_seed_of_a_newer_version_and_one_whose_tail_is_no_tail_are_refused():

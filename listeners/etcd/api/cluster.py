@@ -26,7 +26,6 @@ NO_SIZE: Final = 1
 _INSTEAD: Final = {
     "Cluster/": "`trex voters` changes the voters, and each `trex-listener run --etcd` is an "
     "endpoint",
-    "Maintenance/Snapshot": "`trex snapshot save` saves the cluster's state",
     "Maintenance/MoveLeader": "`trex leader handover` moves the leadership",
     "Maintenance/Hash": "`trex doctor` compares the replicas",
     "Maintenance/Downgrade": "`trex upgrade` shows the versions and the feature level",

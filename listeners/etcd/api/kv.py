@@ -96,6 +96,7 @@ class _KvService:
             return await self._write(request, plan.command, caller)
         # The voters know only the compaction mark. They must also reject a branch with a read that
         # this history cannot answer, or it would be applied without a response.
+        await self._history.fetched(revisions, self._keyspace.request_s)
         state = self._keyspace.state
         lost = {each for each in revisions if not self._history.reaches(each)}
         refused = {each for each in lost if each >= state.compacted}
@@ -120,6 +121,7 @@ class _KvService:
         # Another endpoint may have told a revision that is not here yet.
         if state is None or any(each.revision > state.revision for each in reads):
             state = await keyspace.linearizable()
+        await self._history.fetched((each.revision for each in reads), keyspace.request_s)
         return await self._read_in(state, request, command, caller)
 
     async def _read_in(

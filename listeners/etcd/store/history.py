@@ -2,13 +2,15 @@
 
 It has no gap. When its subscription skips slots, it drops what it has and begins again, and all
 that is older counts as compacted. The mark of ``Compact`` only hides revisions from new requests.
+After a start, ``refill`` adds older revisions.
 """
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import islice
 from operator import attrgetter
@@ -20,7 +22,7 @@ from trex_paxos.core.metadata.commands import ConfigEntry, Lease
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges, counted
-from trex_paxos.listeners.etcd.store.errors import compacted
+from trex_paxos.listeners.etcd.store.errors import compacted, timed_out
 from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision, undone
 from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS, Sliced
 from trex_paxos.listeners.listener import Listener, replica_of
@@ -58,6 +60,10 @@ class KeyHistory:
         self.on_change: Final[list[Callable[[], None]]] = []
         """Called when there are new revisions, or slots were skipped. They must not raise.
         Old revisions are dropped only afterwards, so they can read all that is new."""
+        self.refilled: Final = asyncio.Event()
+        """Set unless revisions before :attr:`first` may still come."""
+        self.refilled.set()
+        self._is_full = False
         self._replica = replica_of(listener)
         self._changes = listener.changes()
         self._limits = events_max, bytes_max
@@ -155,6 +161,41 @@ class KeyHistory:
         """The index of the first kept revision from ``revision`` on."""
         return bisect_left(self._revisions, revision, self._dropped, key=_NUMBER)
 
+    # --- older revisions --------------------------------------------------------------------
+
+    @property
+    def missing(self) -> int:
+        """The newest slot whose changes are missing; 0 if none is of use, or there is no room."""
+        is_wanted = not self._is_full and self.state.compacted < self.first
+        return self._first_state if is_wanted else 0
+
+    def may_come(self, revision: int) -> bool:
+        """Whether ``revision`` is too old now, but may still be fetched."""
+        return self.state.compacted <= revision < self.first and not self.refilled.is_set()
+
+    async def fetched(self, revisions: Iterable[int], deadline_s: float) -> None:
+        """Wait while the state at one of ``revisions`` may come. Raises "request timed out"."""
+        if any(each > 0 and self.may_come(each) and not self.reaches(each) for each in revisions):
+            try:
+                await asyncio.wait_for(self.refilled.wait(), deadline_s)
+            except TimeoutError:
+                raise timed_out() from None
+
+    def has_room(self, events: int, size_bytes: int) -> bool:
+        """Whether so many more events of this size are within the limits."""
+        events_max, bytes_max = self._limits
+        return self.events + events <= events_max and self.size_bytes + size_bytes <= bytes_max
+
+    def prepend(self, after: int, older: Iterable[Revision]) -> None:
+        """Add ``older``: all revisions after the slot ``after``, up to :attr:`missing`."""
+        if after < self._first_state:
+            revisions = [*older, *self.since(self._first_state + 1)]
+            self._clear(after)
+            self.first = after + 1 if after else 0
+            for each in revisions:
+                self._add(each)
+            self._trim()
+
     # --- following the listener -------------------------------------------------------------
 
     @contextmanager
@@ -192,7 +233,7 @@ class KeyHistory:
         begun, self._begun = self._begun, replica.revisions_from
         start, deleted = self._begun
         is_lost = skipped and not is_snapshot and start <= skipped
-        revisions = _revisions_of(slots, self.state, skipped if is_lost else before.revision, start)
+        revisions = revisions_of(slots, self.state, skipped if is_lost else before.revision, start)
         if self.state.level < 4:
             self._had_keys |= bool(revisions)
             return
@@ -251,6 +292,7 @@ class KeyHistory:
         events_max, bytes_max = self._limits
         if self._counted <= events_max and self.size_bytes <= bytes_max:
             return
+        self._is_full = True
         revisions, pinned = self._revisions, min(self._pins, default=self.state.revision)
         while self._counted > events_max or self.size_bytes > bytes_max:
             oldest = revisions[self._dropped]
@@ -272,7 +314,7 @@ class KeyHistory:
             del self._old_states[revision]
 
 
-def _revisions_of(
+def revisions_of(
     slots: list[SlotChanges], after: MetadataState, previous: int, start: int
 ) -> list[Revision]:
     """The revisions among ``slots``, which lead from the revision ``previous`` to the state

@@ -11,6 +11,7 @@ from trex_paxos.listeners.etcd.rpc import Handlers, Proto, RpcCaller, RpcStream
 from trex_paxos.listeners.etcd.store.readable import is_readable
 from trex_paxos.listeners.etcd.watch.batches import WatchView
 from trex_paxos.listeners.etcd.watch.hub import RangeWatcher, Receiver, WatchHub
+from trex_paxos.listeners.etcd.watch.index import RangeIndex
 from trex_paxos.listeners.etcd.wire import messages
 
 WATCHERS_MAX: Final = 200_000
@@ -50,6 +51,8 @@ class _WatchStream(Receiver):
         self._who = caller.name
         self._keyspace = hub.keyspace
         self._watchers: dict[int, RangeWatcher] = {}
+        self._early = RangeIndex[RangeWatcher]()
+        """The watchers that start at a revision which is still being fetched."""
         self._lost: dict[int, None] = {}
         self._next_id = 0
         self._latest_start: int | None = 0
@@ -63,16 +66,21 @@ class _WatchStream(Receiver):
 
     async def serve(self) -> None:
         """Serve the stream until it is cancelled, also after the client has closed its half."""
-        reading, serving = asyncio.create_task(self._read()), asyncio.create_task(self.catch_up())
+        tasks = [asyncio.create_task(each()) for each in (self._read, self.catch_up, self._resume)]
         try:
-            await asyncio.gather(reading, serving)
+            await asyncio.gather(*tasks)
         finally:
-            for each in (reading, serving, self._timer, self._retry):
+            for each in (*tasks, self._timer, self._retry):
                 if each is not None:
                     each.cancel()
             self.hub.after_sending.discard(self._tell_progress)
             for watcher in list(self._watchers.values()):
                 self._remove(watcher)
+
+    async def _resume(self) -> None:
+        await self._keyspace.history.refilled.wait()
+        for watcher in [each for some in self._early.items.values() for each in some]:
+            self.fall_behind(watcher)
 
     # --- requests ---------------------------------------------------------------------------
 
@@ -116,10 +124,13 @@ class _WatchStream(Receiver):
         self._watchers[number] = watcher
         self.hub.shares.add(self._who, 1)
         self._answer(revision, number, created=True)
-        if watcher.start < self._keyspace.history.oldest:
+        if self._keyspace.history.may_come(watcher.start):
+            watcher.move(self._early)
+        elif watcher.start < self._keyspace.history.oldest:
             self.lose(watcher)
             return
-        self.hub.add(watcher)
+        else:
+            self.hub.add(watcher)
         if self._latest_start is not None:
             self._latest_start = max(self._latest_start, watcher.start)
         if request.progress_notify:
@@ -242,4 +253,5 @@ class _WatchStream(Receiver):
     def _has_all_events(self) -> bool:
         if self._latest_start is None:
             self._latest_start = max((each.start for each in self._watchers.values()), default=0)
-        return not self.behind.items and self._latest_start <= self.hub.taken + 1
+        is_behind = self.behind.items or self._early.items
+        return not is_behind and self._latest_start <= self.hub.taken + 1

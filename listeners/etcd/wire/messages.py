@@ -69,6 +69,8 @@ LeaseLeasesResponse: header:ResponseHeader leases:LeaseStatus*
 Member: ID:uint64 name:string peerURLs:string* clientURLs:string* isLearner:bool
 MemberListRequest: linearizable:bool
 MemberListResponse: header:ResponseHeader members:Member*
+SnapshotRequest:
+SnapshotResponse: header:ResponseHeader remaining_bytes:uint64 blob:bytes
 DefragmentRequest:
 DefragmentResponse: header:ResponseHeader
 AlarmRequest: action:AlarmAction memberID:uint64 alarm:AlarmType
@@ -189,6 +191,8 @@ LeaseLeasesResponse: Final = CLASSES["LeaseLeasesResponse"]
 Member: Final = CLASSES["Member"]
 MemberListRequest: Final = CLASSES["MemberListRequest"]
 MemberListResponse: Final = CLASSES["MemberListResponse"]
+SnapshotRequest: Final = CLASSES["SnapshotRequest"]
+SnapshotResponse: Final = CLASSES["SnapshotResponse"]
 DefragmentRequest: Final = CLASSES["DefragmentRequest"]
 DefragmentResponse: Final = CLASSES["DefragmentResponse"]
 AlarmRequest: Final = CLASSES["AlarmRequest"]
@@ -258,7 +262,7 @@ etcdserverpb.Maintenance/Status Status maintenance/status
 etcdserverpb.Maintenance/Defragment Defragment maintenance/defragment
 etcdserverpb.Maintenance/Hash - maintenance/hash
 etcdserverpb.Maintenance/HashKV - maintenance/hashkv
-etcdserverpb.Maintenance/Snapshot -* maintenance/snapshot
+etcdserverpb.Maintenance/Snapshot Snapshot* maintenance/snapshot
 etcdserverpb.Maintenance/MoveLeader - maintenance/transfer-leadership
 etcdserverpb.Maintenance/Downgrade - maintenance/downgrade
 etcdserverpb.Auth/Authenticate Authenticate auth/authenticate

@@ -167,4 +167,4 @@ def test_the_endpoint_and_what_it_does_not_serve(ctl, tmp_path):
     assert "`trex voters`" in ctl("member remove 1", code=1)
     assert "`trex cert`" in ctl("user list", code=1)
     assert "`trex doctor`" in ctl("endpoint hashkv", code=1)
-    assert "`trex snapshot save`" in ctl(f"snapshot save {tmp_path / 'saved'}", code=5)
+    assert "needs the role admin" in ctl(f"snapshot save {tmp_path / 'saved'}", code=5)

@@ -1,0 +1,76 @@
+"""A voter's snapshot for a backup: having it written, and downloading it piece by piece."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncGenerator
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.wire.messages import AskOther, SnapshotChunk, SnapshotRequest, Status
+from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
+from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.errors import Unavailable
+
+LOOK_AGAIN_S: Final = 0.05
+"""Seconds between two checks of whether a voter has caught up."""
+CONNECT_AGAIN_S: Final = 0.25
+"""Seconds between two attempts to reach an archive."""
+
+
+class SnapshotGoneError(Exception):
+    """The voter has deleted the snapshot during the download, because it has newer ones."""
+
+
+async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, Status, int]:
+    """Have ``voter`` (0: the leader) write a snapshot with every write that was acknowledged before
+    this call. Returns that voter, its status and the snapshot's slot. Raises ``TrexError``."""
+    least = await driver.settled_slot(deadline_s)
+    leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
+    voter = voter or leader.voter
+    status, slot = await driver.status(voter, deadline_s), 0
+    with anyio.move_on_after(deadline_s):
+        while (slot := await driver.snapshot_now(voter, deadline_s)) < least:
+            await anyio.sleep(LOOK_AGAIN_S)
+    if slot < least:
+        raise Unavailable(
+            f"voter {voter} is behind: it has slot {slot}, and the cluster {least}. Try again, or "
+            "name another voter with --voter"
+        )
+    return voter, status, slot
+
+
+async def pieces(
+    driver: Driver, credentials: Credentials, which: tuple[int, Status, int], deadline_s: float
+) -> AsyncGenerator[bytes]:
+    """The bytes of a snapshot that was :func:`written`, unverified. For each piece it waits
+    ``deadline_s`` for the voter's archive, which starts a little after the voter, and hangs up on
+    slow readers. Raises :class:`SnapshotGoneError` and ``Unavailable``."""
+    voter, status, slot = which
+    places = Voters(driver.cluster, () if status.seat is None else (status.seat,))  # or in no era
+    archive = CatchupConnection(
+        places.cluster, credentials, Counter(), {}, frozenset, lambda: places
+    )
+    offset, ends_s = 0, anyio.current_time() + deadline_s
+    try:
+        while True:
+            try:
+                answer = await archive.ask(voter, SnapshotRequest(slot, offset))
+            except CatchupError as error:
+                if anyio.current_time() + CONNECT_AGAIN_S >= ends_s:
+                    raise Unavailable(f"the snapshot cannot be downloaded from {error}") from error
+                await anyio.sleep(CONNECT_AGAIN_S)
+                continue
+            if isinstance(answer, AskOther):
+                raise SnapshotGoneError(f"voter {voter}: {answer.reason}")
+            if not isinstance(answer, SnapshotChunk):
+                raise Unavailable(f"voter {voter} answered with {type(answer).__name__}")
+            if not answer.data:
+                return
+            yield answer.data
+            offset, ends_s = offset + len(answer.data), anyio.current_time() + deadline_s
+    finally:
+        await archive.hang_up()
