@@ -182,9 +182,9 @@ class KeyHistory:
                 raise timed_out() from None
 
     def has_room(self, events: int, size_bytes: int) -> bool:
-        """Whether so many more events of this size are within the limits."""
+        """Whether so many more counted events of this size are within the limits."""
         events_max, bytes_max = self._limits
-        return self.events + events <= events_max and self.size_bytes + size_bytes <= bytes_max
+        return self._counted + events <= events_max and self.size_bytes + size_bytes <= bytes_max
 
     def prepend(self, after: int, older: Iterable[Revision]) -> None:
         """Add ``older``: all revisions after the slot ``after``, up to :attr:`missing`."""

@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
-from trex_paxos.listeners.changes import SlotChanges
+from trex_paxos.listeners.changes import SlotChanges, counted
 from trex_paxos.listeners.etcd.store.errors import LOG
 from trex_paxos.listeners.etcd.store.events import Revision
 from trex_paxos.listeners.etcd.store.history import KeyHistory, revisions_of
@@ -141,10 +141,10 @@ class _Refill:
                 slots.append(SlotChanges(slot, changes))
         for each in revisions_of(slots, machine.state, previous, 0):
             self._found.append(each)
-            self._events += len(each.events)
+            self._events += counted(each.events)
             self._size_bytes += each.size_bytes
         while self._found and not self._history.has_room(self._events, self._size_bytes):
             dropped = self._found.popleft()
             self._after = dropped.revision
-            self._events -= len(dropped.events)
+            self._events -= counted(dropped.events)
             self._size_bytes -= dropped.size_bytes

@@ -75,7 +75,7 @@ def test_aetcd(installed, served, tmp_path):
         "test_disarm_alarm",
         "test_hash",
         "test_list_alarms",
-        "test_snapshot",
+        "test_snapshot",  # served, but only with the credentials of an admin
     ]
     assert (len(found["passed"]), found["error"]) == (54, [])
 
