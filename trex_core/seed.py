@@ -1,26 +1,12 @@
 """Seeds: the initial data of a restored cluster, and how several seeds are merged.
 
 A seed is a snapshot, followed by the values that its voter had above the snapshot's slot.
-A snapshot alone is also a seed. Format, big endian::
-
-    snapshot   see :mod:`trex_core.snapshot`
-    tail       MessagePack of :class:`SeedTail`
-    end        8 length of the tail, 6 magic "TxSeed", 2 format version,
-               32 BLAKE2b-256 of all bytes before these 32
-
-The version is 2 if the tail has fixed values, which older programs would ignore, and otherwise 1.
-
-A seed for ``etcdctl snapshot save`` goes on as etcd's clients demand::
-
-    padding    the byte 1, then zeros up to a multiple of 512 bytes
-    checksum   32 SHA-256 of all bytes before these 32
+A snapshot alone is also a seed. ``seed_format`` has the bytes around them.
 """
 
 from __future__ import annotations
 
-import hashlib
 import itertools
-import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -34,29 +20,17 @@ from trex_paxos.core.metadata.commands import CommandError, decode_command
 from trex_paxos.core.metadata.encoding import pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.paxos.state import Run
-from trex_paxos.core.snapshot import (
-    DIGEST_BYTES,
-    END_BYTES,
-    NOT_FORMED,
-    Snapshot,
-    SnapshotError,
-    decode_snapshot,
-    end_block,
-)
+from trex_paxos.core.seed_format import framed, unframed
+from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import Ballot, Era, Kind, Number, Value
 
-MAGIC: Final = b"TxSeed"
-FORMAT_VERSIONS: Final = (1, 2)
 LIFE_SLOTS: Final = 1 << 32
 """A restored cluster continues at a multiple of this, at least half of it above the last known
 slot, so that it never reuses a slot number that a client may have seen."""
 AFTER_SLOT_MAX: Final = 1 << 52
 """The highest slot that an operator may name. Later slots still fit into a JSON number, and into
 the name of a snapshot file."""
-SECTOR_BYTES: Final = 512
-SHA256_BYTES: Final = 32
 
-_END: Final = struct.Struct(">Q6sH32s")
 _encoder: Final = msgspec.msgpack.Encoder()
 _value: Final = msgspec.msgpack.Decoder(Value)
 _level_and_slot: Final = msgspec.msgpack.Decoder(tuple[int, int])
@@ -137,77 +111,17 @@ class SeedError(ValueError):
 
 def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
     """The bytes of a seed, given those of its snapshot, in pieces."""
-    digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-    for piece in snapshot:
-        digest.update(piece)
-        yield piece
-    yield _after_snapshot(digest, tail)
-
-
-def _after_snapshot(digest: hashlib.blake2b, tail: SeedTail) -> bytes:
     fields = msgspec.structs.astuple(tail)
     data = _encoder.encode(fields if tail.machine or tail.fixed else fields[:_FIRST_FIELDS])
-    end = _END.pack(len(data), MAGIC, 2 if tail.fixed else 1, b"")[:-DIGEST_BYTES]
-    digest.update(data + end)
-    return data + end + digest.digest()
-
-
-class EtcdSeed:
-    """Encodes a seed for etcd's clients while its snapshot arrives. The file is all that
-    :meth:`add` and :meth:`end` return."""
-
-    def __init__(self) -> None:
-        self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-        self._checksum = hashlib.sha256()
-        self._size = 0
-        self._held = b""
-
-    def add(self, piece: bytes) -> bytes:
-        """Take the next ``piece`` of the snapshot. What may be its last block is held back."""
-        data = self._held + piece
-        data, self._held = data[:-END_BYTES], data[-END_BYTES:]
-        self._digest.update(data)
-        self._checksum.update(data)
-        self._size += len(data)
-        return data
-
-    def end(self, tail: SeedTail) -> bytes:
-        """The rest of the file. Raises :class:`SnapshotError` if the snapshot is not intact."""
-        if self._held != end_block(self._digest.digest()):
-            raise SnapshotError("digest: the snapshot was cut or changed")
-        self._digest.update(self._held)
-        data = self._held + _after_snapshot(self._digest, tail) + b"\1"
-        data += bytes(-(self._size + len(data)) % SECTOR_BYTES)
-        self._checksum.update(data)
-        return data + self._checksum.digest()
-
-
-def _without_checksum(data: bytes) -> bytes:
-    """The seed in a file of :class:`EtcdSeed`. Other bytes stay as they are."""
-    if len(data) % SECTOR_BYTES != SHA256_BYTES:
-        return data
-    if hashlib.sha256(memoryview(data)[:-SHA256_BYTES]).digest() != data[-SHA256_BYTES:]:
-        return data
-    return data[: data.rfind(b"\1", 0, -SHA256_BYTES)]
+    return framed(snapshot, data, 2 if tail.fixed else 1)
 
 
 def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
     """Split a seed into its snapshot bytes (unverified) and its tail (verified). Raises
     :class:`SnapshotError`."""
-    data = _without_checksum(data)
-    if len(data) < _END.size:
-        return data, SeedTail()
-    length, magic, version, digest = _END.unpack_from(data, len(data) - _END.size)
-    if magic != MAGIC:
-        return data, SeedTail()
-    if version not in FORMAT_VERSIONS:
-        raise SnapshotError(f"version: seed {version} is unknown here, only 1 and 2 are")
-    whole = memoryview(data)[:-DIGEST_BYTES]
-    if hashlib.blake2b(whole, digest_size=DIGEST_BYTES).digest() != digest:
-        raise SnapshotError("digest: the bytes were changed")
-    at = len(data) - _END.size - length
+    snapshot, tail = unframed(data)
     try:
-        return data[: max(0, at)], _tail.decode(whole[max(0, at) : len(data) - _END.size])
+        return snapshot, SeedTail() if tail is None else _tail.decode(tail)
     except (msgspec.DecodeError, RecursionError, OverflowError, UnicodeDecodeError) as error:
         raise SnapshotError("tail: cannot be decoded") from error
 

@@ -30,7 +30,8 @@ _Setup = TypeVar("_Setup", bound=msgspec.Struct)
 class HttpSetup(msgspec.Struct, frozen=True):
     """The configuration of the service, passed as one JSON argument on its command line: the
     cluster, credentials folder, name and SQL socket of the listener, and the ``site`` to serve
-    on. ``writer`` is the folder of the credentials with which it writes; None: it only reads."""
+    on. ``writer`` is the folder of the credentials with which it writes; None: it only reads.
+    ``ceiling`` is that of the credentials which limit what callers read."""
 
     cluster: ClusterConfig
     credentials: Path
@@ -38,6 +39,7 @@ class HttpSetup(msgspec.Struct, frozen=True):
     sql: Path
     site: Site = Site()
     writer: Path | None = None
+    ceiling: Path | None = None
 
 
 @contextmanager

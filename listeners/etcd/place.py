@@ -13,12 +13,12 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.core.stream.roster import ETCD_ADDRESS_BYTES_MAX
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
-from trex_paxos.listeners.etcd.api.members import ANY_HOSTS, Place
+from trex_paxos.listeners.etcd.api.members import ANY_HOSTS, EndpointPlace
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.net.sockets import addresses_of, interfaces, way_to_voters
 
 
-def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> Place:
+def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:
     """The place of the endpoint that is bound to ``ip`` and ``port``. It may wait for DNS."""
     host = ip
     if ip in ANY_HOSTS:
@@ -34,10 +34,10 @@ def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> Place:
     address = with_port(host, port) if host else ""
     callers, machine = setup.callers, _machine() if is_loopback(ip) or host in ANY_HOSTS else ""
     kind = is_tls, is_loopback(ip), machine, bool(callers.users), bool(callers.client_ca)
-    return Place(ip, address if len(address) <= ETCD_ADDRESS_BYTES_MAX else "", repr(kind))
+    return EndpointPlace(ip, address if len(address) <= ETCD_ADDRESS_BYTES_MAX else "", repr(kind))
 
 
-def group_of(place: Place, grant: Grant | None) -> int:
+def group_of(place: EndpointPlace, grant: Grant | None) -> int:
     """A number that endpoints share if a client can use one for another: it reaches them alike,
     shows them the same, and has the same rights. ``grant`` is what the endpoint writes with."""
     rights = grant and (grant.role, grant.prefixes, grant.read_prefixes)

@@ -29,7 +29,7 @@ from trex_paxos.listeners.children.child import asked_to_end, open_follower, run
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.etcd.api import auth
-from trex_paxos.listeners.etcd.api.members import Members, Place
+from trex_paxos.listeners.etcd.api.members import EndpointPlace, Members
 from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
 from trex_paxos.listeners.etcd.guard import admitting
 from trex_paxos.listeners.etcd.metrics import OF_CALLS, OF_KEYSPACE, CallCounts
@@ -91,7 +91,7 @@ async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
 
 
 async def _keep_place(
-    members: Members, writer: EtcdWriter, find: Callable[[], Place], over: asyncio.Event
+    members: Members, writer: EtcdWriter, find: Callable[[], EndpointPlace], over: asyncio.Event
 ) -> None:
     """Look again and again: addresses, certificates and credentials may all change."""
     found_s = -math.inf

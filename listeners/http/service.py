@@ -30,7 +30,7 @@ from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
-from trex_paxos.runtime.http.binding import Callers, proofs
+from trex_paxos.runtime.http.binding import proofs
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, Tokens
 from trex_paxos.runtime.http.guard import Guard
@@ -75,9 +75,7 @@ async def guarded(
         origins=setup.site.origins,
         users=Logins(Path(callers.users), "--http") if callers.users else None,
         authority=(setup.credentials / AUTHORITY_FILE).read_bytes() if callers.client_ca else None,
-        ceiling=Ceiling(setup.writer, replica.cluster_id)
-        if setup.writer and callers != Callers()
-        else None,
+        ceiling=Ceiling(setup.ceiling, replica.cluster_id) if setup.ceiling else None,
         is_plain=is_plain,
     )
     async with serving(Guarded(either, guard, watch.ready), sock, tls):

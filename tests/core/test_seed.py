@@ -21,7 +21,6 @@ from trex_paxos.core.paxos.state import Run, overlay
 from trex_paxos.core.seed import (
     LIFE_SLOTS,
     NOT_FORMED,
-    EtcdSeed,
     Seed,
     SeedError,
     SeedTail,
@@ -32,6 +31,7 @@ from trex_paxos.core.seed import (
     merge,
     name_to_record,
 )
+from trex_paxos.core.seed_format import EtcdSeed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import (
@@ -77,15 +77,18 @@ def test_every_flipped_byte_and_every_cut_is_noticed():
             decode_seed("", data[:end])
 
 
-def for_etcd(data, piece_bytes=50, tail=TAIL):
+OF_BACKUP = SeedTail(CLUSTER, "orion", machine="metadata")
+
+
+def for_etcd(data, piece_bytes=50, tail=OF_BACKUP):
     file = EtcdSeed()
     pieces = [file.add(data[at : at + piece_bytes]) for at in range(0, len(data), piece_bytes)]
-    return b"".join(pieces) + file.end(tail)
+    return b"".join(pieces) + file.end(tail.cluster_id, tail.cluster, tail.machine)
 
 
 def test_a_seed_of_any_size_passes_the_checks_of_etcdctl():
     for size in range(520):
-        tail = SeedTail(CLUSTER, "x" * size)
+        tail = SeedTail(CLUSTER, "x" * size, machine="metadata")
         data = for_etcd(snapshot(), 1 + size, tail)
         assert len(data) % 512 == 32 and hashlib.sha256(data[:-32]).digest() == data[-32:]
         plain = b"".join(encode_seed([snapshot()], tail))
@@ -95,7 +98,7 @@ def test_a_seed_of_any_size_passes_the_checks_of_etcdctl():
 
 def test_a_file_of_etcdctl_that_is_changed_or_cut_is_refused():
     data = for_etcd(snapshot())
-    intact = len(snapshot()), len(b"".join(encode_seed([snapshot()], TAIL)))
+    intact = len(snapshot()), len(b"".join(encode_seed([snapshot()], OF_BACKUP)))
     for at in range(len(data)):
         with pytest.raises(SnapshotError):
             decode_seed("", data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])

@@ -26,7 +26,7 @@ THREE = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
 async def listed(addresses, asked, ip):
     """What the first of ``addresses`` lists for a caller that has reached ``ip`` as ``asked``."""
     here = members.Members("0", has_port=True)
-    here.place, here.group = members.Place(addresses[0][:-5], addresses[0], ""), 7
+    here.place, here.group = members.EndpointPlace(addresses[0][:-5], addresses[0], ""), 7
     places = [*((each, 7) for each in addresses), ("10.0.0.9:2379", 8)]
     rows = tuple(
         ListenerSeen(

@@ -13,7 +13,7 @@ from typing import Final
 from trex_paxos.core.access import why_denied
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import what_changes
-from trex_paxos.core.seed import SHA256_BYTES, EtcdSeed, SeedTail
+from trex_paxos.core.seed_format import SHA256_BYTES, EtcdSeed
 from trex_paxos.core.snapshot import SnapshotError
 from trex_paxos.core.wire.messages import SnapshotNow
 from trex_paxos.listeners.etcd.rpc import Code, Handlers, RpcCaller, RpcStream, etcd_error
@@ -61,5 +61,5 @@ async def _send(driver: Driver, stream: RpcStream) -> None:
             more = SnapshotResponse(blob=file.add(piece), remaining_bytes=SHA256_BYTES)
             stream.send(more.SerializeToString())
             await stream.unblocked()
-    end = file.end(SeedTail(cluster.cluster_id_bytes, cluster.name, machine=status.machine))
+    end = file.end(cluster.cluster_id_bytes, cluster.name, status.machine)
     stream.send(SnapshotResponse(blob=end).SerializeToString())

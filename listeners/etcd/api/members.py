@@ -33,7 +33,7 @@ WAIT_S: Final = 3.0
 """Seconds that a call waits for that. Clients give up after about 5."""
 
 
-class Place(NamedTuple):
+class EndpointPlace(NamedTuple):
     """Where an endpoint is."""
 
     ip: str
@@ -48,7 +48,7 @@ class Members:
     :attr:`group`. Without ``has_port``, as on a unix socket, it lists only itself."""
 
     def __init__(self, name: str, *, has_port: bool) -> None:
-        self.place = Place("", "", "")
+        self.place = EndpointPlace("", "", "")
         self.group = 0
         self._name = name
         self._has_port = has_port

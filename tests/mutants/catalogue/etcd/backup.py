@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 BACKUP = "listeners/etcd/api/backup.py"
 STREAMS = "listeners/etcd/watch/streams.py"
-SEED = "trex_core/seed.py"
+SEED = "trex_core/seed_format.py"
 ADMINS = "etcd/test_backup.py::test_both_the_caller_and_the_endpoint_must_be_admins"
 WAITS = "etcd/test_refill.py::test_it_serves_the_present_while_old_revisions_wait"
 
