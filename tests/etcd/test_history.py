@@ -26,6 +26,7 @@ from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.listeners.changes import ChangeLog, Reset, SlotChanges, Subscription, Window
 from trex_paxos.listeners.etcd.rpc import RpcCaller, RpcError
+from trex_paxos.listeners.etcd.store import refill
 from trex_paxos.listeners.etcd.store.answers import answer_write
 from trex_paxos.listeners.etcd.store.events import key_value
 from trex_paxos.listeners.etcd.store.history import KeyHistory
@@ -209,7 +210,8 @@ def events_of(here: Here) -> list[tuple[int, bytes, bool, bool]]:
     ]
 
 
-async def test_after_a_start_from_a_snapshot_its_last_revision_has_events() -> None:
+async def test_after_a_start_from_a_snapshot_its_last_revision_has_events(monkeypatch) -> None:
+    monkeypatch.setattr(refill, "REPLAY_SLOTS_MAX", 0)  # as if the log were too long
     async with open_here() as here:
         first = await here.put(b"a")
         steps = [{"request_put": {"key": b"b"}}, {"request_delete_range": {"key": b"a"}}]

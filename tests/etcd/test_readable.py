@@ -256,8 +256,10 @@ async def test_each_method_keeps_to_the_limit_or_is_not_served_and_a_new_one_is_
     }
     assert {
         path.rpartition(".")[2] for path in served if path not in PROBES
-    } == gate.OPEN_TO_LIMITED
-    for path in METHODS.keys() - served:  # snapshots and hashes are among them
+    } == gate.OPEN_TO_LIMITED | {"Maintenance/Snapshot"}
+    snapshot = here.handlers["/etcdserverpb.Maintenance/Snapshot"]
+    assert await refusal(snapshot(None, RpcCaller(LOOK, URL))) == DENIED
+    for path in METHODS.keys() - served:  # hashes are among them
         with pytest.raises(RpcError) as caught:
             await here.handlers[path](Unserved(), RpcCaller(LOOK, URL))
         assert caught.value.code == Code.UNIMPLEMENTED

@@ -107,6 +107,8 @@ class _Refill:
                             return found
                         case SnapshotOffer() as offer:
                             offers.append(offer)
+                        case _:
+                            pass
                 self._voters.rotate(-1)
             if oldest := min(offers, key=lambda offer: offer.slot, default=None):
                 if oldest.slot >= self._last:
