@@ -91,7 +91,7 @@ async def _catch_up(keyspace: Keyspace, over: asyncio.Event) -> None:
 
 
 async def _keep_place(
-    members: Members, writer: EtcdWriter, find: Callable[[], EndpointPlace], over: asyncio.Event
+    members: Members, writer: FolderWriter, find: Callable[[], EndpointPlace], over: asyncio.Event
 ) -> None:
     """Look again and again: addresses, certificates and credentials may all change."""
     found_s = -math.inf

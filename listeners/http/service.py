@@ -22,8 +22,8 @@ from typing import TypeAlias
 from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
-from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
 from trex_paxos.core.credentials import AUTHORITY_FILE
+from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
 from trex_paxos.listeners.http.app import Writes, application_with
