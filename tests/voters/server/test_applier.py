@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 from types import SimpleNamespace
 
@@ -101,6 +102,27 @@ async def test_during_a_long_command_the_loop_runs_and_nothing_overtakes_it(here
         assert isinstance(snapshot, Answer) and leader.status().snapshot_slot >= slot
     await here.until(lambda: all(v.replica.applied > slot for v in here.running.values()))
     assert len({held_by(voter) for voter in here.running.values()}) == 1
+
+
+@pytest.mark.parametrize("was_enabled", [True, False])
+async def test_no_garbage_is_collected_during_a_long_command(here, was_enabled):  # noqa: F811
+    await here.start()
+    leader, seen = await here.leader(), []
+
+    def work():
+        seen.append(gc.isenabled())
+        raise MemoryError
+
+    async with Asker(here.cluster, leader.config.voter) as client:
+        session = await client.open_session()
+        leader.replica.preparation = lambda *_: work
+        if not was_enabled:
+            gc.disable()
+        try:
+            await client.ask(put(session, 1))
+            assert set(seen) == {False} and gc.isenabled() == was_enabled
+        finally:
+            gc.enable()
 
 
 async def test_a_run_that_takes_its_time_is_applied_in_several_turns(here, monkeypatch):  # noqa: F811

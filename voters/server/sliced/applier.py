@@ -8,10 +8,12 @@ first. Meanwhile the voter goes on voting, and its replica stays at the slot bef
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from trex_paxos.core.chain import FixedRun
@@ -101,7 +103,7 @@ class Applier:
         awaited = self._replica.awaited
         for slot, value in enumerate(decoded, run.first):
             if work := preparation(slot, value.command):
-                yield work
+                yield partial(_without_collections, work)
             while awaited and (work := awaited(value.command)):  # a snapshot may begin meanwhile
                 yield work
             yield next(slots)
@@ -110,6 +112,19 @@ class Applier:
         self.is_paused = False
         self._resumed.set()
         self._wake()
+
+
+def _without_collections(work: Callable[[], None]) -> None:
+    """A garbage collection stops all threads. During the largest deletion it would search the lists
+    of all keys, for most of an election timeout. They are freed when ``work`` ends."""
+    if not gc.isenabled():  # whoever turned it off turns it on: perhaps another voter's thread
+        work()
+        return
+    gc.disable()
+    try:
+        work()
+    finally:
+        gc.enable()
 
 
 def _quietly(work: Callable[[], None]) -> None:
