@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from typing import NamedTuple
 
@@ -32,6 +32,8 @@ class EndpointOptions(NamedTuple):
     has_port: bool = False
     """Whether other endpoints can list it, and it them."""
     version: str = VERSION
+    knows_users: Callable[[], bool] = lambda: True
+    """False while the file of ``--users`` cannot be used."""
     history_bytes: int = HISTORY_BYTES
     history_events: int = HISTORY_EVENTS_MAX
     request_s: float = REQUEST_S
@@ -44,6 +46,7 @@ class EtcdEndpoint(NamedTuple):
     handlers: Handlers
     watches: WatchHub
     members: Members
+    knows_users: Callable[[], bool]
 
 
 @in_own_task
@@ -68,6 +71,7 @@ async def open_endpoint(
         stack.push_async_callback(chores.aclose)
         handlers |= leases.handlers(keyspace, chores) | locks.handlers(keyspace, chores)
         handlers |= cluster.handlers(keyspace, name, options.advertise, options.version, members)
-        handlers = gated(keyspace, handlers) | probes.handlers(keyspace, chores, options.version)
+        handlers = gated(keyspace, handlers)
+        handlers |= probes.handlers(keyspace, chores, options.version, options.knows_users)
 
-        yield EtcdEndpoint(keyspace, handlers, watches, members)
+        yield EtcdEndpoint(keyspace, handlers, watches, members, options.knows_users)

@@ -52,6 +52,8 @@ def _state(endpoint: EtcdEndpoint, writer: FolderWriter) -> EtcdState:
     listener = endpoint.keyspace.listener
     if not listener.ready:
         return EtcdState.STARTS
+    if not endpoint.knows_users():
+        return EtcdState.BAD_USERS
     return EtcdState.LOW_LEVEL if listener.state.level < 4 else writer.state()
 
 
@@ -107,11 +109,13 @@ async def _run(setup: EtcdSetup) -> None:
     over, counts = asked_to_end(), CallCounts()
     sock = socket.socket(fileno=setup.fd)
     tls = etcd_tls(setup, sock)
-    cluster, name = setup.cluster, setup.name
+    cluster, name, callers = setup.cluster, setup.name, setup.callers
+    users = Logins(Path(callers.users), "--etcd") if callers.users else None
     options = EndpointOptions(
         advertise=setup.advertise,
         has_port=bool(setup.host),
         version=setup.version,
+        knows_users=users.is_usable if users else lambda: True,
         history_bytes=setup.history_mib << 20,
     )
     async with (
@@ -137,8 +141,6 @@ async def _run(setup: EtcdSetup) -> None:
         endpoint.handlers["/metrics"] = metrics
         if tls is not None:  # else the clients that wait at the socket would be refused
             await _catch_up(keyspace, over)
-        callers = setup.callers
-        users = Logins(Path(callers.users), "--etcd") if callers.users else None
         authority = setup.credentials / AUTHORITY_FILE
         admit = admitting(
             listener,

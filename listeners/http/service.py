@@ -52,6 +52,7 @@ async def guarded(
     tls: Tls | None,
     monitor: Monitor | None = None,
     writes: Writes | None = None,
+    users: Logins | None = None,
 ) -> AsyncIterator[None]:
     """Serve the API of ``listener`` and the health of ``monitor`` on ``sock``, with access control,
     until the block ends."""
@@ -73,7 +74,7 @@ async def guarded(
         tokens=tokens,
         hosts=setup.site.hosts,
         origins=setup.site.origins,
-        users=Logins(Path(callers.users), "--http") if callers.users else None,
+        users=users,
         authority=(setup.credentials / AUTHORITY_FILE).read_bytes() if callers.client_ca else None,
         ceiling=Ceiling(setup.ceiling, replica.cluster_id) if setup.ceiling else None,
         is_plain=is_plain,
@@ -84,6 +85,7 @@ async def guarded(
 
 async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     monitor, site = Monitor(), setup.site
+    users = Logins(Path(site.callers.users), "--http") if site.callers.users else None
     listener: Listener | None = None
     writes: Writes | None = None
     report: Callable[[bytes], None] | None = None
@@ -93,6 +95,8 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
             return 0
         if listener is None or report is None or not listener.ready:
             return EtcdState.STARTS
+        if users and not users.is_usable():
+            return EtcdState.BAD_USERS
         return writes.state() if writes else EtcdState.ONLY_READS
 
     def take(line: bytes) -> None:
@@ -114,7 +118,8 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
             held = proofs(site, sock, setup.cluster, setup.credentials)
             if open_writes is not None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
-            await stack.enter_async_context(guarded(listener, setup, sock, *held, monitor, writes))
+            served = guarded(listener, setup, sock, *held, monitor, writes, users)
+            await stack.enter_async_context(served)
         started()
         report = reporter()
         await over.wait()

@@ -116,6 +116,10 @@ async def test_a_token_holds_at_every_port_until_the_password_changes(file):
         lambda file: file.chmod(0o644),
         lambda file: file.write_text(file.read_text()[:-9]),
         lambda file: file.write_text(file.read_text().replace("prefixes", "prefix")),
+        lambda file: file.write_text(file.read_text().replace('"app/"', "")),
+        lambda file: file.write_text(
+            file.read_text().replace('"ann"', '"ann": {"role": "admin"}, "ann"')
+        ),
     ],
 )
 def test_a_file_that_cannot_be_used_admits_nobody_until_it_is_mended(file, damage, caplog):
@@ -163,9 +167,13 @@ def test_the_command_keeps_the_file_secret_and_changes_nothing_if_it_refuses(fil
         ("add bob --role reader --prefix a", None, 1),
         ("add bob --role reader", "\n", 2),
         ("remove bob", None, 1),
+        ("add bob", "new", 2),
+        ("add a:b --role reader", "new", 2),
+        ("add ann --role writer", "new", 1),
     ):
         assert (trex_user(file, words, password).exit_code, file.read_text()) == (code, text)
     rights = {"role": "writer", "prefixes": ["app/"], "read_prefixes": []}
+    assert trex_user(file, "add ann", "new").exit_code == 0 and file.read_text() != text
     listed = json.loads(trex_user(file, "list --json").stdout)
     assert listed == [{"name": "ann", **rights, "has_password": True}]
     copied = json.loads(text)

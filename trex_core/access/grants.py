@@ -130,7 +130,8 @@ def why_unreadable(grant: Grant, what: str) -> str:
     reach = ", ".join(map(repr, grant.readable or ()))
     return (
         f"{grant.name!r} may only read what begins with {reach}, and not {what}. That needs a "
-        "certificate from `trex cert issue` with another --read-prefix, or with none"
+        "certificate from `trex cert issue` (or a user from `trex user add`) with another "
+        "--read-prefix, or with none"
     )
 
 

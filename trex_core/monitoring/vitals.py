@@ -125,6 +125,7 @@ class EtcdState(enum.IntEnum):
     LOW_LEVEL = 5
     BAD_CREDENTIALS = 6
     CUT_OFF = 7
+    BAD_USERS = 8
 
 
 ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
@@ -140,6 +141,10 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
     EtcdState.BAD_CREDENTIALS: (
         "cannot write, because its credentials are expired, revoked or damaged",
         "Issue them again with `trex cert issue`, and copy them to its machine.",
+    ),
+    EtcdState.BAD_USERS: (
+        "admits no user, because the file of --users cannot be used",
+        "Mend it: `users.refused` in the listener's log says what is wrong.",
     ),
     EtcdState.CUT_OFF: (
         "cannot write, because it does not reach the leader",

@@ -44,8 +44,13 @@ def user_add(
     name: Name,
     file: File,
     role: Annotated[
-        str, typer.Option("--role", envvar="TREX_USER_ROLE", help="reader, writer or admin.")
-    ],
+        str | None,
+        typer.Option(
+            "--role",
+            envvar="TREX_USER_ROLE",
+            help="reader, writer or admin. Leave it out to change only a password.",
+        ),
+    ] = None,
     prefix: Annotated[
         list[str] | None,
         typer.Option(
@@ -75,14 +80,19 @@ def user_add(
     """
     from typing import get_args
 
+    from msgspec.structs import replace
+
     from trex_paxos.runtime.http.users import SALT_BYTES, User, UserRole, hashed
 
     known = next((each for each in get_args(UserRole) if each == role), None)
-    if known is None:
-        end(USAGE, f"a user cannot have the role {role!r}. --role is reader, writer or admin")
-    rights = known, tuple(prefix or ()), tuple(read_prefix or ())
-    User(*rights).grant(name)
+    if known is None and (role or prefix or read_prefix or not password_stdin):
+        end(USAGE, "--role must be reader, writer or admin")
+    wanted = known and User(known, tuple(prefix or ()), tuple(read_prefix or ()))
+    if wanted:
+        wanted.grant(name)
     password = None
+    if password_stdin and ":" in name:
+        end(USAGE, "a user with a password cannot have a colon in its name: clients split there")
     if password_stdin:
         text = (given_text("the password", "-") or "").removesuffix("\n").removesuffix("\r")
         if not text or "\n" in text:
@@ -90,7 +100,15 @@ def user_add(
         password = hashed(text.encode(), os.urandom(SALT_BYTES))
     with _edited(file) as users:
         before = users.get(name)
-        users[name] = User(*rights, password or (before.password if before else None))
+        if (user := wanted or before) is None:
+            end(USAGE, f"{file} has no user {name!r}. A new one needs --role")
+        if before and _loses_a_limit(before, user):
+            end(
+                REFUSED,
+                f"{name} has prefixes, and would have none. Give them again, or leave --role out "
+                "to keep its rights. To lift the limit, first run `trex user remove`",
+            )
+        users[name] = replace(user, password=password or (before.password if before else None))
     show([_row(name, users[name])], as_json)
     if before is not None and before.grant(name) != users[name].grant(name):
         say(f"{name} was a user already. Its rights were replaced.")
@@ -112,6 +130,13 @@ def user_remove(name: Name, file: File) -> None:
     with _edited(file) as users:
         if users.pop(name, None) is None:
             end(REFUSED, f"{file} has no user {name!r}. `trex user list` shows them")
+
+
+def _loses_a_limit(before: User, after: User) -> bool:
+    writes_all = after.role != "reader" and not after.prefixes
+    return bool(before.prefixes and writes_all) or bool(
+        before.read_prefixes and not after.read_prefixes
+    )
 
 
 def _row(name: str, user: User) -> dict[str, object]:

@@ -6,6 +6,7 @@ They show no keys, so they need no credentials and no gate.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -21,9 +22,11 @@ HEALTH_S: Final = 1.0
 """How long a probe waits for a read when no leader is heard, in seconds."""
 
 
-def handlers(keyspace: Keyspace, chores: Chores, version: str) -> Handlers:
+def handlers(
+    keyspace: Keyspace, chores: Chores, version: str, knows_users: Callable[[], bool]
+) -> Handlers:
     """The handlers of the probes, and of ``/version``, which reports ``version``."""
-    probes = _Probes(keyspace, chores, version)
+    probes = _Probes(keyspace, chores, version, knows_users)
     return {
         "/version": probes.version,
         "/health": probes.health,
@@ -34,7 +37,10 @@ def handlers(keyspace: Keyspace, chores: Chores, version: str) -> Handlers:
 
 
 class _Probes:
-    def __init__(self, keyspace: Keyspace, chores: Chores, version: str) -> None:
+    def __init__(
+        self, keyspace: Keyspace, chores: Chores, version: str, knows_users: Callable[[], bool]
+    ) -> None:
+        self._knows_users = knows_users
         self._keyspace = keyspace
         self._chores = chores
         self._version = version
@@ -72,6 +78,8 @@ class _Probes:
     async def _trouble(self, *, needs_leader: bool) -> str:
         """Why the endpoint does not serve; "" if it does. Anybody may ask, so probes that overlap
         share one question to the voters."""
+        if not self._knows_users():
+            return "its file of users cannot be used"
         look = self._looks.get(needs_leader)
         if look is None or look.done():
             look = self._chores.start(self._look(needs_leader=needs_leader))

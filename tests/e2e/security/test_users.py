@@ -9,7 +9,7 @@ import subprocess
 import httpx
 import pytest
 
-from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
+from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start, until  # noqa: F401
 from tests.runtime.test_users import trex_user
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
@@ -26,7 +26,9 @@ def file(cluster, ports):  # noqa: F811
     cluster.start_voters()
     http, etcd = f"--http=127.0.0.1:{ports[0]}", f"--etcd=127.0.0.1:{ports[1]}"
     listener = start(cluster, http, "--http-write", etcd, f"--users={path}")
-    with connect_blocking(cluster.config_path, cluster.credentials("admin")) as admin:
+    with connect_blocking(
+        cluster.config_path, cluster.credentials("admin"), deadline_s=SOON_S
+    ) as admin:
         for key in ("shared/a", "other/a"):
             admin.put(key, "planted")
     for name in ("listener.http.ready", "listener.etcd.ready"):
@@ -77,6 +79,14 @@ def test_a_password_from_the_login_to_the_removal(file, ports):  # noqa: F811
                 with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):  # noqa: PT012
                     for count, _ in enumerate(changes.iter_lines()):
                         assert count < 10, "it is still kept alive"
+
+
+def test_no_port_is_healthy_while_the_file_cannot_be_used(file, ports):  # noqa: F811
+    with client(ports[0]) as web, client(ports[1]) as etcd:
+        for mode, status in ((0o600, 200), (0o644, 503), (0o600, 200)):
+            file.chmod(mode)
+            until(lambda status=status: web.get("/readyz").status_code == status)
+            assert etcd.get("/health").status_code == status
 
 
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="no etcdctl")

@@ -353,6 +353,7 @@ async def test_a_caller_that_leaks_watches_leaves_room_for_others_and_for_probes
         return client.status
 
     monkeypatch.setattr(calls, "JSON_CALLS_MAX", 32)
+    monkeypatch.setattr(calls, "AGAIN_S", 3600)  # the stage gives all callers its newest grant
     async with staged() as stage, http(stage) as client, AsyncExitStack() as stack:
         stage.handlers["/health"] = health
         assert [await watch() for _ in range(33)] == 32 * [200] + [429]

@@ -369,6 +369,7 @@ async def test_above_the_bytes_of_responses_the_greediest_connection_loses_calls
 async def test_streams_without_end_are_refused_and_leave_room_for_others(monkeypatch):
     monkeypatch.setattr(wire, "STREAMS_MAX", 150)
     monkeypatch.setattr(calls, "CALLS_MAX", 170)
+    monkeypatch.setattr(calls, "AGAIN_S", 3600)  # the stage gives all callers its newest grant
     async with staged() as stage, raw(stage) as one, raw(stage) as two, raw(stage) as modest:
         for client, count, name in ((one, 150, "STREAMS_MAX"), (two, 20, "CALLS_MAX")):
             for _ in range(count):
@@ -387,6 +388,7 @@ async def test_streams_without_end_are_refused_and_leave_room_for_others(monkeyp
 
 async def test_the_caller_that_holds_most_bytes_loses_calls_on_any_connection(monkeypatch):
     monkeypatch.setattr(calls, "RECEIVED_BYTES_MAX", 100_000)
+    monkeypatch.setattr(calls, "AGAIN_S", 3600)  # the stage gives all callers its newest grant
     async with staged() as stage, raw(stage) as one, raw(stage) as two, raw(stage) as other:
         for greedy in (one, two):
             greedy.call(PUT, (2 << 20).to_bytes(5) + bytes(30_000), end=False)

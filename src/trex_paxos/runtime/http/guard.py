@@ -171,6 +171,8 @@ class Guard:
         if grant := self.users.named(foreigner.name):
             return grant
         why = f"your certificate's common name {foreigner.name!r} is no user. See `trex user add`"
+        if not foreigner.name:
+            why = "your certificate needs exactly one common name, which is that of a user"
         raise RefusedError(403, "forbidden", why)
 
     def _foreigner(self, certificate: bytes) -> Foreigner | None:

@@ -49,6 +49,12 @@ class Logins:
         self._thread = ThreadPoolExecutor(1, "trex-passwords")
         self._read()
 
+    def is_usable(self) -> bool:
+        """Whether the file can be used now."""
+        if self._trouble or _stamp_of(self._file) != self._stamp:
+            self._read()
+        return not self._trouble
+
     def named(self, name: str) -> Grant | None:
         """The rights of the user ``name``, if there is one."""
         self._refresh()
@@ -80,7 +86,8 @@ class Logins:
             raise RefusedError(429, "too_many_requests", why) from None
         if not token:
             why = "the user or the password is wrong. `trex user add` sets a password"
-            self._refusals.add(self._option, "wrong_password", address, why)
+            who = repr(name) if name in self._grants else "no user"  # it may be a password
+            self._refusals.add(self._option, "wrong_password", address, f"for {who}: {why}")
             raise RefusedError(401, "unauthorized", why, CHALLENGE)
         return token
 
@@ -101,9 +108,7 @@ class Logins:
         return self._turns.setdefault(key, asyncio.Lock())
 
     def _refresh(self) -> None:
-        if self._trouble or _stamp_of(self._file) != self._stamp:
-            self._read()
-        if self._trouble:
+        if not self.is_usable():
             why = "this listener cannot use its file of users, and its log says why. Try another"
             raise RefusedError(503, "unavailable", why)
 

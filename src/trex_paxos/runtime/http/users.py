@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import json
 import os
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -56,7 +58,26 @@ class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
 class _UsersFile(msgspec.Struct, forbid_unknown_fields=True):
     format: Literal[1]
-    users: dict[str, User]
+    users: dict[str, Any]
+
+
+def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    for name, count in Counter(name for name, _ in pairs).items():
+        if count > 1:
+            raise ValueError(f"{name!r} stands twice")
+    return dict(pairs)
+
+
+def _user(name: str, entry: dict[str, object]) -> User:
+    """Raises ``ValueError``, which names the user."""
+    try:
+        user = msgspec.convert(entry, User)
+        user.grant(name)
+    except (ValueError, ConfigError) as error:
+        raise ValueError(f"the user {name!r}: {error}") from error
+    if [] in entry.values():
+        raise ValueError(f"the user {name!r} has an empty list. For no limit, delete its key")
+    return user
 
 
 def read_users(file: Path) -> dict[str, User]:
@@ -69,11 +90,10 @@ def read_users(file: Path) -> dict[str, User]:
         ) from error
     if why := why_exposed(status.st_mode, status.st_uid, os.getuid() or status.st_uid):
         raise ConfigError(f"--users {file} must be secret, but {why}")
-    try:
-        users = msgspec.json.decode(data, type=_UsersFile).users
-        for name, user in users.items():
-            user.grant(name)
-    except (ValueError, ConfigError) as error:
+    try:  # msgspec's decoder would take the last of two equal names
+        entries = msgspec.convert(json.loads(data, object_pairs_hook=_unique), _UsersFile).users
+        users = {name: _user(name, entry) for name, entry in entries.items()}
+    except (ValueError, RecursionError) as error:
         raise ConfigError(f"--users {file} is damaged: {error}. Mend or restore it") from error
     passwords = [user.password.scrypt for user in users.values() if user.password]
     if len(set(passwords)) < len(passwords):
