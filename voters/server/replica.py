@@ -17,7 +17,13 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.access.reading import answer_within, version_within, why_not_answer
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
-from trex_paxos.core.metadata.commands import TXN_ROWS_MAX, Lease, level_of, why_inadmissible
+from trex_paxos.core.metadata.commands import (
+    TXN_ROWS_MAX,
+    Change,
+    Lease,
+    level_of,
+    why_inadmissible,
+)
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.metadata.state import StateError
@@ -173,6 +179,14 @@ class Replica(MachineReplica[Machine]):
         """The rows that the newest command changed; None if they are too many for one turn."""
         changes = self.machine.changes if isinstance(self.machine, MetadataMachine) else ()
         return ((each.kind, each.key) for each in changes) if len(changes) <= TXN_ROWS_MAX else None
+
+    def take_many_changes(self) -> list[Change]:
+        """Take the changes of the newest command away, if they are too many to free in one turn."""
+        machine = self.machine
+        if not isinstance(machine, MetadataMachine) or len(machine.changes) <= TXN_ROWS_MAX:
+            return []
+        changes, machine.changes = list(machine.changes), ()
+        return changes
 
     def next_sequence(self, session: int) -> bytes:
         """The sequence number that ``session`` expects next, encoded; 0 if it is not open."""

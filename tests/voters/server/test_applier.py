@@ -125,6 +125,25 @@ async def test_no_garbage_is_collected_during_a_long_command(here, was_enabled):
             gc.enable()
 
 
+async def test_many_changes_are_freed_in_the_thread(here, monkeypatch):  # noqa: F811
+    free, seen = applier._free, []
+
+    def watched(changes):
+        count = len(changes)
+        free(changes)
+        seen.append((count, changes, threading.current_thread() is threading.main_thread()))
+
+    monkeypatch.setattr(applier, "_free", watched)
+    monkeypatch.setattr("trex_paxos.voters.server.replica.TXN_ROWS_MAX", QUICK_ROWS)
+    await here.start()
+    leader = await here.leader()
+    async with Asker(here.cluster, leader.config.voter) as client:
+        await client.ask(submit(await client.open_session(), 1, LONG))
+        await here.until(lambda: len(seen) == len(here.running))
+    assert seen == [(len(LONG.then), [], False)] * len(here.running)
+    assert not any(voter.replica.machine.changes for voter in here.running.values())
+
+
 async def test_a_run_that_takes_its_time_is_applied_in_several_turns(here, monkeypatch):  # noqa: F811
     monkeypatch.setattr(applier, "SLICE_S", 0)
     await here.start()

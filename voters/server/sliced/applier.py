@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, WINDOW_SLOTS_MAX, decode_values
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
@@ -97,16 +98,20 @@ class Applier:
                 await self._resumed.wait()
 
     def _steps_of(self, run: FixedRun) -> Iterator[_Applied | Callable[[], None]]:
-        """Each applied slot of ``run``, after the work that a thread should do for it, if any."""
+        """Each applied slot of ``run``, with the work that a thread should do for it, if any."""
         decoded = tuple(decode_values(run.values))
         slots, preparation = self._replica.apply(run, decoded), self._replica.preparation
         awaited = self._replica.awaited
         for slot, value in enumerate(decoded, run.first):
-            if work := preparation(slot, value.command):
-                yield partial(_without_collections, work)
+            if prepare := preparation(slot, value.command):
+                yield partial(_without_collections, prepare)
             while awaited and (work := awaited(value.command)):  # a snapshot may begin meanwhile
                 yield work
             yield next(slots)
+            if prepare:
+                del prepare  # it holds the state from before the slot
+                if changes := self._replica.take_many_changes():
+                    yield partial(_free, changes)
 
     def _resume(self, _done: object = None) -> None:
         self.is_paused = False
@@ -125,6 +130,12 @@ def _without_collections(work: Callable[[], None]) -> None:
         work()
     finally:
         gc.enable()
+
+
+def _free(changes: list[Change]) -> None:
+    """One at a time, so that the loop can run. They hold the last references to deleted rows."""
+    while changes:
+        changes.pop()
 
 
 def _quietly(work: Callable[[], None]) -> None:
