@@ -18,6 +18,7 @@ from tests.credentials import papers
 from tests.voters.archive.test_archive import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.listeners.__main__ import _check_ports, _Port
+from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.runtime.http import refusals
 from trex_paxos.runtime.http.binding import Callers, Site, proofs
 from trex_paxos.runtime.http.errors import RefusedError
@@ -184,6 +185,19 @@ def test_refusals_of_one_cause_are_counted_between_two_lines(caplog, monkeypatch
     assert lines == [("a", 1), ("b", 1), ("a", 3)]
 
 
+@pytest.mark.parametrize("is_insecure", [False, True])
+def test_other_machines_get_plain_text_only_with_the_option(is_insecure, tmp_path):
+    callers, own = Callers(is_insecure=is_insecure), papers(CONFIG, "listener").folder
+    assert callers.is_plain(Elsewhere()) == is_insecure
+    assert (proofs(Site(callers=callers), Elsewhere(), CONFIG, own)[1] is None) == is_insecure
+    setup = EtcdSetup(CONFIG, own, "here", tmp_path, callers=callers)
+    if is_insecure:
+        assert etcd_tls(setup, Elsewhere()) is None
+    else:
+        with pytest.raises(ConfigError, match="serves TLS here"):
+            etcd_tls(setup, Elsewhere())
+
+
 def test_plain_text_admits_programs_but_no_web_page(caplog):
     guard = Guard(b"", set, "0.0.0.0", is_local=False, is_plain=True, hosts=("trex.example.com",))
 
@@ -208,6 +222,7 @@ def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):
     local, public = _Port("--etcd", f"{HERE}:1", None, False), "192.0.2.1:1"
     plain = local._replace(address=public, is_insecure=True)
     for given, client_ca, users, words in (
+        (local, None, tmp_path / "missing", "--users .* cannot be read"),
         (plain._replace(certificate=tmp_path), None, None, "Give one of them"),
         (plain._replace(address=""), None, None, "needs an address"),
         (local, tmp_path, None, "serves TLS"),

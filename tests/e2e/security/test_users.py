@@ -17,22 +17,24 @@ from trex_paxos.core.access import Grant
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
-@pytest.fixture
-def file(cluster, ports):  # noqa: F811
-    path = cluster.directory / "users.json"
-    trex_user(path, "add root --role admin", "secret")
+def start_with_limits(cluster, ports, *options):  # noqa: F811
     own = Grant("etcd", "writer", ("app/",), ("shared/",))
     cluster.authority.issue(own, cluster.credentials("etcd"))
     cluster.start_voters()
     http, etcd = f"--http=127.0.0.1:{ports[0]}", f"--etcd=127.0.0.1:{ports[1]}"
-    listener = start(cluster, http, "--http-write", etcd, f"--users={path}")
-    with connect_blocking(
-        cluster.config_path, cluster.credentials("admin"), deadline_s=SOON_S
-    ) as admin:
+    listener = start(cluster, http, etcd, *options)
+    with connect_blocking(cluster.config_path, deadline_s=SOON_S) as admin:
         for key in ("shared/a", "other/a"):
             admin.put(key, "planted")
     for name in ("listener.http.ready", "listener.etcd.ready"):
         event(listener, name)
+
+
+@pytest.fixture
+def file(cluster, ports):  # noqa: F811
+    path = cluster.directory / "users.json"
+    trex_user(path, "add root --role admin", "secret")
+    start_with_limits(cluster, ports, "--http-write", f"--users={path}")
     return path
 
 
@@ -87,6 +89,29 @@ def test_no_port_is_healthy_while_the_file_cannot_be_used(file, ports):  # noqa:
             file.chmod(mode)
             until(lambda status=status: web.get("/readyz").status_code == status)
             assert etcd.get("/health").status_code == status
+
+
+@pytest.mark.parametrize("has_users", [True, False], ids=["users", "as released"])
+def test_the_endpoints_credentials_limit_a_port_that_only_reads(cluster, ports, has_users):  # noqa: F811
+    path = cluster.directory / "users.json"
+    trex_user(path, "add root --role admin", "secret")
+    start_with_limits(cluster, ports, *[f"--users={path}"] * has_users)
+    with client(ports[0]) as web:
+        web.auth = ("root", "secret")
+        answers = [
+            web.get(f"/v1/config/{key}?read=linearizable&wait={SOON_S:.0f}s").status_code
+            for key in ("shared/a", "other/a")
+        ]
+    assert answers == [200, 403 if has_users else 200]
+
+
+def test_a_listener_does_not_start_with_users_that_others_can_read(cluster, ports):  # noqa: F811
+    path = cluster.directory / "users.json"
+    trex_user(path, "add root --role admin")
+    path.chmod(0o644)
+    listener = start(cluster, f"--etcd=127.0.0.1:{ports[0]}", f"--users={path}")
+    assert "must be secret" in listener.wait_for_line(".*(--users|listener.started).*", SOON_S)[0]
+    assert listener.wait(SOON_S) != 0
 
 
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="no etcdctl")

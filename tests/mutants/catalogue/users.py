@@ -1,12 +1,18 @@
 # ruff: noqa: E501 - edits and test names are copied whole
-"""Mutants of users, passwords and certificates of other authorities."""
+"""Mutants of users, passwords, certificates of other authorities and plain text."""
 
 from tests.mutants.tree import one
 
-AUTH, CERTIFICATES, GUARD, LOGINS, USERS = (
+AUTH, BINDING, CERTIFICATES, CREDENTIALS, GUARD, LOGINS, USERS = (
     f"src/trex_paxos/runtime/http/{name}.py"
-    for name in ("auth", "certificates", "guard", "logins", "users")
+    for name in ("auth", "binding", "certificates", "credentials", "guard", "logins", "users")
 )
+MAIN = "listeners/__main__.py"
+PORTS = "runtime/test_ports.py::test_"
+PLAIN = PORTS + "other_machines_get_plain_text_only_with_the_option"
+PAGES = PORTS + "plain_text_admits_programs_but_no_web_page"
+USELESS = PORTS + "options_that_would_protect_nothing_are_refused"
+READS = "e2e/security/test_users.py::test_the_endpoints_credentials_limit_a_port_that_only_reads"
 UNIT = "runtime/test_users.py::test_"
 SIGNED = UNIT + "only_the_signature_makes_a_certificate_one_of_the_cluster"
 PROOF = UNIT + "with_users_everybody_needs_a_proof"
@@ -37,5 +43,22 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("above-the-listener", "the write credentials limit reads over HTTP", AUTH, "[CEILING] = caller.ceiling", "[CEILING] = None", REAL),
     ("old-rights-http", "a stream of HTTP ends with its rights", AUTH, "self._guard.admit(shown) != caller", "not self._guard.admit(shown)", REAL),
     ("old-rights-etcd", "a stream of etcd ends with its rights", "listeners/etcd/wire/calls.py", "self.admit(visitor) == grant", "self.admit(visitor) or True", REAL),
+    ("tls-12", "TLS 1.2 needs a certificate that the operator has given", CREDENTIALS, "is_named or certificate is not None", "True", PORTS + "tls_12_needs_a_certificate_that_the_operator_has_named"),
+    ("plain-http", "HTTP is plain text only with --http-insecure", BINDING, "(is_local(sock) or site.callers.is_insecure)", "True", PLAIN),
+    ("plain-etcd", "etcd's API is plain text only with --etcd-insecure", "listeners/children/etcd_launcher.py", "(is_local(sock) or setup.callers.is_insecure)", "True", PLAIN),
+    ("plain-guard", "other machines need no proof only on an insecure port", BINDING, "self.is_insecure and not is_local(sock)", "not is_local(sock)", PLAIN),
+    ("plain-origin", "an insecure port refuses pages of other sites", GUARD, "if origin is not None and origin not in", "if not self.is_plain and origin is not None and origin not in", PAGES),
+    ("plain-page-writes", "no page writes at an insecure port", GUARD, "and not shown.only_reads:", "and not shown.only_reads and not self.is_plain:", PAGES),
+    ("plain-host", "a page whose name resolves to an insecure port cannot read", GUARD, "not self._is_private(host):", "False:", PAGES),
+    ("foreign-by-guard", "the guard admits a foreign certificate only with --client-ca", GUARD, "is None:\n            return None\n        try:", 'is None:\n            return Foreigner("x", 0)\n        try:', SIGNED),
+    ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context = self._context()\n\n\n", "_trust(self.context, self._client_ca)\n\n\n", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
+    ("foreign-with-role", "a foreign certificate may name no role of the cluster", CERTIFICATES, 'raise ConfigError("the certificate names a role of the cluster, but is of another authority")', 'return Foreigner("x", read.not_valid_after_utc.timestamp())', SIGNED),
+    ("foreign-without-tls", "--client-ca is refused where it would protect nothing", MAIN, "if client_ca and not has_tls:", "if False:", USELESS),
+    ("before-no-login", "without users, the member list needs a certificate", "listeners/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
+    ("probe-of-a-page", "no web page reads a probe", "listeners/etcd/guard.py", "                guard.check_page(shown)\n", "", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
+    ("ceiling-unread", "the limit of the write credentials is read", CERTIFICATES, "        return self._grant\n", "        return None\n", READS + "[users]"),
+    ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", MAIN, "if (etcd or http_write) and web", "if http_write and web", READS + "[users]"),
+    ("ceiling-unasked", "without a new option, HTTP reads what it did", MAIN, " and web.callers != Callers():", ":", READS + "[as released]"),
+    ("starts-unusable", "a listener does not start with a file that it cannot use", MAIN, "        read_users(users)\n", "        pass\n", USELESS),
 ))
 # fmt: on

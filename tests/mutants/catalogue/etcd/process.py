@@ -52,8 +52,8 @@ MUTANTS = (
         "etcd-every-call-is-a-probe",
         "only probes need no credentials",
         GUARD,
-        "if visitor.is_probe:",
-        "if True:",
+        "if visitor.is_probe or",
+        "if True or",
         "etcd/test_guard.py::test_only_probes_need_no_certificate",
     ),
     one(
