@@ -179,6 +179,22 @@ def test_etcd3gw_watches_large_values_and_the_doctor_warns_of_plain_text(librari
         site.until(lambda: "--etcd-insecure" in site.typed(f"{site.there} trex doctor || true"))
 
 
+@needs("etcdctl")
+def test_a_backup_by_etcdctl_is_restored():
+    options = f"{COMPANY} --write-credentials credentials/backup"
+    with elsewhere(options, "trex cert issue --role admin backup") as site:
+        etcdctl = f"etcdctl --endpoints https://{TREX}:2379 --cacert root.crt"
+        etcdctl += " --cert chain.crt --key kube.key"
+        site.typed(f"{etcdctl} put colour green")
+        site.typed(f"{etcdctl} snapshot save etcd.backup")
+        site.typed(f"{etcdctl} put colour red")
+        site.typed("trex init new --like . --seed etcd.backup --format")
+        new = "export TREX_CONFIG=new/cluster.toml"  # the old addresses are free in this network
+        site.start("restored", f"{new}\ntrex-voter run --id 1")
+        assert "green" in site.typed(f"{new}\ntrex config get colour").split()
+        assert "red" in stored(site, "colour")
+
+
 @needs("haproxy")
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
 def test_haproxy_finds_both_ports_healthy(has_tls):
