@@ -76,8 +76,8 @@ MUTANTS = (
         "etcd-history-before-raise",
         "changes below level 4 are compacted",
         HISTORY,
-        "start if self._had_keys else 0",
-        "0",
+        "start if self._had_keys or deleted",
+        "start if deleted",
         "etcd/test_history.py::test_whatever_is_skipped_the_history_agrees_with_every_state",
     ),
     one(
