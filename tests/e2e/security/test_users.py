@@ -42,7 +42,7 @@ def said(response):
     return response.json()["code"], response.json()["error"].removeprefix("etcdserver: ")
 
 
-def test_a_password_from_the_login_to_the_removal(file, ports):  # noqa: F811
+def test_a_password_from_the_login_to_the_removal(cluster, file, ports):  # noqa: F811
     with client(ports[0]) as web, client(ports[1]) as etcd:
 
         def log_in(password):
@@ -77,10 +77,12 @@ def test_a_password_from_the_login_to_the_removal(file, ports):  # noqa: F811
                 lines = watching.iter_lines()
                 assert json.loads(next(lines))["result"]["created"]
                 trex_user(file, edit)
+                with connect_blocking(cluster.config_path, deadline_s=SOON_S) as admin:
+                    admin.put("app/a", f"after {edit}")  # a stream that goes on would show it
                 assert why in next(lines)
                 with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):  # noqa: PT012
-                    for count, _ in enumerate(changes.iter_lines()):
-                        assert count < 10, "it is still kept alive"
+                    for line in changes.iter_lines():
+                        assert f"after {edit}" not in line
 
 
 def test_no_port_is_healthy_while_the_file_cannot_be_used(file, ports):  # noqa: F811
