@@ -366,3 +366,18 @@ async def test_a_cluster_of_an_own_machine_is_refused_and_gets_no_command() -> N
         for call in (here.put(b"a"), keys(here), keys(here, serializable=True)):
             code, text = await refusal(call)
             assert (code, "runs a Machine of its user's" in text) == (9, True)
+
+
+async def test_the_deletion_of_a_range_may_take_longer_the_more_keys_there_are(here, monkeypatch):
+    await here.put(b"a")
+    await here.keyspace.linearizable()
+    driver, waits = here.keyspace.driver, []
+    submit = driver.submit
+    monkeypatch.setattr(driver, "submit", lambda data, s: waits.append(s) or submit(data, s))
+    prefix = {"key": b"b", "range_end": b"c"}
+    await here.call("DeleteRange", key=b"b")
+    await here.call("DeleteRange", **prefix)
+    await here.call(
+        "Txn", failure=[{"request_txn": {"success": [{"request_delete_range": prefix}]}}]
+    )
+    assert here.keyspace.request_s == waits[0] < waits[1] == waits[2]

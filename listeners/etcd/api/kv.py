@@ -138,7 +138,7 @@ class _KvService:
         oldest_read: int | None = None,
     ) -> bytes:
         keyspace, history = self._keyspace, self._history
-        ends_s = time.monotonic() + keyspace.request_s
+        ends_s = time.monotonic() + keyspace.patience_s(command)
         with history.pinned(oldest_read):
             done = await keyspace.write(command, caller)
             if answers.needs_keys(request, done):

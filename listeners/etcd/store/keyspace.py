@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     kv_changes,
 )
-from trex_paxos.core.metadata.kv.commands import KvDone, KvRevoke, Level4
+from trex_paxos.core.metadata.kv.commands import KvDelete, KvDone, KvRevoke, KvTxn, Level4
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.wire.messages import Kind, Submit
@@ -34,6 +34,8 @@ from trex_paxos.voters.driver.errors import Failed, Rejected, TooLarge, TrexErro
 
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""
+DELETE_S: Final = 0.00025
+"""What each key of the cluster adds to that for the deletion of a range."""
 LEADERLESS_S: Final = 3.0
 """After this many seconds without a sign of a leader, there is none."""
 RAFT_TERM: Final = 1
@@ -166,10 +168,16 @@ class Keyspace:
 
     # --- writes -----------------------------------------------------------------------------
 
+    def patience_s(self, command: Level4) -> float:
+        """The longest wait for ``command``. A range may have all keys, and take long."""
+        return self.request_s + (
+            len(self.state.config) * DELETE_S if _deletes_range(command) else 0
+        )
+
     async def write(self, command: Level4, caller: RpcCaller) -> KvDone:
         """Have ``command`` applied, if the caller and the endpoint may. It returns when the leader
         has answered, so :attr:`state` may still be older. A ``KvRevoke`` gets its prefixes here."""
-        driver, left_s = self.driver, self.request_s
+        driver, left_s = self.driver, self.patience_s(command)
         if driver is None:
             raise etcd_error(Code.PERMISSION_DENIED, READ_ONLY)
         command = _allowed(command, grant_held_by(driver), caller.grant)
@@ -194,6 +202,12 @@ class Keyspace:
         assert isinstance(result, KvDone)
         self._told = max(self._told, result.revision)
         return result
+
+
+def _deletes_range(command: object) -> bool:
+    if isinstance(command, KvTxn):
+        return any(map(_deletes_range, (*command.then, *command.otherwise)))
+    return isinstance(command, KvDelete) and bool(command.end)
 
 
 def error_of(error: TrexError) -> RpcError:

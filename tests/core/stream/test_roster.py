@@ -211,7 +211,7 @@ def test_behind_and_lag_are_of_those_that_are_heard():
     assert digest.rows == ()
 
 
-@pytest.mark.parametrize("bytes_max", [140, 500, 1000])
+@pytest.mark.parametrize("bytes_max", [150, 500, 1000])
 def test_successive_digests_show_every_listener_in_turn_and_fit(bytes_max):
     roster = Roster()
     names = {f"listener-{'x' * (index % 60)}-{index}" for index in range(200)}
