@@ -9,9 +9,9 @@ from typing import NamedTuple
 from trex_paxos.listeners.children.etcd_launcher import VERSION
 from trex_paxos.listeners.etcd.api import backup, cluster, kv, leases, locks, probes
 from trex_paxos.listeners.etcd.api.chores import Chores
-from trex_paxos.listeners.etcd.api.gate import gated
+from trex_paxos.listeners.etcd.api.gate import gated, gated_short_cuts
 from trex_paxos.listeners.etcd.api.members import Members
-from trex_paxos.listeners.etcd.rpc import Handlers
+from trex_paxos.listeners.etcd.rpc import AtOnce, Handlers
 from trex_paxos.listeners.etcd.store.history import HISTORY_BYTES, HISTORY_EVENTS_MAX, KeyHistory
 from trex_paxos.listeners.etcd.store.keyspace import REQUEST_S, Keyspace
 from trex_paxos.listeners.etcd.store.refill import refilling
@@ -47,6 +47,7 @@ class EtcdEndpoint(NamedTuple):
     watches: WatchHub
     members: Members
     knows_users: Callable[[], bool]
+    short_cuts: dict[str, AtOnce]
 
 
 @in_own_task
@@ -74,4 +75,5 @@ async def open_endpoint(
         handlers = gated(keyspace, handlers)
         handlers |= probes.handlers(keyspace, chores, options.version, options.knows_users)
 
-        yield EtcdEndpoint(keyspace, handlers, watches, members, options.knows_users)
+        short_cuts = gated_short_cuts(keyspace, kv.short_cuts(keyspace))
+        yield EtcdEndpoint(keyspace, handlers, watches, members, options.knows_users, short_cuts)

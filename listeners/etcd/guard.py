@@ -41,8 +41,14 @@ def admitting(
 
     def admit(visitor: Visitor) -> Grant | None:
         named = None if visitor.is_grpc else visitor.host
-        shown = Presented(visitor.session, named, visitor.origin, visitor.is_page)
-        shown = shown._replace(authorization=visitor.token, address=visitor.address)
+        shown = Presented(
+            visitor.session,
+            named,
+            visitor.origin,
+            visitor.is_page,
+            authorization=visitor.token,
+            address=visitor.address,
+        )
         try:
             if visitor.is_probe or (users is not None and visitor.is_before_login):
                 guard.check_page(shown)

@@ -158,6 +158,7 @@ async def _run(setup: EtcdSetup) -> None:
             admit,
             has_leader=keyspace.may_have_leader,
             ended=counts.ended,
+            short_cuts=endpoint.short_cuts,
         ) as board:
             started()
             calls, report = board.open, reporter()

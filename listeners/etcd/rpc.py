@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from trex_paxos.core.access import Grant
 
@@ -92,3 +92,7 @@ Streaming: TypeAlias = Callable[[RpcStream, RpcCaller], Awaitable[None]]
 kind when its client has gone, has cancelled, or has passed its deadline."""
 Handlers: TypeAlias = dict[str, Unary | Streaming]
 """Handlers by gRPC path, such as "/etcdserverpb.KV/Range"."""
+AtOnce: TypeAlias = Callable[[Proto, RpcCaller], bytes | None]
+"""A short cut for a :data:`Unary`, which needs no task. It changes nothing, and returns the same
+response, of AT_ONCE_BYTES_MAX at most. If it returns None or raises, the handler gets the call."""
+AT_ONCE_BYTES_MAX: Final = 8192

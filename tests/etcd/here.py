@@ -122,7 +122,8 @@ class Here:
         """Serve gRPC and JSON on a free loopback port, and return "127.0.0.1:PORT"."""
         sock = self._stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         address = f"127.0.0.1:{sock.getsockname()[1]}"
-        port = serving(self.handlers, sock, has_leader=self.keyspace.may_have_leader)
+        has_leader, short_cuts = self.keyspace.may_have_leader, self.endpoint.short_cuts
+        port = serving(self.handlers, sock, has_leader=has_leader, short_cuts=short_cuts)
         await self._stack.enter_async_context(port)
         return address
 

@@ -6,13 +6,14 @@ such a limit reaches only the handlers that are listed here, so a new one is clo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Callable
 from functools import partial
-from typing import Final, cast
+from typing import Final, TypeVar, cast
 
 import anyio
 
 from trex_paxos.listeners.etcd.rpc import (
+    AtOnce,
     Code,
     Handlers,
     Proto,
@@ -42,6 +43,7 @@ OPEN_TO_LIMITED: Final = frozenset(
     f"{_KEEP_TO_LIMIT} {_SHOW_WHAT_THEY_WRITE} {_SHOW_NO_KEYS}".split()
 )
 """The calls for callers with a limit on reading, by their paths without the package."""
+_R = TypeVar("_R")
 
 
 def gated(keyspace: Keyspace, handlers: Handlers) -> Handlers:
@@ -58,12 +60,19 @@ def gated(keyspace: Keyspace, handlers: Handlers) -> Handlers:
     return behind
 
 
+def gated_short_cuts(keyspace: Keyspace, short_cuts: dict[str, AtOnce]) -> dict[str, AtOnce]:
+    """``short_cuts``, each behind the gate."""
+    return {path: partial(_Gate(keyspace, path).call, each) for path, each in short_cuts.items()}
+
+
 class _Gate:
     def __init__(self, keyspace: Keyspace, path: str) -> None:
         self._keyspace = keyspace
         self._is_open = path.rpartition(".")[2] in OPEN_TO_LIMITED
 
-    def call(self, handler: Unary, request: Proto, caller: RpcCaller) -> Awaitable[bytes]:
+    def call(
+        self, handler: Callable[[Proto, RpcCaller], _R], request: Proto, caller: RpcCaller
+    ) -> _R:
         return handler(request, self._limited(caller))
 
     async def stream(self, handler: Streaming, stream: RpcStream, caller: RpcCaller) -> None:

@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.kv.keys import config_key
 from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.rows import value_of
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
+from trex_paxos.listeners.etcd.rpc import AtOnce, Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store import answers, errors, requests
 from trex_paxos.listeners.etcd.store.events import key_value
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
@@ -24,6 +24,11 @@ from trex_paxos.listeners.etcd.wire import messages
 
 SMALL_BYTES: Final = 4096
 """A value or a transaction up to this size is handled without waiting for a turn."""
+
+
+def short_cuts(keyspace: Keyspace) -> dict[str, AtOnce]:
+    """The calls that may need no waiting."""
+    return {"/etcdserverpb.KV/Range": _KvService(keyspace).range_at_once}
 
 
 def handlers(keyspace: Keyspace) -> Handlers:
@@ -53,12 +58,22 @@ class _KvService:
         if len(request.ListFields()) > 1 + request.serializable:
             return await self._read(request, read, [request], caller)
         state = await (keyspace.serializable() if request.serializable else keyspace.linearizable())
-        key = request.key
+        return self._small(state, request.key) or await self._read_in(state, request, read, caller)
+
+    def range_at_once(self, request: Proto, caller: RpcCaller) -> bytes | None:
+        if not (request.serializable and (key := request.key)) or request.ListFields()[2:]:
+            return None
+        check_key(caller.readable, key)
+        state = self._keyspace.serializable_now()
+        return None if state is None else self._small(state, key)
+
+    def _small(self, state: MetadataState, key: bytes) -> bytes | None:
+        """The response to a get of one key; None if its value is large."""
         entry = state.config.get(config_key(key) or "")
         if entry is None:
             return self._header_at(state.revision)
-        if len(value_of(entry)) > SMALL_BYTES:
-            return await self._read_in(state, request, read, caller)
+        if len(value_of(entry)) > SMALL_BYTES or len(entry.raw) > SMALL_BYTES:
+            return None
         found = messages.RangeResponse(kvs=[key_value(state, key, entry)], count=1)
         data: bytes = found.SerializeToString()
         return self._header_at(state.revision) + data

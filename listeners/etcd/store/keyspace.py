@@ -142,6 +142,10 @@ class Keyspace:
             self._usable()
         return await self.applied(self._written, self.request_s)
 
+    def serializable_now(self) -> MetadataState | None:
+        """As :meth:`serializable`; None if that would wait."""
+        return self.state if self._is_usable and self.listener.applied >= self._written else None
+
     async def applied(self, slot: int, deadline_s: float) -> MetadataState:
         """A state at ``slot`` or later."""
         if self.listener.applied < slot:

@@ -7,8 +7,9 @@ import asyncio
 import logging
 import re
 import ssl
+import time
 from collections import Counter
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple, TypeAlias, cast
 
@@ -16,6 +17,7 @@ import anyio
 
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners.etcd.rpc import (
+    AtOnce,
     Code,
     Handlers,
     Proto,
@@ -56,6 +58,10 @@ BEFORE_LOGIN: Final = frozenset(
     {"/version", "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Auth/Authenticate"}
 )
 """The calls that a client with a password makes before it has a token. Patroni makes all three."""
+_OK: Final = RpcError(Code.OK, "")
+_CANCELLED: Final = RpcError(Code.CANCELLED, "context canceled")
+_LATE: Final = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+"""Statuses that all calls share. They are never raised, so they hold no frames."""
 _GRPC_MEDIA: Final = re.compile(rb"application/grpc(\+proto)?(;.*)?")
 _UNITS_S: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _TIMEOUT: Final = re.compile(r"[0-9]{1,9}[HMSmun]")
@@ -76,9 +82,14 @@ class Visitor(NamedTuple):
     token: str = ""
     """What it has sent as its token of ``Authenticate``."""
     is_probe: bool = False
-    """Whether its call needs no credentials. :class:`OpenCall` sets this, and what follows."""
+    """Whether its call needs no credentials. :meth:`at` sets this, and what follows."""
     is_before_login: bool = False
     address: str = ""
+
+    def at(self, transport: asyncio.BaseTransport, method: RpcMethod) -> Visitor:
+        """This visitor, as it calls ``method`` on that connection."""
+        path = method.path
+        return Visitor(*self[:6], path in PROBES, path in BEFORE_LOGIN, address_of(transport))
 
 
 Admit: TypeAlias = Callable[[Visitor], Grant | None]
@@ -194,6 +205,8 @@ class Switchboard:
         self, handlers: Handlers, admit: Admit, has_leader: Callable[[], bool], ended: CallEnded
     ) -> None:
         self.handlers = handlers
+        self.short_cuts: Mapping[str, AtOnce] = {}
+        """The short cuts of some handlers, by their paths."""
         self.admit = admit
         self.has_leader = has_leader
         self.ended = ended
@@ -215,6 +228,33 @@ class Switchboard:
             "responses are unread",
             "read them, or ask for less",
         )
+
+    def answer_at_once(
+        self,
+        transport: asyncio.BaseTransport,
+        method: RpcMethod,
+        visitor: Visitor,
+        url: str,
+        timeout: str | None,
+        request: bytes,
+        *,
+        needs_leader: bool,
+    ) -> bytes | None:
+        """The response of a short cut. None if the call must be opened, also for any error."""
+        short_cut = self.short_cuts.get(method.path)
+        if short_cut is None or self.is_stopping or (needs_leader and not self.has_leader()):
+            return None
+        began_s = time.monotonic()
+        try:
+            if timeout is not None:
+                seconds_of(timeout)
+            caller = RpcCaller(self.admit(visitor), url, None, transport)
+            response = short_cut(method.request.FromString(request), caller)
+        except Exception:  # noqa: BLE001 - the open call meets it again, and reports it
+            return None
+        if response is not None:
+            self.ended(method.path, _OK, time.monotonic() - began_s)
+        return response
 
     async def check_for_ever(self) -> None:
         """End the calls that would no longer be admitted."""
@@ -283,11 +323,7 @@ class OpenCall(abc.ABC):
     ) -> None:
         self.transport = transport
         self.method = method
-        self.visitor = visitor._replace(
-            is_probe=method.path in PROBES,
-            is_before_login=method.path in BEFORE_LOGIN,
-            address=address_of(transport),
-        )
+        self.visitor = visitor
         self.grant: Grant | None = None
         self.who = ""
         """The name of the caller, once it is admitted."""
@@ -354,8 +390,7 @@ class OpenCall(abc.ABC):
             self.who, self.grant, handler = caller.name, caller.grant, self._handler()
             self._take_place(is_exempt=is_exempt)
             if timeout is not None:
-                late = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-                self._deadline = self._loop.call_later(seconds_of(timeout), self.end, late)
+                self._deadline = self._loop.call_later(seconds_of(timeout), self.end, _LATE)
         except Exception as error:  # noqa: BLE001 - a guard that fails admits nobody
             self._conclude(_as_status(error, "admit"))
             return
@@ -401,7 +436,7 @@ class OpenCall(abc.ABC):
         return None
 
     async def _run(self, handler: Unary | Streaming, caller: RpcCaller) -> None:
-        status = RpcError(Code.CANCELLED, "context canceled")
+        status = _CANCELLED
         try:
             if self.method.streaming:
                 await cast("Streaming", handler)(self, caller)
@@ -410,7 +445,7 @@ class OpenCall(abc.ABC):
                 await self.turn()
                 self._may_be_done = WRITES.fullmatch(self.method.path) is not None
                 await self.reply(await cast("Unary", handler)(request, caller))
-            status = RpcError(Code.OK, "")
+            status = _OK
         except Exception as error:  # noqa: BLE001 - it ends this call only
             failure = _as_status(_alone(error), self.method.path)
             # A copy without frames, which hold the request.
@@ -483,7 +518,7 @@ class OpenCall(abc.ABC):
 
     def take(self, size: int) -> bytes:
         """Remove up to ``size`` bytes from :attr:`outbox`, to send them."""
-        data = bytes(self.outbox[:size])
+        data = bytes(memoryview(self.outbox)[:size])
         del self.outbox[:size]
         self._board.queued.hold(self, len(self.outbox))
         if not self.blocked:
@@ -516,7 +551,7 @@ class OpenCall(abc.ABC):
     def close(self) -> None:
         """Forget the call: its status has been sent, or its client has gone."""
         if self.status is None or self.outbox:
-            self.end(RpcError(Code.CANCELLED, "context canceled"))
+            self.end(_CANCELLED)
         if self._deadline is not None:
             self._deadline.cancel()
         if self._withheld is not None:

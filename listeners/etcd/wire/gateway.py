@@ -239,7 +239,7 @@ class JsonGateway:
         is_page = scope["method"] == "POST" and "sec-fetch-site" in headers
         origin, token = headers.get("origin"), headers.get("authorization", "")
         visitor = Visitor(session, host, origin, is_grpc=False, is_page=is_page, token=token)
-        call = _JsonCall(self._board, connection, method, visitor)
+        call = _JsonCall(self._board, connection, method, visitor.at(transport, method))
         call.is_chunked = method.streaming and scope["http_version"] >= "1.1"
         is_probe, call.query = method.path in PAGES, scope["query_string"]
         call.is_half_closed = is_probe  # no limit refuses it, so it must not wait for a body

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final, cast
 
@@ -12,7 +12,7 @@ import anyio
 from uvicorn.config import Config
 from uvicorn.server import ServerState
 
-from trex_paxos.listeners.etcd.rpc import Handlers
+from trex_paxos.listeners.etcd.rpc import AtOnce, Handlers
 from trex_paxos.listeners.etcd.wire.calls import Admit, CallEnded, Switchboard
 from trex_paxos.listeners.etcd.wire.gateway import GatewayConnection, JsonGateway
 from trex_paxos.listeners.etcd.wire.grpc import GrpcConnection
@@ -87,11 +87,13 @@ async def serving(
     *,
     has_leader: Callable[[], bool] = lambda: True,
     ended: CallEnded = lambda *_: None,
+    short_cuts: Mapping[str, AtOnce] | None = None,
 ) -> AsyncIterator[Switchboard]:
     """Serve ``handlers`` on ``sock`` until the block ends. Without ``admit``, all who can connect
     are local callers. ``has_leader`` is asked for calls with the metadata ``hasleader``. Yields
     what metrics may read: the open calls, and the bytes that they hold."""
     board = Switchboard(handlers, admit, has_leader, ended)
+    board.short_cuts = short_cuts or {}
     connections: dict[GrpcConnection, None] = {}
     silent: dict[_FirstBytes, None] = {}
 

@@ -177,13 +177,13 @@ async def test_an_authority_that_is_no_host_stands_for_the_socket(authority):
         assert url == f"http://{authority if 'example' in authority else stage.address}"
 
 
-@pytest.mark.parametrize(("asked", "used"), [(0, 0), (1 << 30, 16 << 10)])
-async def test_the_table_of_headers_is_no_larger_than_a_client_asks_nor_than_the_limit(asked, used):
+@pytest.mark.parametrize("asked", [0, 1 << 30])
+async def test_responses_need_no_table_of_headers(asked):
     async with staged() as stage, raw(stage) as client:
         client.decoder.max_allowed_table_size = asked
         client.send(frames.SettingsFrame(0, {1: asked}))
         assert await client.ask() == await client.ask() == (0, "")
-        assert client.decoder.header_table_size == used
+        assert client.decoder.header_table_size == 0
 
 
 async def test_each_ping_is_answered():
@@ -449,17 +449,17 @@ async def test_a_connection_gets_one_write_for_a_turn_of_frames_and_forgets_old_
         client.call(WATCH, end=False)
         await client.settled()
         (call,) = stage.board.open
-        batches, write = [], call.connection._h2.data_to_send
+        batches, write = [], call.connection._http2.take
 
         def counted():
             batches.append(len(stage.ended))
             return write()
 
-        call.connection._h2.data_to_send = counted
+        call.connection._http2.take = counted
         client.send(*(each for _ in range(320) for each in client.frames_of(RANGE, bytes(5))))
         await client.status(client.next_id - 2)
         assert 10 <= len(set(batches) - {0}) <= 12
-        assert len(call.connection._h2.streams) < 150
+        assert len(call.connection._http2.streams) == 1
 
 
 @pytest.mark.parametrize(

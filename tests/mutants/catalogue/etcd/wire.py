@@ -75,9 +75,9 @@ MUTANTS = (
     one(
         "etcd-wire-old-headers-are-used",
         "remembered headers are forgotten when the decoder's table changes",
-        GRPC,
-        "            if not is_indexed or len(known) >= _BLOCKS_KEPT:",
-        "            if len(known) >= _BLOCKS_KEPT:",
+        "listeners/etcd/wire/http2/headers.py",
+        "if not is_indexed or len(self._known)",
+        "if len(self._known)",
         TESTS + "test_the_same_bytes_are_other_headers_once_the_table_has_changed",
     ),
     one(

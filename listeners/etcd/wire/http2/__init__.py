@@ -1,0 +1,1 @@
+"""The server's side of HTTP/2, without push and without I/O. Comments cite sections of RFC 9113."""
