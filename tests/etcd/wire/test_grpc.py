@@ -122,6 +122,15 @@ async def test_a_lost_connection_cancels_its_handlers():
         await until(lambda: stage.cancelled)
 
 
+async def test_open_calls_go_on_after_the_goaway_of_their_client():
+    async with staged() as stage, raw(stage) as client:
+        call = client.call(RANGE, WAIT)
+        client.send(frames.GoAwayFrame(0))
+        await client.settled()
+        stage.release.set()
+        assert await client.status(call) == (0, "")
+
+
 async def test_a_deadline_ends_a_call():
     async with staged() as stage, raw(stage) as client:
         assert await client.ask({"grpc-timeout": "20m"}, key=b"wait") == (

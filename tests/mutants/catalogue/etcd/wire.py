@@ -6,6 +6,7 @@ CALLS = "listeners/etcd/wire/calls.py"
 GRPC = "listeners/etcd/wire/grpc.py"
 MAPPING = "listeners/etcd/wire/mapping.py"
 TESTS = "etcd/wire/test_grpc.py::"
+SHORT = "etcd/test_short_cuts.py::test_"
 
 MUTANTS = (
     one(
@@ -39,6 +40,38 @@ MUTANTS = (
         "RpcCaller(board.admit(self.visitor), url",
         "RpcCaller(None, url",
         TESTS + "test_who_is_no_longer_admitted_loses_open_calls_and_what_they_queued",
+    ),
+    one(
+        "etcd-short-cut-without-guard",
+        "a call that is answered at once is admitted first",
+        CALLS,
+        "RpcCaller(self.admit(visitor), url",
+        "RpcCaller(None, url",
+        SHORT + "it_keeps_to_the_guard_the_limit_on_reading_and_the_headers",
+    ),
+    one(
+        "etcd-short-cut-reads-all",
+        "a call that is answered at once keeps to the limit on reading",
+        "listeners/etcd/api/kv.py",
+        "        check_key(caller.readable, key)\n",
+        "",
+        SHORT + "it_keeps_to_the_guard_the_limit_on_reading_and_the_headers",
+    ),
+    one(
+        "etcd-short-cut-of-a-linearizable-get",
+        "only a serializable get is answered at once",
+        "listeners/etcd/api/kv.py",
+        "if not (request.serializable and (key",
+        "if not (True and (key",
+        SHORT + "only_a_plain_serializable_get_of_a_small_value_has_a_short_cut",
+    ),
+    one(
+        "etcd-short-cut-behind-a-write",
+        "a get that is answered at once has the endpoint's own writes",
+        "listeners/etcd/store/keyspace.py",
+        " and self.listener.applied >= self._written else",
+        " else",
+        SHORT + "it_waits_for_a_write_that_this_endpoint_has_answered",
     ),
     one(
         "etcd-wire-modest-client-pays",
