@@ -70,6 +70,7 @@ class ListenerOptions(msgspec.Struct, frozen=True):
     - ``memory`` limits DuckDB's memory for the store and its queries: a size such as "1GiB", or a
       number of bytes. With "auto" it is 256 MiB, and more while the state or a transaction is
       large.
+    - Without ``stores``, it keeps no store in its directory, and leaves one that is there as it is.
     """
 
     changes_kept_max: int = CHANGES_KEPT_MAX
@@ -79,6 +80,7 @@ class ListenerOptions(msgspec.Struct, frozen=True):
     reports: bool = True
     history: int | str = "all"
     memory: int | str = "auto"
+    stores: bool = True
 
 
 DEFAULT_OPTIONS: Final = ListenerOptions()

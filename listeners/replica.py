@@ -15,14 +15,22 @@ Its machine is the metadata alone (``machines``) or, for a read replica, a servi
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import heapq
 import logging
 import math
 import os
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -263,7 +271,8 @@ class ListenerReplica:
         """The error that stopped the replica."""
         self.has_ended = False
         """Whether the replica has stopped."""
-        self._listeners: list[ReplicaCallbacks] = []
+        self._listeners: dict[ReplicaCallbacks, bool] = {}
+        """All who get callbacks, and whether each counts as a listener."""
         self._voters = Voters(cluster, told=handover.seats)
         self._observer = observer
         self._workers = workers
@@ -418,19 +427,19 @@ class ListenerReplica:
 
     def listeners_known(self) -> int:
         """How many listeners there are, as far as is known here."""
-        heard = self._roster.expected(self.now_ms()) + max(1, len(self._listeners))
+        heard = self._roster.expected(self.now_ms()) + max(1, sum(self._listeners.values()))
         return max(heard, self._listeners_at_leader)
 
-    def join(self, listener: ReplicaCallbacks) -> None:
-        """Register ``listener`` for callbacks."""
-        self._listeners.append(listener)
+    def join(self, listener: ReplicaCallbacks, *, counts: bool = True) -> None:
+        """Register ``listener`` for callbacks. If it ``counts``, it is one of the cluster's."""
+        self._listeners[listener] = counts
         self._joined.set()
         if self.has_ended:
             listener.ended(self.failure)
 
     def leave(self, listener: ReplicaCallbacks) -> None:
         """Unregister ``listener``."""
-        self._listeners.remove(listener)
+        del self._listeners[listener]
 
     # --- main loop --------------------------------------------------------------------------
 
@@ -849,14 +858,13 @@ async def open_listener_replica(
     are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and ``StoreError``."""
     limits = store_limits(options)
     store: Store | None = None
-    workers = Workers("trex-listener")
+    workers, held = Workers("trex-listener"), ExitStack()
     try:
         if directory is not None:
-            from trex_paxos.listeners.store.database import Store
-            from trex_paxos.listeners.store.file import StoreError
-
             for each in (directory, *directory.parents):
                 if each.is_file():
+                    from trex_paxos.listeners.store.file import StoreError
+
                     raise StoreError(f"{each} is a file. The directory of a listener is a folder")
             if (directory / EVIDENCE_FILE).exists():
                 raise ConfigError(
@@ -864,6 +872,11 @@ async def open_listener_replica(
                     "contradicting tips. Find out which disk or voter is wrong. Then delete this "
                     "file and the store beside it."
                 )
+        if directory is not None and not options.stores:
+            held.enter_context(_alone_in(directory))
+        elif directory is not None:
+            from trex_paxos.listeners.store.database import Store
+
             store = await workers.run(
                 partial(
                     Store.open,
@@ -894,6 +907,23 @@ async def open_listener_replica(
         if store is not None:
             await workers.run(store.close)
         workers.close()
+        held.close()
+
+
+@contextmanager
+def _alone_in(directory: Path) -> Iterator[None]:
+    """Keep other listeners out of ``directory``, with the lock that a store takes. Raises
+    ``OSError``."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path = directory / f"{STORE_FILE}.lock"
+    path.touch(0o600)
+    with path.open("r+b") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            why = f"another listener uses {directory}. Give each its own directory"
+            raise OSError(why) from error
+        yield
 
 
 def keep_evidence(directory: Path | None, error: ContradictionError) -> None:

@@ -6,13 +6,14 @@ delay the listener.
 
 from __future__ import annotations
 
+import asyncio
 import re
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -20,6 +21,7 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE, ExpiredError, NotYetValidError
 from trex_paxos.core.monitoring.vitals import EtcdState, EtcdVitals, decode_etcd_vitals
 from trex_paxos.listeners.children.launcher import LOG, encode_setup
+from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.credentials import Credentials, etcd_hosts
 from trex_paxos.runtime.http.binding import Callers, allowed_host, is_local, listening
 from trex_paxos.runtime.http.credentials import Tls
@@ -57,20 +59,34 @@ class EtcdSetup(msgspec.Struct, frozen=True):
     version: str = VERSION
 
 
+Started: TypeAlias = Callable[[], Callable[[EtcdVitals], None]]
+"""Called once the endpoint serves. Returns the function that takes its reports."""
+ServeEtcd: TypeAlias = Callable[[EtcdSetup, Listener, asyncio.Event, Started], Awaitable[None]]
+"""The type of ``etcd.process.serve``."""
+
+
 class EtcdChild:
-    """The endpoint as its listener sees it. The caller must run ``supervisor``."""
+    """The endpoint as its listener sees it. The caller must run ``supervisor``, or else serve
+    ``setup`` itself."""
 
     def __init__(self, setup: EtcdSetup, address: str) -> None:
+        self.setup: Final = setup
+        self.fields: Final[dict[str, object]] = {"name": setup.name, "address": address}
+        """The fields of its events in the log."""
         self.vitals = EtcdVitals(at_s=time.monotonic())
         """Its newest report."""
         self.supervisor: Final = Supervisor(
             (MODULE, encode_setup(setup)),
             LOG,
             "listener.etcd",
-            {"name": setup.name, "address": address},
+            self.fields,
             fds=(setup.fd,),
             hear=self._hear,
         )
+
+    def take(self, vitals: EtcdVitals) -> None:
+        """Take a report of an endpoint that runs in this process."""
+        self.vitals = vitals
 
     def _hear(self, line: bytes) -> None:
         ended = EtcdVitals(at_s=time.monotonic(), state=EtcdState.SILENT)

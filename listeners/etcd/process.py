@@ -1,7 +1,8 @@
 """The process that serves etcd's API beside a listener. ``trex-listener run --etcd`` starts it.
 
 It follows the cluster in memory, but does not count as a listener. It reports its state and its
-metrics to its listener, and ends with that listener.
+metrics to its listener, and ends with that listener. A listener without a store starts no such
+process, and calls :func:`serve` itself.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from trex_paxos.core.credentials import AUTHORITY_FILE
 from trex_paxos.core.monitoring.metrics import ETCD
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
-from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
+from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, Started, etcd_tls
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.etcd.api import auth
 from trex_paxos.listeners.etcd.api.members import EndpointPlace, Members
@@ -37,7 +38,7 @@ from trex_paxos.listeners.etcd.place import group_of, place_of
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.calls import OpenCall
 from trex_paxos.listeners.etcd.wire.port import serving
-from trex_paxos.listeners.listener import DeadlineError, replica_of
+from trex_paxos.listeners.listener import DeadlineError, Listener, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
@@ -105,11 +106,18 @@ async def _keep_place(
             await over.wait()
 
 
-async def _run(setup: EtcdSetup) -> None:
-    over, counts = asked_to_end(), CallCounts()
-    sock = socket.socket(fileno=setup.fd)
+async def serve(
+    setup: EtcdSetup, listener: Listener, over: asyncio.Event, on_start: Started
+) -> None:
+    """Serve etcd's API from the state of ``listener``, until ``over`` is set."""
+    # Each client needs a file, and the listener's limit on memory is meant for its SQL.
+    for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
+        _, hard = resource.getrlimit(kind)
+        resource.setrlimit(kind, (hard, hard))
+    counts = CallCounts()
+    sock = socket.socket(fileno=os.dup(setup.fd))  # the port closes it
     tls = etcd_tls(setup, sock)
-    cluster, name, callers = setup.cluster, setup.name, setup.callers
+    cluster, callers = setup.cluster, setup.callers
     users = Logins(Path(callers.users), "--etcd") if callers.users else None
     options = EndpointOptions(
         advertise=setup.advertise,
@@ -119,7 +127,6 @@ async def _run(setup: EtcdSetup) -> None:
         history_bytes=setup.history_mib << 20,
     )
     async with (
-        open_follower(cluster, setup.credentials, name) as listener,
         open_driver(cluster, setup.credentials) as reader,
         open_endpoint(listener, None, options) as endpoint,
         anyio.create_task_group() as tasks,
@@ -160,20 +167,26 @@ async def _run(setup: EtcdSetup) -> None:
             ended=counts.ended,
             short_cuts=endpoint.short_cuts,
         ) as board:
-            started()
-            calls, report = board.open, reporter()
+            calls, report = board.open, on_start()
             while not over.is_set():
-                report(msgspec.json.encode(_vitals(endpoint, writer, calls, counts)) + b"\n")
+                report(_vitals(endpoint, writer, calls, counts))
                 with anyio.move_on_after(REPORT_S):
                     await over.wait()
         writer.stop()
 
 
+async def _run(setup: EtcdSetup) -> None:
+    def on_start() -> Callable[[EtcdVitals], None]:
+        started()
+        report = reporter()
+        return lambda vitals: report(msgspec.json.encode(vitals) + b"\n")
+
+    over = asked_to_end()
+    async with open_follower(setup.cluster, setup.credentials, setup.name) as listener:
+        await serve(setup, listener, over, on_start)
+
+
 def main() -> int:
     """Serve until standard input ends. Returns the exit code."""
     setup = decode_setup(sys.argv[1], EtcdSetup)
-    # Each client needs a file, and the listener's limit on memory is meant for its SQL.
-    for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
-        _, hard = resource.getrlimit(kind)
-        resource.setrlimit(kind, (hard, hard))
     return run_child("etcd", setup.name, lambda: _run(setup))

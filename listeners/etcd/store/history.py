@@ -201,7 +201,7 @@ class KeyHistory:
     @contextmanager
     def following(self) -> Iterator[None]:
         """A block during which each turn of the listener is taken at once."""
-        self._replica.join(self)
+        self._replica.join(self, counts=False)
         try:
             yield
         finally:

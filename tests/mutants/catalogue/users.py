@@ -7,7 +7,7 @@ AUTH, BINDING, CERTIFICATES, CREDENTIALS, GUARD, LOGINS, USERS = (
     f"src/trex_paxos/runtime/http/{name}.py"
     for name in ("auth", "binding", "certificates", "credentials", "guard", "logins", "users")
 )
-MAIN = "listeners/__main__.py"
+PORTS_SETUP = "listeners/children/ports.py"
 PORTS = "runtime/test_ports.py::test_"
 PLAIN = PORTS + "other_machines_get_plain_text_only_with_the_option"
 PAGES = PORTS + "plain_text_admits_programs_but_no_web_page"
@@ -53,12 +53,12 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("foreign-by-guard", "the guard admits a foreign certificate only with --client-ca", GUARD, "is None:\n            return None\n        try:", 'is None:\n            return Foreigner("x", 0)\n        try:', SIGNED),
     ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context = self._context()\n\n\n", "_trust(self.context, self._client_ca)\n\n\n", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
     ("foreign-with-role", "a foreign certificate may name no role of the cluster", CERTIFICATES, 'raise ConfigError("the certificate names a role of the cluster, but is of another authority")', 'return Foreigner("x", read.not_valid_after_utc.timestamp())', SIGNED),
-    ("foreign-without-tls", "--client-ca is refused where it would protect nothing", MAIN, "if client_ca and not has_tls:", "if False:", USELESS),
+    ("foreign-without-tls", "--client-ca is refused where it would protect nothing", PORTS_SETUP, "if client_ca and not has_tls:", "if False:", USELESS),
     ("before-no-login", "without users, the member list needs a certificate", "listeners/etcd/guard.py", "users is not None and visitor.is_before_login", "visitor.is_before_login", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
     ("probe-of-a-page", "no web page reads a probe", "listeners/etcd/guard.py", "                guard.check_page(shown)\n", "", "etcd/test_guard.py::test_only_probes_need_no_certificate"),
     ("ceiling-unread", "the limit of the write credentials is read", CERTIFICATES, "        return self._grant\n", "        return None\n", READS + "[users]"),
-    ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", MAIN, "if (etcd or http_write) and web", "if http_write and web", READS + "[users]"),
-    ("ceiling-unasked", "without a new option, HTTP reads what it did", MAIN, " and web.callers != Callers():", ":", READS + "[as released]"),
-    ("starts-unusable", "a listener does not start with a file that it cannot use", MAIN, "        read_users(users)\n", "        pass\n", USELESS),
+    ("ceiling-needs-writes", "the write credentials limit an HTTP port that only reads", PORTS_SETUP, "if (etcd or http_write) and web", "if http_write and web", READS + "[users]"),
+    ("ceiling-unasked", "without a new option, HTTP reads what it did", PORTS_SETUP, " and web.callers != Callers():", ":", READS + "[as released]"),
+    ("starts-unusable", "a listener does not start with a file that it cannot use", PORTS_SETUP, "        read_users(users)\n", "        pass\n", USELESS),
 ))
 # fmt: on

@@ -1,0 +1,189 @@
+"""The ports of ``trex-listener run``: checking their options, binding them, and serving them.
+
+Children serve them. Only a listener without a store serves etcd's API in its own process, so that
+it has one copy of the state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager
+from importlib import import_module
+from pathlib import Path
+from typing import NamedTuple
+
+import anyio
+from msgspec.structs import replace
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import FOLDER
+from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdVitals, encode_vitals
+from trex_paxos.listeners.children.child import NICE
+from trex_paxos.listeners.children.etcd_launcher import (
+    CREDENTIALS,
+    MODULE,
+    EtcdChild,
+    EtcdSetup,
+    ServeEtcd,
+    check_writer,
+    etcd_child,
+)
+from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
+from trex_paxos.listeners.listener import Listener, report_etcd, report_http, report_plain
+from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
+from trex_paxos.runtime.http.users import read_users
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.supervisor import END_S_MAX, Supervisor
+
+
+class PortOptions(NamedTuple):
+    """What the command line says of the ports. ``address`` is that of ``etcd``; "": it has none.
+    ``etcd`` also has what both ports need: the cluster, the name and the credentials."""
+
+    web: HttpOptions
+    http_write: bool
+    address: str
+    etcd: EtcdSetup
+    sql: Path
+    has_store: bool
+
+
+class Ports:
+    """The bound ports, which ``stack`` closes. Raises :class:`ConfigError`."""
+
+    def __init__(self, options: PortOptions, stack: ExitStack) -> None:
+        web, http_write, etcd, wanted, sql, has_store = options
+        if http_write and not web.http:
+            raise ConfigError(
+                "--http-write needs an address. Add --http HOST:PORT or --http unix:PATH"
+            )
+        ports = (
+            Port("--http", web.http, web.certificate, web.callers.is_insecure),
+            Port("--etcd", etcd, wanted.certificate, wanted.callers.is_insecure),
+        )
+        client_ca, users = (
+            Path(e) if e else None for e in (web.callers.client_ca, web.callers.users)
+        )
+        self._is_plain = check_ports(ports, client_ca, users)
+        self._service: Supervisor | None = None
+        self._endpoint: EtcdChild | None = None
+        self._serve_here: ServeEtcd | None = None
+        self._of_http: deque[bytes] = deque([b""], maxlen=1)
+        """The newest line of the HTTP service."""
+        if web.http or web.health:
+            setup = HttpSetup(wanted.cluster, wanted.credentials, wanted.name, sql)
+            if http_write:
+                check_writer(wanted.writer, wanted.cluster)
+                setup = replace(setup, writer=wanted.writer)
+            if (etcd or http_write) and web.callers != Callers():
+                setup = replace(setup, ceiling=wanted.writer)
+            self._service = stack.enter_context(service(web, setup, self._of_http.append))
+        if etcd:
+            self._endpoint = stack.enter_context(etcd_child(etcd, wanted))
+            if not has_store:  # by name, as for a child: the endpoint is a client too
+                self._serve_here = import_module(f"{MODULE}.process").serve
+
+    @asynccontextmanager
+    async def serving(self, listener: Listener, until_s: Callable[[], int]) -> AsyncIterator[None]:
+        """Serve the ports of ``listener``, whose certificate ends at ``until_s``, in the block."""
+        over, ended = asyncio.Event(), asyncio.Event()
+
+        async def serve_here(serve: ServeEtcd, endpoint: EtcdChild) -> None:
+            def started() -> Callable[[EtcdVitals], None]:
+                fields = {**endpoint.fields, "pid": os.getpid()}
+                log_event(LOG, logging.INFO, "listener.etcd.ready", fields)
+                return endpoint.take
+
+            await serve(endpoint.setup, listener, over, started)
+            ended.set()
+
+        if self._is_plain:
+            report_plain(listener)
+        async with anyio.create_task_group() as tasks:
+            if self._endpoint and self._serve_here:
+                os.nice(NICE)  # as the child would: etcd's clients give way to a voter
+                tasks.start_soon(serve_here, self._serve_here, self._endpoint)
+            elif self._endpoint:
+                tasks.start_soon(keep_running, self._endpoint.supervisor, listener)
+            if self._service:
+                tasks.start_soon(keep_running, self._service, listener)
+            if self._service or self._endpoint:
+                tasks.start_soon(self._report, listener, until_s)
+            yield
+            if self._serve_here:  # it answers the open calls, and closes its sessions
+                over.set()
+                with anyio.move_on_after(END_S_MAX):
+                    await ended.wait()
+            tasks.cancel_scope.cancel()
+
+    async def _report(self, listener: Listener, until_s: Callable[[], int]) -> None:
+        """Until cancelled, send the vitals to the process that serves metrics and health, and put
+        the states of both ports into the listener's reports."""
+        while True:
+            etcd = self._endpoint.vitals if self._endpoint else None
+            if etcd is not None:
+                state = int(etcd.state_at(time.monotonic()))
+                report_etcd(listener, state, etcd.address, etcd.group)
+            if self._service:
+                report_http(listener, int(self._of_http[0] or 0))
+                self._service.report(encode_vitals(replace(listener.vitals(until_s()), etcd=etcd)))
+            await anyio.sleep(REPORT_S)
+
+
+class Port(NamedTuple):
+    """The options of the HTTP port or the etcd port that decide whether it serves TLS."""
+
+    option: str
+    address: str
+    certificate: Path | None
+    is_insecure: bool
+
+
+def check_ports(ports: tuple[Port, ...], client_ca: Path | None, users: Path | None) -> bool:
+    """Refuse options that would protect nothing, and warn of plain text. Returns whether there is
+    such a warning. Raises :class:`ConfigError`."""
+    has_tls = is_plain = False
+    for option, address, certificate, is_insecure in ports:
+        if is_insecure and certificate:
+            why = f"{option}-insecure turns TLS off, and {option}-certificate turns it on"
+            raise ConfigError(f"{why}. Give one of them")
+        if is_insecure and not address:
+            raise ConfigError(f"{option}-insecure needs an address. Add {option} HOST:PORT")
+        is_reached = bool(address) and is_exposed(option, address)
+        has_tls |= bool(address and certificate) or (is_reached and not is_insecure)
+        if is_reached and is_insecure:
+            is_plain = True
+            why = (
+                f"{option}-insecure: keys, values and passwords travel in plain text, and without "
+                "--users no password is needed. Use it only on a private network"
+            )
+            fields: dict[str, object] = {"address": address, "why": why}
+            log_event(LOG, logging.WARNING, "listener.port.insecure", fields)
+    if client_ca and not has_tls:
+        raise ConfigError(
+            "--client-ca needs a port that serves TLS, and here none does. Add --etcd-certificate "
+            "or --http-certificate"
+        )
+    if users and not any(each.address for each in ports):
+        raise ConfigError("--users needs a port. Add --etcd or --http")
+    if users:
+        read_users(users)
+    return is_plain
+
+
+def writer_folder(base: Path, given: Path | None) -> Path:
+    """The folder of the credentials for writes. Only the default one may be missing."""
+    try:
+        if given is not None:
+            next(given.iterdir(), None)
+    except OSError as error:
+        raise ConfigError(
+            f"--write-credentials {given}: {error.strerror}. Name a folder that `trex cert issue "
+            "--role writer` has made, or will write into"
+        ) from error
+    return given or base / FOLDER / CREDENTIALS
