@@ -161,7 +161,7 @@ async def check(history: KeyHistory, states: list[MetadataState]) -> int:
     return len(kept)
 
 
-def test_it_keeps_the_newest_within_its_size_and_encodes_each_event_once() -> None:
+def test_it_keeps_the_newest_within_its_size_and_encodes_its_events() -> None:
     follower: Any = ScriptedFollower()
     history = KeyHistory(follower, bytes_max=7000)
     told: list[int] = []
@@ -174,7 +174,8 @@ def test_it_keeps_the_newest_within_its_size_and_encodes_each_event_once() -> No
     history.refresh()
     assert (history.first, history.oldest) == (8, 9)
     event = next(history.since(10)).events[0]
-    assert history.encoded(event, True) is history.encoded(event, True)
+    both = messages.Event.FromString(history.encoded(event, True))
+    assert (both.kv.mod_revision, both.prev_kv.mod_revision) == (10, 9)
     assert not messages.Event.FromString(history.encoded(event, False)).HasField("prev_kv")
 
 

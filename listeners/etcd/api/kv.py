@@ -15,7 +15,6 @@ from trex_paxos.core.metadata.rows import value_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.etcd.rpc import AtOnce, Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store import answers, errors, requests
-from trex_paxos.listeners.etcd.store.events import key_value
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.store.ranges import Parts, field_start, joined
 from trex_paxos.listeners.etcd.store.readable import check_key, check_txn
@@ -24,6 +23,7 @@ from trex_paxos.listeners.etcd.wire import messages
 
 SMALL_BYTES: Final = 4096
 """A value or a transaction up to this size is handled without waiting for a turn."""
+_COUNT_OF_ONE: Final[bytes] = messages.RangeResponse(count=1).SerializeToString()
 
 
 def short_cuts(keyspace: Keyspace) -> dict[str, AtOnce]:
@@ -74,9 +74,9 @@ class _KvService:
             return self._header_at(state.revision)
         if len(value_of(entry)) > SMALL_BYTES or len(entry.raw) > SMALL_BYTES:
             return None
-        found = messages.RangeResponse(kvs=[key_value(state, key, entry)], count=1)
-        data: bytes = found.SerializeToString()
-        return self._header_at(state.revision) + data
+        lease = state.leases[entry.lease] if entry.lease else None
+        found = self._history.encoded_entry(2, key, entry, lease)
+        return self._header_at(state.revision) + found + _COUNT_OF_ONE
 
     async def put(self, request: Proto, caller: RpcCaller) -> bytes:
         command = requests.put_of(request)

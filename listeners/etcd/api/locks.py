@@ -27,7 +27,7 @@ from trex_paxos.listeners.etcd.api.chores import Chores
 from trex_paxos.listeners.etcd.api.inboxes import KeyInboxes
 from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError, RpcStream
 from trex_paxos.listeners.etcd.store import errors
-from trex_paxos.listeners.etcd.store.events import key_value
+from trex_paxos.listeners.etcd.store.events import key_value, leased_key_value
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.store.readable import check_key
 from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS
@@ -141,7 +141,8 @@ class LockService:
                         continue
                     if event is None or event.new is None:
                         break
-                    kv, revision = event.message(prev_kv=False).kv, event.revision
+                    kv = leased_key_value(event.key, event.new, event.new_lease)
+                    revision = event.revision
 
     def _encoded(self, response: Proto, revision: int | None, **fields: object) -> bytes:
         data: bytes = response(header=self._keyspace.header(revision), **fields).SerializeToString()

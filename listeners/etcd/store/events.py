@@ -34,15 +34,11 @@ class KeyEvent(msgspec.Struct, eq=False, gc=False):
         old = row_bytes(self.old) if self.old else 0
         return old + (row_bytes(self.new) if self.new else 0) or ROW_BYTES + len(self.key)
 
-    def message(self, prev_kv: bool) -> Proto:
-        """As etcd's ``Event``."""
-        old = None
-        if prev_kv and self.old is not None:
-            old = _key_value(self.key, self.old, self.old_lease)
-        if self.new is None:
-            gone = messages.KeyValue(key=self.key, mod_revision=self.revision)
-            return messages.Event(type=_DELETE, kv=gone, prev_kv=old)
-        return messages.Event(kv=_key_value(self.key, self.new, self.new_lease), prev_kv=old)
+    def deletion(self) -> bytes:
+        """As an encoded ``Event`` that deletes the key, without ``prev_kv``."""
+        gone = messages.KeyValue(key=self.key, mod_revision=self.revision)
+        data: bytes = messages.Event(type=_DELETE, kv=gone).SerializeToString()
+        return data
 
 
 class Revision(msgspec.Struct, frozen=True, gc=False):
@@ -59,12 +55,15 @@ def key_value(
     state: MetadataState, key: bytes, entry: ConfigEntry, keys_only: bool = False
 ) -> Proto:
     """An ``entry`` of ``state`` as etcd's ``KeyValue``."""
-    return _key_value(key, entry, state.leases[entry.lease] if entry.lease else None, keys_only)
+    return leased_key_value(
+        key, entry, state.leases[entry.lease] if entry.lease else None, keys_only
+    )
 
 
-def _key_value(
+def leased_key_value(
     key: bytes, entry: ConfigEntry, lease: Lease | None, keys_only: bool = False
 ) -> Proto:
+    """The same for an ``entry`` whose ``lease`` is at hand."""
     return messages.KeyValue(
         key=key,
         create_revision=entry.created,

@@ -23,7 +23,8 @@ from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges, counted
 from trex_paxos.listeners.etcd.store.errors import compacted, timed_out
-from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision, undone
+from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision, leased_key_value, undone
+from trex_paxos.listeners.etcd.store.ranges import field_start
 from trex_paxos.listeners.etcd.store.slices import SLICE_ROWS, Sliced
 from trex_paxos.listeners.listener import Listener, replica_of
 
@@ -33,11 +34,13 @@ HISTORY_BYTES: Final = 256 << 20
 PINNED_BYTES_MAX: Final = 64 << 20
 """By how much the history may exceed its size for writes that still need their answer. It may
 have twice the number of events for them."""
-ENCODED_BYTES_MAX: Final = 32 << 20
-"""Maximum size of the encoded events that are kept for further watchers."""
+ENCODED_BYTES_MAX: Final = 8 << 20
+"""Maximum size of the encoded keys that are kept for further watchers and gets."""
 OLD_STATES_KEPT: Final = 8
 """The number of states at old revisions that are kept for clients that page."""
 
+_KEPT_BYTES: Final = 256
+"""What Python needs to keep one."""
 _NUMBER: Final = attrgetter("revision")
 
 
@@ -78,7 +81,7 @@ class KeyHistory:
         """Whether keys may have changed before the history began."""
         self._pins: Counter[int] = Counter()
         self._old_states: dict[int, MetadataState] = {}
-        self._encoded: dict[tuple[KeyEvent, bool], bytes] = {}
+        self._encoded: dict[tuple[bytes, int], bytes] = {}
         self._encoded_bytes = 0
         if self.state.level >= 4:
             self._begin(self.state.revision, self.state.deleted, [])
@@ -102,15 +105,27 @@ class KeyHistory:
         return filter(None, map(revisions.__getitem__, range(self._at(revision), len(revisions))))
 
     def encoded(self, event: KeyEvent, prev_kv: bool) -> bytes:
-        """``event`` as an encoded ``Event``. Watchers that keep up share one encoding."""
-        which = event, prev_kv and event.old is not None
-        data = self._encoded.get(which)
+        """``event`` as an encoded ``Event``."""
+        if event.new is None:
+            data = event.deletion()
+        else:
+            data = self.encoded_entry(2, event.key, event.new, event.new_lease)
+        if prev_kv and event.old is not None:
+            data += self.encoded_entry(3, event.key, event.old, event.old_lease)
+        return data
+
+    def encoded_entry(
+        self, field: int, key: bytes, entry: ConfigEntry, lease: Lease | None
+    ) -> bytes:
+        """A ``KeyValue`` as the ``field`` of a message. Gets and watchers share one encoding."""
+        data = self._encoded.get((key, entry.slot))
         if data is None:
             if self._encoded_bytes > ENCODED_BYTES_MAX:
                 self._encoded, self._encoded_bytes = {}, 0
-            data = self._encoded[which] = event.message(prev_kv).SerializeToString()
-            self._encoded_bytes += event.size_bytes + len(data)  # it keeps the event alive, too
-        return data
+            data = leased_key_value(key, entry, lease).SerializeToString()
+            self._encoded[key, entry.slot] = data
+            self._encoded_bytes += len(data) + len(key) + _KEPT_BYTES
+        return field_start(field, len(data)) + data
 
     def reaches(self, revision: int) -> bool:
         """Whether :meth:`state_at` can work out the state at ``revision``."""

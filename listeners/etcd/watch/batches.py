@@ -9,6 +9,7 @@ from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.listeners.etcd.rpc import Readable
 from trex_paxos.listeners.etcd.store.events import KeyEvent, Revision
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
+from trex_paxos.listeners.etcd.store.ranges import field_start
 from trex_paxos.listeners.etcd.watch.pace import TurnBudget
 from trex_paxos.listeners.etcd.wire import messages
 
@@ -21,7 +22,7 @@ _HEAD_BYTES: Final = 64
 """At least the size of a response without its events."""
 _EVENT_BYTES: Final = KEY_BYTES_MAX + 64
 """At least what an encoded event has beyond its ``size_bytes``: a deletion has its key twice."""
-_EVENTS_TAG: Final = b"\x5a"
+_EVENTS_FIELD: Final = 11
 _FRAGMENT: Final[bytes] = messages.WatchResponse(fragment=True).SerializeToString()
 _ENCODE_STEPS: Final = 8
 
@@ -54,7 +55,7 @@ class EventBatch(NamedTuple):
             if not pace.allows(_ENCODE_STEPS):
                 await pace.take(_ENCODE_STEPS)
             data = encoded(event, view.prev_kv)
-            tag = _tag(len(data))
+            tag = field_start(_EVENTS_FIELD, len(data))
             size += len(tag) + len(data)
             if view.fragment and size >= FRAGMENT_BYTES and len(parts) > 1:
                 responses.append(b"".join((*parts, _FRAGMENT)))
@@ -89,13 +90,3 @@ def first_slice(revisions: Iterable[Revision], last: int) -> tuple[list[Revision
             return taken, taken[-1].revision
         taken.append(each)
     return taken, last
-
-
-def _tag(size: int) -> bytes:
-    """What precedes an event of ``size`` bytes in a response."""
-    digits = bytearray(_EVENTS_TAG)
-    while size > 0x7F:
-        digits.append(size & 0x7F | 0x80)
-        size >>= 7
-    digits.append(size)
-    return bytes(digits)

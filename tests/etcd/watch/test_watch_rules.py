@@ -13,7 +13,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import is_within
-from trex_paxos.listeners.etcd.store.events import KeyEvent
+from trex_paxos.listeners.etcd.store import history
 from trex_paxos.listeners.etcd.watch import hub, streams
 from trex_paxos.listeners.etcd.watch.index import RangeIndex
 
@@ -354,8 +354,8 @@ async def test_watchers_of_other_keys_and_ranges_cost_an_event_nothing(at):
 
 
 async def test_an_event_is_encoded_once_and_costs_each_watcher_little(at, monkeypatch):
-    encoded, message = [], KeyEvent.message
-    monkeypatch.setattr(KeyEvent, "message", lambda *both: encoded.append(1) or message(*both))
+    encoded, message = [], history.leased_key_value
+    monkeypatch.setattr(history, "leased_key_value", lambda *of: encoded.append(1) or message(*of))
     opened = [await at.stream() for _ in range(20)]
     for stream in opened * 50:
         stream.ask(create_request={"key": b"a"})
