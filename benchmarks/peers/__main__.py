@@ -1,7 +1,7 @@
 """TRex beside etcd and ZooKeeper: commits a second, latency, processor time, failover.
 
     just bench-peers [--clients 1 16 64 256] [--shared 64 256] [--rounds 3] [--tls] [--out FOLDER]
-    just bench-peers --only endpoint [--short] [--crowd 200]
+    just bench-peers --only endpoint [--short] [--rows calls bulk kubernetes spread] [--crowd 200]
 
 Each has five servers on this machine, with its default durability. They take turns of a second;
 each round starts a new cluster of each. A *client* is one connection with one write in flight, at
@@ -173,15 +173,19 @@ def main() -> None:
     parser.add_argument("--dir", type=Path, help="where servers write (default: temp directory)")
     parser.add_argument("--out", type=Path, default=BUILD)
     parser.add_argument("--only", choices=("commits", "endpoint"), help="one of the two parts")
-    parser.add_argument("--short", action="store_true", help="the endpoint in three minutes")
-    parser.add_argument("--pairs", type=int, help="turns of each load of the endpoint; 0: none")
+    parser.add_argument("--short", action="store_true", help="the endpoint in four minutes")
+    parser.add_argument("--pairs", type=int, help="turns of each load of the endpoint")
+    parser.add_argument("--rows", nargs="*", default=endpoint.ROWS, choices=endpoint.ROWS)
+    parser.add_argument("--scale", type=float, default=1.0, help="of the rows bulk and kubernetes")
     parser.add_argument("--endpoints", type=int, default=50, help="whose writes are compared to 1")
     parser.add_argument("--crowd", type=int, default=0, help="endpoints that all read, such as 200")
     asked = parser.parse_args()
     if asked.pairs is None:
         asked.pairs = endpoint.PAIRS_SHORT if asked.short else endpoint.PAIRS
-    if min(asked.pairs, asked.crowd, asked.endpoints - 2) < 0:
-        parser.error("--pairs and --crowd must be at least 0, and --endpoints at least 2")
+    if min(asked.pairs, asked.scale) <= 0 or min(asked.crowd, asked.endpoints - 2) < 0:
+        parser.error(
+            "--pairs and --scale must be above 0, --crowd at least 0, and --endpoints at least 2"
+        )
     has_commits = asked.only != "endpoint"
     has_endpoint = asked.only == "endpoint" or (
         not asked.only and {"trex", "etcd"} <= {*asked.systems}

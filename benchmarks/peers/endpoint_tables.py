@@ -6,6 +6,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable
 from statistics import median
+from typing import NamedTuple
 
 from benchmarks.latency import percentile
 from benchmarks.peers.turns import Row
@@ -15,6 +16,8 @@ Turns = dict[tuple[str, str], list[Row]]
 Figure = Callable[[Row, Row], float]
 """Of a turn, and of the turn of the same system and pair with the load that it is compared to."""
 PARTS = ("servers", "endpoints", "listener", "client")
+NO_STORE = "trex without a store"
+"""The name of a system, beside "trex" and "etcd"."""
 
 
 def _divided(some: float, by: float) -> float:
@@ -39,31 +42,58 @@ def _cost_us(unit: str, *, is_net: bool = False) -> Figure:
     return cost
 
 
-FIGURES: tuple[tuple[str, str, str, Figure, str], ...] = (
-    ("puts a second, 64 clients", "puts", "", _rate, "at least 0.5"),
-    ("linearizable gets a second, 64 clients", "gets", "", _rate, "at least 0.5"),
-    ("puts a second, 64 clients and 100 watchers", "watched puts", "", _rate, "at least 1.0"),
-    ("serializable gets a second, 64 clients", "serializable gets", "", _rate, ""),
-    (
+def _total_s(turn: Row, _: Row) -> float:
+    return float(sum(turn.get(f"{part}_s", 0) for part in PARTS if part != "client"))
+
+
+def _memory_mib(turn: Row, _: Row) -> float:
+    return float(turn["memory_mib"])
+
+
+class Ratio(NamedTuple):
+    """A line of the first table: the ``figure`` of ``system`` under the load ``what``, to that of
+    etcd. ``other`` is the load that the figure compares it to."""
+
+    title: str
+    what: str
+    figure: Figure
+    aim: str = ""
+    other: str = ""
+    system: str = "trex"
+
+
+_BARE = "the same without a store"
+RATIOS = (
+    Ratio("serializable gets a second, 64 clients", "serializable gets", _rate, "at least 1.0"),
+    Ratio("linearizable gets a second, 64 clients", "gets", _rate, "at least 0.7"),
+    Ratio("puts a second, 64 clients", "puts", _rate, "at least 0.7"),
+    Ratio(_BARE, "puts", _rate, "at least 0.9", system=NO_STORE),
+    Ratio("puts a second, 64 clients and 100 watchers", "watched puts", _rate, "at least 1.5"),
+    Ratio("ms of a lone linearizable get", "lone get", _time_ms, "at most 2.5"),
+    Ratio("ms of a lone put", "lone put", _time_ms, "at most 1.5"),
+    Ratio("processor s for values of 5 kB, 100 in a transaction", "bulk", _total_s, "at most 3"),
+    Ratio(_BARE, "bulk", _total_s, system=NO_STORE),
+    Ratio("processor s under a Kubernetes control plane", "kubernetes", _total_s, "at most 3"),
+    Ratio(_BARE, "kubernetes", _total_s, system=NO_STORE),
+    Ratio("MiB of one such node", "kubernetes", _memory_mib),
+    Ratio(_BARE, "kubernetes", _memory_mib, "at most 1.3", system=NO_STORE),
+    Ratio(
         "servers' µs for a serializable get",
         "serializable gets",
-        "idle",
         _cost_us("calls", is_net=True),
         "at most 0.05",
+        "idle",
     ),
-    ("the same with their idle time", "serializable gets", "", _cost_us("calls"), ""),
-    (
+    Ratio("the same with their idle time", "serializable gets", _cost_us("calls")),
+    Ratio(
         "servers' µs for a watch event",
         "watched",
-        "unwatched",
         _cost_us("events", is_net=True),
         "at most 0.05",
+        "unwatched",
     ),
-    ("the same with the write and their idle time", "watched", "", _cost_us("events"), ""),
-    ("ms of a lone put", "lone put", "", _time_ms, ""),
-    ("ms of a lone linearizable get", "lone get", "", _time_ms, ""),
+    Ratio("the same with the write and their idle time", "watched", _cost_us("events")),
 )
-"""The title, the load, the load that it is compared to, the figure, and the aim of its ratio."""
 
 
 def _line(*cells: object) -> str:
@@ -87,11 +117,11 @@ def _compared(ours: list[float], theirs: list[float]) -> tuple[str, str, float, 
 
 def _ratios(turns: Turns) -> list[str]:
     lines = []
-    for title, what, other, figure, aim in FIGURES:
-        if (what, "trex") in turns:
+    for title, what, figure, aim, other, system in RATIOS:
+        if (what, system) in turns:
             trex, etcd = (
                 list(map(figure, turns[what, name], turns[other or what, name]))
-                for name in ("trex", "etcd")
+                for name in (system, "etcd")
             )
             ours, theirs, ratio, text = _compared(trex, etcd)
             verdict = ""
@@ -100,17 +130,29 @@ def _ratios(turns: Turns) -> list[str]:
                 is_met = ratio >= bound if "least" in aim else ratio <= bound
                 verdict = f"{aim}: {'met' if is_met else 'missed'}"
             lines.append(_line(title, ours, theirs, text, verdict))
+        elif (what, "etcd") in turns:
+            lines.append(_line(title, "", "", "", aim))
     return _table(("", "TRex", "etcd", "ratio (quartiles)", "aim"), lines)
 
 
 def _costs(turns: Turns) -> list[str]:
     lines = []
     for (what, name), some in turns.items():
-        if name in ("trex", "etcd") and (calls := sum(turn["calls"] for turn in some)):
+        if name in ("trex", NO_STORE, "etcd") and (calls := sum(t.get("calls", 0) for t in some)):
             used = (sum(turn.get(f"{part}_s", 0) for turn in some) for part in PARTS)
             failed = sum(turn["failed"] for turn in some)
             lines.append(_line(what, name, *(f"{s * 1e6 / calls:,.0f}" for s in used), failed))
     return _table(("µs for a call", "system", *PARTS, "calls that failed"), lines)
+
+
+def _jobs(turns: Turns) -> list[str]:
+    keys = (*(f"{part}_s" for part in PARTS), "seconds", "memory_mib")
+    lines = [
+        _line(what, name, *(_number(median(turn.get(key, 0) for turn in some)) for key in keys))
+        for (what, name), some in turns.items()
+        if "memory_mib" in some[0]
+    ]
+    return _table(("processor s", "system", *PARTS, "s on the clock", "MiB of a node"), lines)
 
 
 def _spread(turns: Turns) -> list[str]:
@@ -158,4 +200,5 @@ def endpoint_tables(rows: list[Row]) -> str:
             )
         else:
             turns[row["what"], row["system"]].append(row)
-    return "\n".join(_ratios(turns) + _spread(turns) + _crowd(turns) + _costs(turns) + notes)
+    tables = _ratios, _jobs, _spread, _crowd, _costs
+    return "\n".join([line for table in tables for line in table(turns)] + notes)

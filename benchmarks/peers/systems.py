@@ -1,4 +1,4 @@
-"""Clusters of five on loopback, all with their default durability: TRex, etcd and ZooKeeper."""
+"""Clusters on loopback, all with their default durability: TRex, etcd and ZooKeeper."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from trex_paxos.voters import open_driver
 
 T = TypeVar("T")
 SERVERS = 5
+"""Of a cluster for which no other number is given."""
 START_S = 60.0
 _JAVA = Path("/usr/share/java")
 JARS = ":".join(
@@ -88,8 +89,8 @@ def within(seconds: float, ask: Callable[[], T]) -> T:
 class Trex:
     """TRex, as `trex init` makes it."""
 
-    def __init__(self, place: Path, opened: ExitStack, papers: Path | None) -> None:  # noqa: ARG002 - it always has TLS
-        self._cluster = opened.enter_context(LocalCluster(place, SERVERS, name="benchmark"))
+    def __init__(self, place: Path, opened: ExitStack, papers: Path | None, size: int = 0) -> None:  # noqa: ARG002 - it always has TLS
+        self._cluster = opened.enter_context(LocalCluster(place, size or SERVERS, name="benchmark"))
         self._cluster.start_voters()
         self.load: Sequence[str] = (sys.executable, "-m", "benchmarks.peers.load")
         self.environment: dict[str, str] = {}
@@ -129,8 +130,8 @@ class Trex:
 class _Processes:
     """Servers that are one process each."""
 
-    def __init__(self, place: Path, opened: ExitStack) -> None:
-        self._place = place
+    def __init__(self, place: Path, opened: ExitStack, size: int = 0) -> None:
+        self._place, self._size = place, size or SERVERS
         place.mkdir()
         block = PortBlock()
         self._ports = list(block.ports)
@@ -165,19 +166,19 @@ class _Processes:
 
     def endpoints(self, *, all_of_them: bool) -> str:
         """Where clients connect."""
-        servers = range(SERVERS) if all_of_them else (within(START_S, self.leader),)
+        servers = range(self._size) if all_of_them else (within(START_S, self.leader),)
         return ",".join(f"127.0.0.1:{self._ports[server]}" for server in servers)
 
 
 class Etcd(_Processes):
     """etcd of Debian."""
 
-    def __init__(self, place: Path, opened: ExitStack, papers: Path | None) -> None:
-        super().__init__(place, opened)
+    def __init__(self, place: Path, opened: ExitStack, papers: Path | None, size: int = 0) -> None:
+        super().__init__(place, opened, size)
         self._papers = papers
         self.load = (str(BUILD / "etcdload"),)
         self.environment = {"LOAD_TLS": str(papers)} if papers else {}
-        for server in range(SERVERS):
+        for server in range(self._size):
             self._begin(server, "new")
         within(START_S, self.leader)
 
@@ -187,7 +188,7 @@ class Etcd(_Processes):
         def at(port: int) -> str:
             return f"{scheme}://127.0.0.1:{port}"
 
-        peers = self._ports[SERVERS : 2 * SERVERS]
+        peers = self._ports[self._size : 2 * self._size]
         client, metrics = at(self._ports[server]), f"http://127.0.0.1:{self._ports[10 + server]}"
         options = {
             "name": f"n{server}",

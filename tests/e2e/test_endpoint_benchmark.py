@@ -8,10 +8,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from benchmarks.peers.endpoint import Calls, TrexEndpoints, calls_in_turns
-from benchmarks.peers.endpoint_tables import endpoint_tables
+from benchmarks.peers.endpoint import Calls, TrexEndpoints, calls_in_turns, job
+from benchmarks.peers.endpoint_tables import NO_STORE, endpoint_tables
 from benchmarks.peers.systems import build
 from benchmarks.peers.turns import Load, LoadError
+from trex_paxos.listeners.listener import SOCKET_FILE
+from trex_paxos.listeners.sql.unix_socket import query_socket
 
 pytestmark = pytest.mark.e2e
 HAS_GO = (
@@ -27,7 +29,7 @@ def turns(what, system, **figures):
 
 def test_a_ratio_is_the_median_of_pairs_and_is_held_against_its_aim():
     rows = turns("puts", "trex", calls=(30, 20, 4)) + turns("puts", "etcd", calls=(50, 100, 10))
-    assert "| 20 | 50 | 0.40 (0.30 to 0.50) | at least 0.5: missed |" in endpoint_tables(rows)
+    assert "| 20 | 50 | 0.40 (0.30 to 0.50) | at least 0.7: missed |" in endpoint_tables(rows)
 
 
 def test_a_cost_is_told_without_idle_time_and_with_it():
@@ -39,6 +41,18 @@ def test_a_cost_is_told_without_idle_time_and_with_it():
     assert "get | 2 | 100 | 0.02 (0.02 to 0.02) | at most 0.05: met |" in text
     assert "idle time | 102 | 125 | 0.82 " in text
     assert "etcd elected another leader during: idle" in text
+
+
+def test_a_job_costs_all_parts_but_the_client_and_a_row_without_figures_is_empty():
+    parts = {"servers_s": [2], "endpoints_s": [3], "listener_s": [4], "client_s": [5]}
+    rows = turns("kubernetes", "trex", **parts, memory_mib=[400])
+    rows += turns("kubernetes", "etcd", servers_s=[2], client_s=[5], memory_mib=[200])
+    text = endpoint_tables(rows)
+    assert "control plane | 9 | 2 | 4.50 (4.50 to 4.50) | at most 3: missed |" in text
+    assert "| kubernetes | trex | 2 | 3 | 4 | 5 | 1 | 400 |" in text
+    assert "| the same without a store |  |  |  | at most 1.3 |" in text
+    text = endpoint_tables(rows + turns("kubernetes", NO_STORE, memory_mib=[250]))
+    assert "without a store | 250 | 200 | 1.25 (1.25 to 1.25) | at most 1.3: met |" in text
 
 
 @pytest.fixture
@@ -80,3 +94,20 @@ def test_the_go_client_counts_its_calls_and_notices_a_wrong_answer(trex):
             )
             with pytest.raises(LoadError, match="wrong answer"):
                 load.turn()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(not HAS_GO, reason="needs golang-go, golang-etcd-server-dev and etcd-server")
+def test_a_job_ends_when_the_stores_have_its_writes_and_notices_a_wrong_answer(tmp_path):
+    build()
+    with ExitStack() as opened:
+        trex = TrexEndpoints(tmp_path / "t", opened, nodes=1)
+        (store,) = (tmp_path / "t").glob(f"*/{SOCKET_FILE}")
+        for what, amount, keys in (("bulk", 150, 150), ("kubernetes", 5, 170)):
+            assert job(trex, what, amount)["listener_s"] > 0
+            counted = query_socket(store, "SELECT count(*) FROM config WHERE key NOT LIKE 'trex/%'")
+            assert counted.rows[0][0] == keys
+        for what in ("bulk", "kubernetes"):  # the keys of the first time are in their way
+            with pytest.raises(LoadError, match="wrong answer"):
+                job(trex, what, 1)

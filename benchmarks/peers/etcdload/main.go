@@ -4,6 +4,7 @@
 //	etcdload failover ENDPOINTS RATE SECONDS
 //	etcdload watch ENDPOINTS WATCHERS WRITES RATE
 //	etcdload calls ...: see calls.go
+//	etcdload bulk ..., etcdload kubernetes ...: see jobs.go
 //
 // Its input and output are those of load.py. With the
 // environment variable LOAD_TLS it connects by TLS: a folder with ca.pem, cert.pem and key.pem.
@@ -225,6 +226,10 @@ func main() {
 		watch(endpoints, number(a[3]), number(a[4]), fraction(a[5]))
 	case "calls":
 		calls(endpoints, a[3], number(a[4]), number(a[5]), fraction(a[6]), number(a[7]), fraction(a[8]))
+	case "bulk":
+		bulk(endpoints, number(a[3]))
+	case "kubernetes":
+		kubernetes(endpoints, number(a[3]))
 	default:
 		failover(endpoints, fraction(a[3]), fraction(a[4]))
 	}
