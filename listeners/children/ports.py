@@ -63,8 +63,8 @@ class Ports:
                 "--http-write needs an address. Add --http HOST:PORT or --http unix:PATH"
             )
         ports = (
-            Port("--http", web.http, web.certificate, web.callers.is_insecure),
-            Port("--etcd", etcd, wanted.certificate, wanted.callers.is_insecure),
+            PortTls("--http", web.http, web.certificate, web.callers.is_insecure),
+            PortTls("--etcd", etcd, wanted.certificate, wanted.callers.is_insecure),
         )
         client_ca, users = (
             Path(e) if e else None for e in (web.callers.client_ca, web.callers.users)
@@ -135,7 +135,7 @@ class Ports:
             await anyio.sleep(REPORT_S)
 
 
-class Port(NamedTuple):
+class PortTls(NamedTuple):
     """The options of the HTTP port or the etcd port that decide whether it serves TLS."""
 
     option: str
@@ -144,7 +144,7 @@ class Port(NamedTuple):
     is_insecure: bool
 
 
-def check_ports(ports: tuple[Port, ...], client_ca: Path | None, users: Path | None) -> bool:
+def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path | None) -> bool:
     """Refuse options that would protect nothing, and warn of plain text. Returns whether there is
     such a warning. Raises :class:`ConfigError`."""
     has_tls = is_plain = False

@@ -12,10 +12,12 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.etcd.test_process import SOON_S, client, cluster, event, ports, put, start, until
+from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.listeners import ListenerOptions, SqlUnavailableError, StoreError, open_listener
 from trex_paxos.listeners.__main__ import app
 from trex_paxos.listeners.children.child import NICE
+from trex_paxos.listeners.etcd.store.history import KeyHistory
 from trex_paxos.listeners.sql.unix_socket import query_socket
 from trex_paxos.runtime.process import missing
 
@@ -37,20 +39,28 @@ def opened(cluster, *, stores):
 def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports):
     async def stored(slot):
         async with opened(cluster, stores=True) as listener:
-            result = await listener.sql("SELECT key FROM config", at_least=slot, deadline_s=SOON_S)
+            result = await listener.sql(
+                "SELECT value FROM config", at_least=slot, deadline_s=SOON_S
+            )
             return result.rows
 
     cluster.start_voters()
     cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
     folder = cluster.directory / "here"
-    asyncio.run(stored(1))
+    with connect_blocking(cluster.config_path, deadline_s=SOON_S) as native:
+        native.put("colour", "red")
+        red = native.get("colour").slot
+        native.put("colour", "blue")
+    asyncio.run(stored(red))
     before = (folder / "store.duckdb").read_bytes()
 
     listener = start(cluster, f"--etcd=127.0.0.1:{ports[0]}", TREX_LISTENER_NO_STORE="1")
     pid = event(listener, "listener.etcd.ready")["pid"]
     with client(ports[0]) as web:
         revision = int(put(web).json()["header"]["revision"])
-        assert web.post("/v3/kv/range", json={"key": "Y29sb3Vy"}).json()["count"] == "1"
+        for at, value in ((revision, "Z3JlZW4="), (red, "cmVk")):  # also from before its start
+            found = web.post("/v3/kv/range", json={"key": "Y29sb3Vy", "revision": at}).json()
+            assert found["kvs"][0]["value"] == value
     with pytest.raises(SqlUnavailableError, match="runs with --no-store"):
         query_socket(folder / "sql.sock", "SELECT 1")
     assert pid == listener.pid and "duckdb.cpython" not in Path(f"/proc/{pid}/maps").read_text()
@@ -61,9 +71,9 @@ def test_one_process_serves_etcd_and_leaves_an_old_store_as_it_is(cluster, ports
     assert listener.terminate(SOON_S) == 0 and "Traceback" not in listener.output
 
     status = json.loads((folder / "status.json").read_text())
-    assert (status["ready"], status["stored"], status["listeners_known"]) == (True, None, 1)
+    assert (status["ready"], status["stored"]) == (True, None)
     assert (folder / "store.duckdb").read_bytes() == before
-    assert ("colour",) in asyncio.run(stored(revision))
+    assert asyncio.run(stored(revision)) == (("green",),)
 
 
 @pytest.mark.slow
@@ -92,6 +102,16 @@ def test_http_writes_once_resets_a_follower_and_says_that_sql_is_off(cluster, po
         assert "[+] etcd: ok" in web.get("/readyz?verbose").text
 
 
+def test_an_endpoint_does_not_count_as_one_more_listener(cluster):
+    async def known():
+        async with opened(cluster, stores=False) as listener:
+            with KeyHistory(listener).following():
+                return listener.status.listeners_known
+
+    assert asyncio.run(known()) == 1
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [(False, False), (False, True), (True, False)])
 def test_two_listeners_never_share_a_directory(cluster, first, second):
     async def both():

@@ -18,7 +18,7 @@ from tests.credentials import papers
 from tests.voters.archive.test_archive import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
-from trex_paxos.listeners.children.ports import Port, check_ports
+from trex_paxos.listeners.children.ports import PortTls, check_ports
 from trex_paxos.runtime.http import refusals
 from trex_paxos.runtime.http.binding import Callers, Site, proofs
 from trex_paxos.runtime.http.errors import RefusedError
@@ -219,7 +219,7 @@ def test_plain_text_admits_programs_but_no_web_page(caplog):
 
 
 def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):
-    local, public = Port("--etcd", f"{HERE}:1", None, False), "192.0.2.1:1"
+    local, public = PortTls("--etcd", f"{HERE}:1", None, False), "192.0.2.1:1"
     plain = local._replace(address=public, is_insecure=True)
     for given, client_ca, users, words in (
         (local, None, tmp_path / "missing", "--users .* cannot be read"),
@@ -234,5 +234,5 @@ def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):
     caplog.clear()
     assert not check_ports((local._replace(is_insecure=True),), None, None)
     assert not caplog.records
-    assert check_ports((plain, Port("--http", public, None, False)), tmp_path, None)
+    assert check_ports((plain, PortTls("--http", public, None, False)), tmp_path, None)
     assert [each.levelno for each in caplog.records] == [logging.WARNING]
