@@ -137,7 +137,10 @@ class Archive:
                         return self._chunk(slot, offset), cursor
                     case AcceptedRequest():
                         # A voter writes what it accepts into the journal before it votes for it.
-                        return AcceptedSlot((await self._at_the_end()).last_accepted), cursor
+                        end = self._tip_cursor
+                        if end is None or not end.is_at_the_end():
+                            end = await self._at_the_end()
+                        return AcceptedSlot(end.last_accepted), cursor
                     case _:
                         raise FrameError("body")
             except DamagedError as error:

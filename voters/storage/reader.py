@@ -139,7 +139,7 @@ class Files:
 
     def read(self, number: int, offset: int, size_bytes: int) -> bytes:
         """Read from a segment. Returns fewer bytes at its end."""
-        return _read(self.paths.journal / segment_name(number), offset, size_bytes)
+        return _read(f"{self.paths.journal}/{segment_name(number)}", offset, size_bytes)
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
         """Read from a snapshot. Returns fewer bytes at its end."""
@@ -194,7 +194,7 @@ def _names(directory: Path) -> list[str]:
         return [entry.name for entry in found]
 
 
-def _read(path: Path, offset: int, size_bytes: int) -> bytes:
+def _read(path: Path | str, offset: int, size_bytes: int) -> bytes:
     fd = os.open(path, os.O_RDONLY)
     try:
         return os.pread(fd, size_bytes, offset)
@@ -236,6 +236,15 @@ class Cursor:
     def next_slot(self) -> int:
         """The slot that ``take`` returns next."""
         return self._ready[0].first if self._ready else self._state.fixed + 1
+
+    def is_at_the_end(self) -> bool:
+        """Whether it is certain that all entries written so far were read: the two places at which
+        the next one can start are still zero. It needs no :meth:`Files.refresh`."""
+        read, zeros = self._files.read, bytes(8)
+        try:
+            return read(self._number, self._offset, 8) == zeros == read(self._number + 1, 0, 8)
+        except FileNotFoundError:
+            return False
 
     def skip_below(self, first: int) -> None:
         """Forget the fixed slots below ``first``."""

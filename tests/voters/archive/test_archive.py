@@ -623,6 +623,18 @@ def test_the_highest_accepted_slot_is_told_as_soon_as_it_is_written(tmp_path: Pa
     play(story())
 
 
+def test_the_accepted_slot_is_found_in_this_segment_and_in_the_next(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with scene(tmp_path) as stage:
+            voter, follower = stage.voter, await stage.follower()
+            while voter.writer.journal.segments < 4:
+                voter.fix(1, SEGMENT_BYTES // 7)
+                for _ in range(2):
+                    assert await follower.ask(AcceptedRequest()) == AcceptedSlot(voter.tip)
+
+    play(story())
+
+
 def test_a_snapshot_is_offered_only_if_it_reaches_what_is_asked_for(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path, far_behind_slots=500) as stage:

@@ -11,6 +11,22 @@ SNAPSHOTS = "voters/storage/snapshots.py"
 
 MUTANTS = (
     one(
+        "end-of-journal-misses-this-segment",
+        "an archive reports what was appended since its last answer",
+        READER,
+        "read(self._number, self._offset, 8) == zeros",
+        "zeros",
+        "voters/archive/test_archive.py::test_the_accepted_slot_is_found_in_this_segment_and_in_the_next",
+    ),
+    one(
+        "end-of-journal-misses-the-next-segment",
+        "an archive reports what a new segment has",
+        READER,
+        " == read(self._number + 1, 0, 8)",
+        "",
+        "voters/archive/test_archive.py::test_the_accepted_slot_is_found_in_this_segment_and_in_the_next",
+    ),
+    one(
         "short-write-is-believed",
         "a short write ends the journal",
         DISK,
