@@ -9,6 +9,9 @@ The first quorum to answer may include a former leader with a slot that no other
 cluster never fixes that slot. So later answers count too, and the quorum with the lowest answers
 decides. Any answer counts if its request was sent after the read began.
 
+A question goes first only to the quorum that decided the one before. The other voters are asked
+when one of that quorum fails, or after HEDGE_S. Time decides only who is asked, never what counts.
+
 Why it is safe: a write that was acknowledged before the question is in the journals of an accept
 quorum of its slot's era, because a voter writes before it votes. Each promise quorum of that era
 intersects that quorum, so the highest answer is at or above that slot. It remains to ask the right
@@ -24,9 +27,11 @@ Source: Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos", Hot
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -46,24 +51,40 @@ RETRY_S_MAX: Final = 2.0
 AGAIN_S: Final = 1.0
 """If the answered slot is not applied within this time, in seconds, the voters are asked again:
 a voter may have dropped the slot since, at the word of a new leader."""
+HEDGE_S: Final = 0.01
+"""If a question has not passed within this time, in seconds, all voters are asked."""
+ALL_S: Final = 2.0
+"""Seconds after which a question goes to all voters from its start. That finds the fastest quorum
+again, and keeps the connections to the other voters open."""
 
 
 class _Question:
     """The callers that began before one round of requests, and the answers that count for them."""
 
     def __init__(self) -> None:
-        self.waiting = 0
-        """Number of waiting callers."""
+        self.waiting: dict[asyncio.Event, None] = {}
+        """What wakes each waiting caller."""
+        self.spared: frozenset[int] = frozenset()
+        """The voters that are not asked yet."""
+        self.hedge: asyncio.TimerHandle | None = None
+        """The timer after which they are."""
         self.slots: dict[tuple[int, int], int] = {}
         """(voter, incarnation) -> the lowest of its answers."""
         self.heard: set[tuple[int, int]] = set()
         """The disks that need not be asked now."""
         self.slot: int | None = None
         """The slot to wait for, in the era in force; None until a promise quorum has answered."""
-        self.passed = anyio.Event()
-        """Set once each write that was acknowledged before the question is applied."""
+        self.has_passed = False
+        """Whether each write that was acknowledged before the question is applied."""
         self.passing = anyio.CancelScope()
         """The scope of the wait for :attr:`slot`."""
+
+    def end(self) -> None:
+        """Wake the callers."""
+        if self.hedge is not None:
+            self.hedge.cancel()
+        for wakeup in self.waiting:
+            wakeup.set()
 
 
 class ReadBarrier:
@@ -89,9 +110,13 @@ class ReadBarrier:
         self._newest = _Question()
         """The question in flight, or else the last one that was answered or abandoned."""
         self._next = _Question()
-        self._wakeup = anyio.Event()
-        """Set when there is something new to ask."""
-        self._askers: set[int] = set()
+        self._askers: dict[int, asyncio.Event] = {}
+        """Voter -> what wakes the task that asks it."""
+        self._spared: frozenset[int] = frozenset()
+        """The voters outside the quorum that decided last."""
+        self._all_due_s = 0.0
+        self._reached = -1
+        """A slot that is known to be applied."""
         self._tasks: anyio.abc.TaskGroup | None = None
         self._errors: dict[int, str] = {}
         """Why voters did not answer."""
@@ -109,7 +134,9 @@ class ReadBarrier:
 
     def use(self, era: Era) -> None:
         """Set the era that is in force from the next slot on."""
-        self._era = era
+        is_new, self._era = era != self._era, era
+        if is_new:
+            self._spare_nobody()
         for question in self._open():
             self._decide(question)
         self._wake_askers()
@@ -118,27 +145,32 @@ class ReadBarrier:
         """Fail all current and future calls of :meth:`passed`."""
         self._closed = True
         for question in (*self._open(), self._next):
-            question.passed.set()
+            question.end()
 
-    async def passed(self) -> int:
+    async def passed(self, wakeup: asyncio.Event | None = None) -> int:
         """Wait for the barrier. Returns an applied slot such that every write that was acknowledged
         to any client before this call is at or below it. Raises ``ClosedResourceError`` after
-        :meth:`close`."""
+        :meth:`close`, and ``TimeoutError`` if the caller ends the wait by setting ``wakeup``."""
         self._check_open()
+        wakeup = wakeup or asyncio.Event()
         question = self._next
-        question.waiting += 1
-        self._ask()
+        if not question.waiting:
+            self._ask_soon()
+        question.waiting[wakeup] = None
         try:
-            await question.passed.wait()
+            await wakeup.wait()
         finally:
-            question.waiting -= 1
+            del question.waiting[wakeup]
             if not question.waiting:  # unless it has passed, all callers gave up
                 if question in self._answered:
                     question.passing.cancel()
                 elif question is self._asked:
+                    question.end()
                     self._asked = None
-                    self._ask()
+                    self._ask_soon()
         self._check_open()
+        if not question.has_passed:
+            raise TimeoutError
         assert question.slot is not None
         return question.slot
 
@@ -157,13 +189,14 @@ class ReadBarrier:
             slot = question.slot
             with anyio.move_on_after(AGAIN_S) as question.passing:
                 await (anyio.sleep_forever() if slot is None else self._applied(slot))
-                if question.slot == slot:
+                if slot is not None and question.slot == slot:
+                    self._reached, question.has_passed = max(self._reached, slot), True
                     break
             if question.slot == slot and question is next(iter(self._answered)):
                 question.heard.clear()  # the new answers count for the later questions too
                 self._wake_askers()
         del self._answered[question]
-        question.passed.set()
+        question.end()
 
     def missing(self) -> str:
         """What the newest question is waiting for, as text for an error message."""
@@ -182,23 +215,40 @@ class ReadBarrier:
         summary = f"{len(slots)} of {len(voters)} voters answered, and {needed} must"
         return ". ".join([summary, *silent])
 
+    def _ask_soon(self) -> None:
+        """Let the tasks that are ready run first: those that read now share the next question."""
+        asyncio.get_running_loop().call_soon(self._ask)
+
     def _ask(self) -> None:
         """Start the next question, if a caller waits for it and none is in flight."""
         if self._asked is None and self._next.waiting and not self._closed:
-            self._asked = self._newest = self._next
+            question = self._asked = self._newest = self._next
             self._next = _Question()
             self._counters["barriers"] += 1
+            loop = asyncio.get_running_loop()
+            if loop.time() >= self._all_due_s:
+                self._all_due_s = loop.time() + ALL_S
+            elif self._spared:
+                question.spared = self._spared
+                question.hedge = loop.call_later(HEDGE_S, self._spare_nobody)
             self._wake_askers()
 
+    def _spare_nobody(self) -> None:
+        """Ask all voters, for the open questions and until a quorum decides again."""
+        self._spared = frozenset()
+        for question in self._open():
+            question.spared = frozenset()
+        self._wake_askers()
+
     def _wake_askers(self) -> None:
-        """Wake the task of each voter, and start those that are not running."""
-        self._wakeup.set()
-        self._wakeup = anyio.Event()
-        if self._tasks is not None and (self._asked or self._answered) and self._era is not None:
+        """Wake the task of each voter whose answer is needed, or start it."""
+        if self._tasks is not None and self._era is not None and (questions := self._open()):
             for voter in self._era.voters:
-                if voter not in self._askers:
-                    self._askers.add(voter)
-                    self._tasks.start_soon(self._ask_voter, voter)
+                if self._lacks(questions, voter):
+                    if voter not in self._askers:
+                        self._askers[voter] = asyncio.Event()
+                        self._tasks.start_soon(self._ask_voter, voter)
+                    self._askers[voter].set()
 
     def _lacks(self, questions: list[_Question], voter: int) -> bool:
         """Whether one of ``questions`` needs an answer of ``voter``."""
@@ -207,29 +257,34 @@ class ReadBarrier:
             for seat in self._era.seats
             if seat.id == voter
             for question in questions
+            if voter not in question.spared
         )
 
     async def _ask_voter(self, voter: int) -> None:
         """Ask ``voter`` whenever its answer is needed, until it has not been for KEEP_S seconds."""
-        connection, pause_s = self._conversation(), 0.0
+        connection, wakeup, pause_s = self._conversation(), self._askers[voter], 0.0
         try:
             while True:
-                questions, wakeup = self._open(), self._wakeup
+                questions = self._open()
                 if not self._lacks(questions, voter):
-                    with anyio.move_on_after(KEEP_S):
-                        await wakeup.wait()
+                    wakeup.clear()
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(KEEP_S):
+                            await wakeup.wait()
                     if wakeup.is_set():
                         continue
                     break
                 if why := await self._ask_once(questions, voter, connection):
                     self._errors[voter] = why
+                    if any(each.spared and voter not in each.spared for each in self._open()):
+                        self._spare_nobody()
                     await anyio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads them
                     pause_s = min(max(RETRY_S, 2 * pause_s), RETRY_S_MAX)
                 else:
                     self._errors.pop(voter, None)
                     pause_s = 0.0
         finally:
-            self._askers.discard(voter)
+            del self._askers[voter]
             await connection.hang_up()
 
     async def _ask_once(
@@ -263,29 +318,36 @@ class ReadBarrier:
             if (seat.id, seat.incarnation) in slots
         }
 
-    def _lowest(self, era: Era, question: _Question) -> int | None:
-        """The lowest slot that a promise quorum of ``era`` allows; None if none has answered."""
+    def _lowest(self, era: Era, question: _Question) -> tuple[int | None, list[int]]:
+        """The lowest slot that a promise quorum of ``era`` allows, and that quorum. The slot is
+        None if none has answered."""
         slots, quorum = self._answers(era, question), Majority(era.voters)
         lowest: list[int] = []
         for voter in sorted(slots, key=slots.__getitem__):
             lowest.append(voter)
             if quorum.promise(lowest) is Tally.WIN:
-                return max(era.first - 1, slots[voter])
-        return None
+                return max(era.first - 1, slots[voter]), lowest
+        return None, []
 
     def _decide(self, question: _Question) -> None:
         """Update the slot of ``question``, after an answer or a change of the era."""
         if self._era is None or not (question is self._asked or question in self._answered):
             return
-        slot = self._lowest(self._era, question)
+        slot, quorum = self._lowest(self._era, question)
         if slot == question.slot:
             return
         question.slot = slot
-        if question is self._asked:
+        if quorum:
+            self._spared = frozenset(self._era.voters).difference(quorum)
+        if question is not self._asked:
+            question.passing.cancel()
+            return
+        if slot is not None and slot <= self._reached:
+            question.has_passed = True
+            question.end()
+        else:
             self._answered[question] = None
             assert self._tasks is not None, "somebody has talked to the voters"
             self._tasks.start_soon(self._pass, question)
-            self._asked = None
-            self._ask()
-        else:
-            question.passing.cancel()
+        self._asked = None
+        self._ask_soon()

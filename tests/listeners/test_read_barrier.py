@@ -121,11 +121,98 @@ class World:
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[World]:
+async def world(monkeypatch) -> AsyncIterator[World]:
+    """Each question goes to all voters."""
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "ALL_S", 0)
     with anyio.fail_after(SOON_S):
         async with anyio.create_task_group() as tasks:
             yield World(tasks)
             tasks.cancel_scope.cancel()
+
+
+@pytest.fixture
+async def settled(world: World, monkeypatch) -> World:
+    """Voters 1 and 2 were the fastest, and no timer ends unless the test shortens it."""
+    for name in ("ALL_S", "HEDGE_S", "AGAIN_S"):
+        monkeypatch.setattr(trex_paxos.listeners.read_barrier, name, 2 * SOON_S)
+    read = await world.read()
+    await world.say(v2=5, v1=5, v3=5)
+    assert read == [5]
+    return world
+
+
+async def asked_for_a_read(world: World, **answers: int) -> list[int]:
+    """The voters that are asked for a read, which must pass by ``answers``."""
+    before = {voter: world[voter].asked for voter in range(1, 7)}
+    read = await world.read()
+    await world.say(**answers)
+    assert read == [max(answers.values())]
+    return [voter for voter, asked in before.items() if world[voter].asked > asked]
+
+
+async def test_only_the_fastest_quorum_is_asked(settled: World):
+    for _ in range(2):
+        assert await asked_for_a_read(settled, v1=5, v2=5) == [1, 2]
+
+
+async def test_all_are_asked_from_time_to_time(settled: World):
+    settled.barrier._all_due_s -= 2 * SOON_S
+    assert await asked_for_a_read(settled, v3=5, v2=5, v1=5) == [1, 2, 3]
+    assert await asked_for_a_read(settled, v2=5, v3=5) == [2, 3]
+
+
+async def test_the_others_are_asked_at_once_when_one_of_the_quorum_is_dead(settled: World):
+    read = await settled.read()
+    await settled.say(v1="hangs up", v2=5, v3=5)
+    assert read == [5]
+    assert await asked_for_a_read(settled, v2=5, v3=5) == [2, 3]
+
+
+@pytest.mark.parametrize("answers", [(), (9,)], ids=["frozen", "former leader"])
+async def test_one_of_the_quorum_that_holds_a_read_up_is_replaced(
+    settled: World, monkeypatch, answers: tuple[int, ...]
+):
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "HEDGE_S", 0.001)
+    settled[1].says(*answers)
+    settled[2].says(5)
+    settled[3].says(5)
+    assert await settled.barrier.passed() == 5
+    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "HEDGE_S", 2 * SOON_S)
+    assert await asked_for_a_read(settled, v2=5, v3=5) == [2, 3]
+
+
+async def test_all_voters_of_a_new_era_are_asked_at_once(settled: World):
+    read = await settled.read()
+    await settled.apply(20, era(1, 21, 3, 4, 5))
+    await settled.say(v3=20, v4=20)
+    assert read == [20]
+
+
+async def test_a_slot_above_that_of_the_last_read_is_waited_for(settled: World):
+    read = await settled.read()
+    await settled.say(v1=5, v2=6)
+    assert read == []
+    await settled.apply(6)
+    assert read == [6]
+
+
+async def test_reads_that_begin_in_one_turn_share_a_question(settled: World):
+    reads = asyncio.gather(*(settled.barrier.passed() for _ in range(3)))
+    await settled.say(v1=5, v2=5)
+    assert reads.done() and reads.result() == [5, 5, 5]
+
+
+async def test_a_caller_that_is_woken_early_has_not_passed(settled: World):
+    wakeup = asyncio.Event()
+    early = asyncio.ensure_future(settled.barrier.passed(wakeup))
+    other = await settled.read()
+    await settled.say(v1=9, v2=9)
+    wakeup.set()
+    with pytest.raises(TimeoutError):
+        await early
+    await settled.say(v1=9, v2=9)
+    await settled.apply(9)
+    assert other == [9]
 
 
 async def test_a_read_waits_for_the_highest_slot_that_a_majority_accepted(world: World):

@@ -152,11 +152,13 @@ async def read_while_idle(cluster: Cluster, listener: Listener, tasks: anyio.abc
     listener.apply(cluster.fixed)
     tasks.start_soon(listener.read)
     await settle()
-    for _ in range(2):  # an archive may still owe the answer to an earlier question
+    for _ in range(3):  # an archive may still owe an earlier answer, or be asked only later
         for voter in cluster.draw.sample(VOTERS, len(VOTERS)):
             cluster.read(voter)
             cluster.answer(voter)
             await settle()
+        listener.barrier._spare_nobody()
+        await settle()
     assert listener.over == listener.begun, "it waits for a slot that only a former leader has"
 
 
@@ -169,7 +171,9 @@ async def play(seed: int) -> tuple[int, int]:
         tasks.start_soon(listener.barrier.run)
         weights = (5, 2, 1, 7, 7, draw.choice((0, 4, 8)), draw.choice((1, 2)), 3)
         slow = draw.sample(VOTERS, 2)
-        for _ in range(STEPS):
+        for step in range(STEPS):
+            if step % (1 + seed % 20) == 0:
+                listener.barrier._spare_nobody()  # as after HEDGE_S
             voter = draw.choice(VOTERS)
             match draw.choices("wcdrapAs", weights)[0]:
                 case "w":
@@ -194,6 +198,7 @@ async def play(seed: int) -> tuple[int, int]:
             await settle()
         with anyio.fail_after(30):
             while listener.over < listener.begun:  # from now on all works
+                listener.barrier._spare_nobody()
                 cluster.write()
                 listener.apply(cluster.fixed)
                 for voter in VOTERS:
@@ -209,7 +214,8 @@ async def play(seed: int) -> tuple[int, int]:
 @pytest.mark.slow
 @pytest.mark.parametrize("share", range(4))
 async def test_no_read_misses_what_was_acknowledged_before_it(share: int, monkeypatch):
-    monkeypatch.setattr(trex_paxos.listeners.read_barrier, "AGAIN_S", 60)
+    for name in ("AGAIN_S", "HEDGE_S", "ALL_S"):
+        monkeypatch.setattr(trex_paxos.listeners.read_barrier, name, 60)
     monkeypatch.setattr(trex_paxos.listeners.read_barrier, "RETRY_S", 0)
     played = [await play(seed) for seed in range(share * SCHEDULES, (share + 1) * SCHEDULES)]
     reads, eras = map(sum, zip(*played, strict=True))

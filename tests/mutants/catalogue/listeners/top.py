@@ -145,6 +145,22 @@ MUTANTS = (
         "listeners/test_read_barrier_swarm.py::test_no_read_misses_what_was_acknowledged_before_it",
     ),
     one(
+        "next-slot-counts-as-applied",
+        "a read passes at once only if its slot is known to be applied",
+        READ_BARRIER,
+        "slot <= self._reached:",
+        "slot <= self._reached + 1:",
+        "listeners/test_read_barrier.py::test_a_slot_above_that_of_the_last_read_is_waited_for",
+    ),
+    one(
+        "read-passes-at-its-deadline",
+        "a caller that is woken by its deadline has not passed",
+        READ_BARRIER,
+        "if not question.has_passed:",
+        "if question.slot is None:",
+        "listeners/test_read_barrier.py::test_a_caller_that_is_woken_early_has_not_passed",
+    ),
+    one(
         "voters-are-asked-only-once",
         "voters are asked again while the slot is not applied",
         READ_BARRIER,
