@@ -213,6 +213,11 @@ class GrpcConnection(asyncio.Protocol):
         self._http2.feed(data)
         if self._reading is None:
             self._read()
+            # A few bytes that end no frame cost a turn too, and each turn looks at all ready calls.
+            if not self._http2.cost and len(data) < _LARGE_BYTES:
+                self.frames.spend(1)
+            if self._ready:
+                self.frames.spend(len(self._ready) // 256)
 
     def _read(self) -> None:
         """Handle one turn's frames. No more is taken from the socket until all are handled."""

@@ -160,8 +160,8 @@ class Http2:
             self.cost += 1 if kind == DATA else 1 + size // 64
             if event := self._frame(kind, flags, stream_id & NUMBER_MAX, data[at : at + size]):
                 yield event
-        if self._at == len(data):
-            self._input, self._at = b"", 0  # an idle connection keeps no bytes
+        if self.cost < cost_max:  # a connection that waits keeps only its unfinished frame
+            self._input, self._at = data[self._at :], 0
 
     def _frame(self, kind: int, flags: int, stream_id: int, body: bytes) -> Http2Event | None:
         if self._unfinished is not None:
@@ -233,6 +233,7 @@ class Http2:
             return None
         self._unfinished = None
         fields = self._reader.read(block)  # 4.3: also if it is dropped, since it changes the table
+        self.cost += fields.count // 16  # one byte can stand for a field
         if stream_id <= self._highest or not stream_id % 2:
             return self._trailers(flags, stream_id, fields)
         self._highest, is_last = stream_id, flags & END_STREAM != 0
@@ -341,7 +342,8 @@ class Http2:
         self._output.append(frame(WINDOW_UPDATE, 0, stream_id, more.to_bytes(4)))
 
     def go_away(self, fault: Fault = Fault.NO_ERROR, why: str = "") -> None:
-        """Tell the client to open no more streams. Those that are open go on (6.8)."""
+        """Tell the client to open no more streams. Those that are open go on (6.8). The owner must
+        refuse any that is opened later, since the client may send it again elsewhere (8.7)."""
         self._last = min(self._last, self._highest)  # a second one may not name a higher stream
         body = self._last.to_bytes(4) + fault.to_bytes(4) + why.encode()
         self._output.append(frame(GOAWAY, 0, 0, body))

@@ -17,10 +17,17 @@ EMPTY_TABLE: Final = b"\x20"
 _BLOCKS_KEPT: Final = 16
 _INDEXED: Final = re.compile(rb"[\x81-\xfe]{1,32}")
 """A block that only names entries of the table, and so leaves it as it is."""
+_RESIZING: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\0-\x7f]){17}")
+"""Too many sizes of the table in a row. Two are enough, and no other limit counts them."""
 _NAME: Final = re.compile(rb"[!-9;-@\[-~]+")  # 8.2.1: no space, colon or capital letter
 _VALUE: Final = re.compile(rb"(?![ \t])[^\0\r\n]*(?<![ \t])")
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
-_PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
+_TARGET: Final = {
+    b":method": re.compile(rb"[\w!#$%&'*+.^`|~-]+"),
+    b":scheme": re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*"),
+    b":path": re.compile(rb"/[^\0- ]*|\*"),
+}
+_PSEUDO: Final = frozenset((*_TARGET, b":authority"))
 _OF_CONNECTION: Final = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
@@ -29,11 +36,12 @@ _OF_CONNECTION: Final = frozenset(
 class Fields:
     """A decoded block. A repeated block gives the same object."""
 
-    __slots__ = ("has_pseudo", "is_request", "is_trailer", "length", "meaning", "values")
+    __slots__ = ("count", "has_pseudo", "is_request", "is_trailer", "length", "meaning", "values")
 
     def __init__(self, pairs: list[tuple[bytes, bytes]]) -> None:
         values = dict(pairs)
         self.values: Final = values
+        self.count: Final = len(pairs)
         pseudo = [name for name, _ in pairs if name[:1] == b":"]
         self.has_pseudo: Final = bool(pseudo)
         is_sound = all(_VALUE.fullmatch(value) for _, value in pairs) and all(
@@ -62,8 +70,8 @@ def _names_a_target(pseudo: list[bytes], values: dict[bytes, bytes]) -> bool:
     if len(names) < len(pseudo) or not names <= _PSEUDO:  # 8.3
         return False
     if values.get(b":method") == b"CONNECT":  # 8.5
-        return names == {b":method", b":authority"}
-    return all(map(values.get, (b":method", b":scheme", b":path")))  # 8.3.1
+        return names == {b":method", b":authority"} and values[b":authority"] != b""
+    return all(form.fullmatch(values.get(name, b"")) for name, form in _TARGET.items())  # 8.3.1
 
 
 class HeaderReader:
@@ -77,6 +85,8 @@ class HeaderReader:
         """The next block. Raises :class:`Http2Error`."""
         if (fields := self._known.get(block)) is not None:
             return fields
+        if _RESIZING.match(block):
+            raise Http2Error("headers resize the table more than 16 times", Fault.COMPRESSION_ERROR)
         is_indexed = _INDEXED.fullmatch(block)
         if not is_indexed or len(self._known) >= _BLOCKS_KEPT:
             self._known.clear()
