@@ -52,9 +52,11 @@ fmt:
     .venv/bin/ruff check --fix-only --quiet .
     .venv/bin/ruff format .
 
-# every branch of trex_core is taken by the tests of the core alone; those that cannot be say why
+# every branch of trex_core, and of HTTP/2, is taken by its own tests alone; those that cannot be say why
 coverage:
     .venv/bin/coverage run -m pytest -q -p no:cacheprovider tests/core
+    .venv/bin/coverage report
+    .venv/bin/coverage run --source listeners/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/etcd/wire/http2/test_rfc.py
     .venv/bin/coverage report
 
 # long runs, until Ctrl-C: products, long tests, uvloop, model search, simulator, decoders, journals, attacks

@@ -109,6 +109,8 @@ KNOWN = {
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
     "listeners/etcd/wire/mapping.py": "etcd.",
+    "listeners/etcd/wire/http2/connection.py": "etcd.http2",
+    "listeners/etcd/wire/http2/headers.py": "etcd.http2",
     "voters/config.py": "voters.decode_setup",
     "voters/client/watch/http_port.py": "watch.event",
     "voters/client/watch/etcd_port.py": "watch.line",
