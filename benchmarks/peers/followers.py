@@ -42,7 +42,9 @@ async def serve(cluster: Path, count: int) -> None:
             endpoint = await enter(open_endpoint(listener, driver))
             sock = socket.create_server(("127.0.0.1", 0))
             addresses.append(f"127.0.0.1:{sock.getsockname()[1]}")
-            await enter(serving(endpoint.handlers, sock, short_cuts=endpoint.short_cuts))
+            # Versions without short cuts are measured too, for comparison.
+            more = {"short_cuts": endpoint.short_cuts} if hasattr(endpoint, "short_cuts") else {}
+            await enter(serving(endpoint.handlers, sock, **more))
             await listener.wait_ready(START_S)
         print("READY", *addresses, flush=True)
         await anyio.sleep_forever()
