@@ -23,9 +23,9 @@ from trex_paxos.listeners.etcd.wire.calls import (
 from trex_paxos.listeners.etcd.wire.http2.connection import (
     Http2,
     Http2Event,
-    Opened,
+    Http2Stream,
     Received,
-    Stream,
+    Requested,
     Widened,
 )
 from trex_paxos.listeners.etcd.wire.http2.frames import Fault, Http2Error
@@ -116,7 +116,7 @@ class _GrpcCall(OpenCall):
     """A call on one stream of HTTP/2."""
 
     connection: GrpcConnection
-    stream: Stream
+    stream: Http2Stream
     head: bytes
     has_begun = False
     """Whether the response's headers have been sent."""
@@ -157,7 +157,7 @@ class GrpcConnection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._calls: dict[int, _GrpcCall] = {}
         self._ready: dict[_GrpcCall, None] = {}  # they have something to send, in turn
-        self._opened: tuple[Stream, _Route] | None = None  # the next frame may have all of it
+        self._opened: tuple[Http2Stream, _Route] | None = None  # the next frame may have all of it
         self._address = ("", "")  # the last :authority, and its URL
         self._reading: asyncio.Handle | None = None
         self._writing: asyncio.Handle | None = None
@@ -250,7 +250,7 @@ class GrpcConnection(asyncio.Protocol):
         if isinstance(event, Received) and self._answer_at_once(event):
             return
         self._begin_opened()
-        if isinstance(event, Opened):
+        if isinstance(event, Requested):
             self._opened = event.stream, self._route(event.fields)
             if event.stream.is_half_closed:
                 self._begin_opened()

@@ -593,6 +593,7 @@ def test_every_flag_can_come_from_the_environment():
     skipped = {"--help", "--version", "--install-completion", "--show-completion"}
     skipped |= {"--all", "--file"}  # without them, `cert renew` and `config cas` do something else
     skipped |= {"--arg"}  # it is an argument of the method that `trex call` calls
+    skipped |= {"--password-stdin"}  # from the environment, it would make a command wait unseen
     found = 0
     for path, option in options():
         if not skipped & set(option.opts):
@@ -610,6 +611,7 @@ def test_every_verb_takes_the_cluster_file():
     assert without <= {
         ("trex", "init"), ("trex", "demo"), ("trex", "config"), ("trex", "lease"),
         ("trex", "snapshot", "verify"), ("trex", "dev"),
+        ("trex", "user", "add"), ("trex", "user", "list"), ("trex", "user", "remove"),
     }  # fmt: skip
 
 

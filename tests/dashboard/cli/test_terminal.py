@@ -99,6 +99,10 @@ cert show
 cert renew X
 cert revoke X
 call X X
+user add X --users X.users --role writer --prefix X
+user add u --users X.users --role writer --prefix X
+user list --users X.users
+user remove X --users X.users
 keys show
 keys rotate
 members leave X

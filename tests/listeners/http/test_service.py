@@ -112,11 +112,11 @@ async def test_no_web_page_reads_what_is_on_loopback(serving):
         ):
             assert (await web.ask("/v1/ring", host=host)).status == 200, host
             assert (await web.ask("/v1/ring", host=host, origin=f"http://{host}")).status == 200
+        assert (await web.ask("/v1/ring", host="")).status == 200, "a browser always names a host"
         for host in (
             "evil.example",
             "localhost.evil.example",
             "10.0.0.1",
-            "",
             "[",
             "a@localhost.x",
         ):

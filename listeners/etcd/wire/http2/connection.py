@@ -59,7 +59,7 @@ _PRIORITY_BYTES: Final = 5
 _GOAWAY_BYTES_MIN: Final = 8
 
 
-class Stream(msgspec.Struct, eq=False, gc=False):
+class Http2Stream(msgspec.Struct, eq=False, gc=False):
     """An open stream. Its owner only reads ``id`` and ``is_half_closed``."""
 
     id: int
@@ -73,33 +73,33 @@ class Stream(msgspec.Struct, eq=False, gc=False):
     """What may be sent to the client, beyond the initial window of its settings."""
 
 
-class Opened(msgspec.Struct, gc=False):
+class Requested(msgspec.Struct, gc=False):
     """A request has begun. If its stream is half closed, it has no body."""
 
-    stream: Stream
+    stream: Http2Stream
     fields: Fields
 
 
 class Received(msgspec.Struct, gc=False):
     """A piece of a request's body has come: the last, if its stream is half closed."""
 
-    stream: Stream
+    stream: Http2Stream
     data: bytes
 
 
 class Widened(msgspec.Struct, gc=False):
     """More may be sent on a stream; None: on all of them."""
 
-    stream: Stream | None
+    stream: Http2Stream | None
 
 
 class Dropped(msgspec.Struct, gc=False):
     """A stream was reset, by the client or for its fault. Nothing may be sent on it."""
 
-    stream: Stream
+    stream: Http2Stream
 
 
-Http2Event: TypeAlias = Opened | Received | Widened | Dropped
+Http2Event: TypeAlias = Requested | Received | Widened | Dropped
 
 
 class Http2:
@@ -110,7 +110,7 @@ class Http2:
     that are too many. A client's GOAWAY changes nothing, since it only concerns pushes (6.8)."""
 
     def __init__(self) -> None:
-        self.streams: Final[dict[int, Stream]] = {}
+        self.streams: Final[dict[int, Http2Stream]] = {}
         self.window = FIRST_WINDOW_BYTES
         """What may be sent on all streams together."""
         self.pongs: Final[list[bytes]] = []
@@ -197,7 +197,7 @@ class Http2:
             raise Http2Error(f"a frame of type {kind} is not expected")
         return None  # also for priorities (5.3.2) and unknown types (5.5)
 
-    def _stream(self, stream_id: int) -> Stream | None:
+    def _stream(self, stream_id: int) -> Http2Stream | None:
         """An open stream; None for a closed one. An idle one is an error (5.1)."""
         stream = self.streams.get(stream_id)
         if stream is None and (stream_id > self._highest or not stream_id % 2):
@@ -217,7 +217,7 @@ class Http2:
             raise Http2Error(f"stream {stream_id} is above its window", Fault.FLOW_CONTROL_ERROR)
         return self._body(stream, data, flags)
 
-    def _body(self, stream: Stream, data: bytes, flags: int) -> Http2Event | None:
+    def _body(self, stream: Http2Stream, data: bytes, flags: int) -> Http2Event | None:
         stream.is_half_closed = flags & END_STREAM != 0
         if stream.expected is not None:  # 8.1.1
             stream.expected -= len(data)
@@ -239,8 +239,8 @@ class Http2:
         self._highest, is_last = stream_id, flags & END_STREAM != 0
         if not fields.is_request or (is_last and fields.length):  # 8.1.1
             return self._reset(stream_id, Fault.PROTOCOL_ERROR)
-        stream = self.streams[stream_id] = Stream(stream_id, fields.length, is_last)
-        return Opened(stream, fields)
+        stream = self.streams[stream_id] = Http2Stream(stream_id, fields.length, is_last)
+        return Requested(stream, fields)
 
     def _trailers(self, flags: int, stream_id: int, fields: Fields) -> Http2Event | None:
         stream = self._stream(stream_id)
@@ -305,11 +305,11 @@ class Http2:
 
     # --- to the client ----------------------------------------------------------------------
 
-    def window_of(self, stream: Stream) -> int:
+    def window_of(self, stream: Http2Stream) -> int:
         """What ``stream``'s own window lets through. It may be negative (6.9.2)."""
         return self._first_window + stream.credit
 
-    def send_headers(self, stream: Stream, block: bytes, *, is_last: bool = False) -> None:
+    def send_headers(self, stream: Http2Stream, block: bytes, *, is_last: bool = False) -> None:
         """Send a ``block`` that ``headers.encoded`` has made, and that fits a frame. The last one
         closes the stream, and asks a client that is still sending to stop (8.1)."""
         flags = END_HEADERS | END_STREAM if is_last else END_HEADERS
@@ -320,7 +320,7 @@ class Http2:
         elif is_last:
             self._reset(stream.id, Fault.NO_ERROR)
 
-    def send_data(self, stream: Stream, data: bytes) -> None:
+    def send_data(self, stream: Http2Stream, data: bytes) -> None:
         """Send ``data``, which must fit both :attr:`window` and :meth:`window_of` (6.9.1)."""
         self.window -= len(data)
         stream.credit -= len(data)
@@ -329,7 +329,7 @@ class Http2:
             piece = data[at : at + FRAME_BYTES_MAX]
             self._output += HEAD.pack(len(piece) << 8 | DATA, 0, stream.id), piece
 
-    def reopen(self, stream: Stream) -> bool:
+    def reopen(self, stream: Http2Stream) -> bool:
         """Let the client send a whole window on ``stream`` again, if it has used half of it.
         Returns whether there is something to :meth:`take` for that."""
         if stream.window > STREAM_WINDOW_BYTES // 2 or stream.is_half_closed:

@@ -14,7 +14,7 @@ from tests.etcd.wire.http2 import written
 from tests.etcd.wire.http2.written import CONTINUATION, HEADERS, PADDED, WHOLE, frame, split
 from tests.etcd.wire.served import PREFACE
 from tests.fuzz.mutate import spoilt
-from trex_paxos.listeners.etcd.wire.http2.connection import Dropped, Http2, Opened, Received
+from trex_paxos.listeners.etcd.wire.http2.connection import Dropped, Http2, Received, Requested
 from trex_paxos.listeners.etcd.wire.http2.frames import Http2Error
 from trex_paxos.listeners.etcd.wire.http2.headers import encoded
 
@@ -144,14 +144,14 @@ class Session:
             if isinstance(event, Dropped):
                 assert event.stream.id in self.cancelled
                 del self.unanswered[event.stream.id]
-            elif isinstance(event, Opened):
+            elif isinstance(event, Requested):
                 stream = event.stream.id
                 assert event.fields.values == self.fields[stream]
                 self.unanswered[stream] = None
                 self.responses[stream] = self.chance.randbytes(self.size())
             elif isinstance(event, Received):
                 self.server_got[event.stream.id] += event.data
-            if isinstance(event, Opened | Received) and event.stream.is_half_closed:
+            if isinstance(event, Requested | Received) and event.stream.is_half_closed:
                 self.whole_requests.add(event.stream.id)
 
     def answer(self) -> None:
@@ -233,8 +233,10 @@ def _served(pieces: list[bytes], cost_max: int) -> tuple[list[str], bytes, Http2
             server.feed(piece)
             while True:
                 for event in server.events(cost_max):
-                    seen.append(repr(event.fields.values if isinstance(event, Opened) else event))
-                    if isinstance(event, Opened | Received) and event.stream.is_half_closed:
+                    seen.append(
+                        repr(event.fields.values if isinstance(event, Requested) else event)
+                    )
+                    if isinstance(event, Requested | Received) and event.stream.is_half_closed:
                         server.send_headers(event.stream, BEGIN, is_last=True)
                 if server.cost < cost_max:
                     break

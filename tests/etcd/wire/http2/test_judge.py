@@ -24,7 +24,7 @@ from tests.etcd.wire.http2.written import (
     split,
 )  # fmt: skip
 from tests.etcd.wire.served import PREFACE
-from trex_paxos.listeners.etcd.wire.http2.connection import Dropped, Http2, Opened, Received
+from trex_paxos.listeners.etcd.wire.http2.connection import Dropped, Http2, Received, Requested
 from trex_paxos.listeners.etcd.wire.http2.frames import Http2Error
 
 
@@ -73,13 +73,13 @@ def ours(server, data):
     server.feed(data)
     try:
         for event in server.events(MOST):
-            if isinstance(event, Opened):
+            if isinstance(event, Requested):
                 seen.append(("opened", event.stream.id, event.fields.values))
             elif isinstance(event, Dropped):
                 seen.append(("dropped", event.stream.id))
             elif isinstance(event, Received) and event.data:
                 seen.append(("data", event.stream.id, event.data))
-            if isinstance(event, Opened | Received) and event.stream.is_half_closed:
+            if isinstance(event, Requested | Received) and event.stream.is_half_closed:
                 seen.append(("ended", event.stream.id))
     except Http2Error as error:
         return Verdict(error=error.fault), str(error)

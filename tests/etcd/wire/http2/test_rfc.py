@@ -202,7 +202,7 @@ def test_only_the_stream_ends(server, row):
     names, sent = told(server, data)
     assert sent == reset(stream, code) and stream not in server.streams
     assert names.count("Dropped") == was_open and "Received" not in names
-    assert told(server, headers(IDLE + 2)) == ("Opened", b"")
+    assert told(server, headers(IDLE + 2)) == ("Requested", b"")
 
 
 @rows(
@@ -248,18 +248,18 @@ def test_8_2_1_each_byte_in_a_name_and_in_a_value(server):
     ("4.1 unknown types", frame(99, 0, b"a") + frame(10, IDLE) + frame(255, OPEN), "", b""),
     ("4.1 unused flags of a PING", frame(PING, 0, b"12345678", 0xFE), "", PONG),
     ("4.1 unused flags of DATA", frame(DATA, OPEN, b"", 0xF6), "Received", b""),
-    ("4.1 unused flags of HEADERS", headers(IDLE, flags=0xD2), "Opened", b""),
+    ("4.1 unused flags of HEADERS", headers(IDLE, flags=0xD2), "Requested", b""),
     ("4.1 the reserved bit", frame(DATA, OPEN + 2**31) + window(2**31, 2**31 + 1), "Received", b""),
     ("4.2 a frame of 16 KiB", FULL, "Received", b""),
     ("5.1 late DATA", frame(DATA, RESET_BY_US, b"a"), "", b""),
     ("5.1 late trailers", headers(RESET_BY_US, TRAILERS, END), "", b""),
     ("5.1 a late reset", reset(CLOSED_ONE) + reset(RESET_BY_US), "", b""),
-    ("5.1.1 the highest id", headers(MOST), "Opened", b""),
+    ("5.1.1 the highest id", headers(MOST), "Requested", b""),
     ("5.4.2 no reset for a reset", reset(OPEN) * 2, "Dropped", b""),
     ("5.5 an unknown setting", settings((0, 7), (8, 7), (0xFFFF, 2**32 - 1)), "", SETTLED),
     ("6.1 only padding", frame(DATA, OPEN, b"\1\0", PADDED), "Received", b""),
     ("6.3 in any state", b"".join(frame(PRIORITY, n, bytes(5)) for n in range(1, 14)), "", b""),
-    ("6.3 it opens nothing", frame(PRIORITY, 99, bytes(5)) + headers(IDLE), "Opened", b""),
+    ("6.3 it opens nothing", frame(PRIORITY, 99, bytes(5)) + headers(IDLE), "Requested", b""),
     (
         "6.5 all",
         settings((1, 0), (2, 1), (3, 0), (4, MOST), (5, 2**24 - 1), (6, 0)),
@@ -278,7 +278,7 @@ def test_8_2_1_each_byte_in_a_name_and_in_a_value(server):
     (
         "6.10 any number",
         BEGUN + frame(9, IDLE) * 99 + frame(9, IDLE, BLOCK[5:], WHOLE),
-        "Opened",
+        "Requested",
         b"",
     ),
     ("7 an unknown code", reset(OPEN, 999) + frame(GOAWAY, 0, b"\xff" * 8), "Dropped", b""),
@@ -286,17 +286,17 @@ def test_8_2_1_each_byte_in_a_name_and_in_a_value(server):
     (
         "8.1.1 no padding in a length",
         sized("1") + frame(DATA, IDLE, b"\1a\0", PADDED | END),
-        "Opened Received",
+        "Requested Received",
         b"",
     ),
-    ("8.2.2 te", headers(IDLE, [*REQUEST, ("te", "Trailers")]), "Opened", b""),
+    ("8.2.2 te", headers(IDLE, [*REQUEST, ("te", "Trailers")]), "Requested", b""),
     (
         "8.3.1 no authority",
         headers(IDLE, [(":method", "OPTIONS"), SCHEME, (":path", "*")]),
-        "Opened",
+        "Requested",
         b"",
     ),
-    ("8.5 CONNECT", headers(IDLE, [(":method", "CONNECT"), AUTHORITY]), "Opened", b""),
+    ("8.5 CONNECT", headers(IDLE, [(":method", "CONNECT"), AUTHORITY]), "Requested", b""),
 )
 def test_it_is_accepted(server, row):
     assert told(server, row[0]) == row[1:]

@@ -68,8 +68,8 @@ MUTANTS = (
         "etcd-guard-admits-any-origin",
         "a page of another site is refused",
         GUARD,
-        "named, visitor.origin,",
-        "named, None,",
+        "            visitor.origin,\n",
+        "            None,\n",
         PAGES,
     ),
     one(
