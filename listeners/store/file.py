@@ -452,6 +452,10 @@ def _attached(
             # A checkpoint would merge small row groups, and read 2,048 large values at once: up to
             # gigabytes of history. The store removes deleted rows itself; see GARBAGE_RATIO.
             "max_vacuum_tasks": 0,
+            # FSST takes four fifths of the time to store binary values, and slows queries down.
+            # Without it, short texts take a fifth more of the disk. Zstandard packs the long ones.
+            "disabled_compression_methods": "dict_fsst,fsst",
+            "zstd_min_string_length": 1024,
             "autoinstall_known_extensions": "false",
             "autoload_known_extensions": "false",
             "allow_community_extensions": "false",
