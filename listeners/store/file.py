@@ -452,10 +452,6 @@ def _attached(
             # A checkpoint would merge small row groups, and read 2,048 large values at once: up to
             # gigabytes of history. The store removes deleted rows itself; see GARBAGE_RATIO.
             "max_vacuum_tasks": 0,
-            # FSST takes four fifths of the time to store binary values, and slows queries down.
-            # Without it, short texts take a fifth more of the disk. Zstandard packs the long ones.
-            "disabled_compression_methods": "dict_fsst,fsst",
-            "zstd_min_string_length": 1024,
             "autoinstall_known_extensions": "false",
             "autoload_known_extensions": "false",
             "allow_community_extensions": "false",
@@ -470,6 +466,10 @@ def _attached(
         root.execute(f"ATTACH '{quoted}' AS store ({options})")
         # The times in the tables are UTC. DuckDB compares them with now() as times of this zone.
         root.execute("SET GLOBAL TimeZone = 'UTC'")
+        # FSST takes four fifths of the time to store binary values, and slows queries down.
+        # Without it, short texts take a fifth more of the disk. Zstandard packs the long ones.
+        root.execute("SET disabled_compression_methods = 'dict_fsst,fsst'")  # ignored in `config`
+        root.execute("SET zstd_min_string_length = 1024")
         root.execute("SET enable_external_access = false")
         root.execute("SET allowed_configs = ['memory_limit', 'max_memory']")  # users run no SET
         root.execute("SET lock_configuration = true")

@@ -111,3 +111,14 @@ def test_sizes_are_read(given, limits):
 def test_what_is_no_size_is_refused(option, text):
     with pytest.raises(ConfigError, match=f"{option} is .* at least"):
         store_limits(ListenerOptions(**{option: text}))
+
+
+@pytest.mark.slow
+def test_long_values_are_packed_by_zstandard_and_none_by_the_slow_fsst(tmp_path):
+    feed, store = Feed(), open_store(tmp_path / "store.duckdb")
+    store.write(feed.batch(feed.start()))
+    store.write(feed.batch(puts(feed, 300, 2000)))
+    checkpoint(store)
+    found = store._file.rows("SELECT DISTINCT compression FROM pragma_storage_info('history')")
+    assert ("ZSTD",) in found and "FSST" not in str(found)
+    store.close()
