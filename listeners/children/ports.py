@@ -69,7 +69,7 @@ class Ports:
         client_ca, users = (
             Path(e) if e else None for e in (web.callers.client_ca, web.callers.users)
         )
-        self._is_plain = _check_ports(ports, client_ca, users)
+        self._is_plain = check_ports(ports, client_ca, users)
         self._service: Supervisor | None = None
         self._endpoint: EtcdChild | None = None
         self._serve_here: ServeEtcd | None = None
@@ -144,7 +144,7 @@ class PortTls(NamedTuple):
     is_insecure: bool
 
 
-def _check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path | None) -> bool:
+def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path | None) -> bool:
     """Refuse options that would protect nothing, and warn of plain text. Returns whether there is
     such a warning. Raises :class:`ConfigError`."""
     has_tls = is_plain = False

@@ -12,7 +12,7 @@ import pytest
 
 from tests.etcd.here import open_here
 from tests.etcd.judge import ByGrpc, ByJson, DifferenceError, Judge, real_etcd
-from trex_paxos.listeners.etcd.store import events, ranges
+from trex_paxos.listeners.etcd.store import history, ranges
 
 pytestmark = [
     pytest.mark.slow,
@@ -76,7 +76,9 @@ async def test_a_planted_difference_fails(
     if planted == "answer":
         monkeypatch.setattr(ranges, "SORT_TARGETS", ("key", "key", "key", "key", "key"))
     else:
-        message = events.KeyEvent.message
-        monkeypatch.setattr(events.KeyEvent, "message", lambda event, _: message(event, False))
+        encoded = history.KeyHistory.encoded
+        monkeypatch.setattr(
+            history.KeyHistory, "encoded", lambda self, event, _: encoded(self, event, False)
+        )
     with pytest.raises(DifferenceError, match="sort_target" if planted == "answer" else "prev_kv"):
         await judged(tmp_path, ByGrpc, 1, 400)

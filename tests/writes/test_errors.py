@@ -121,8 +121,8 @@ def test_each_call_of_etcd_is_known_to_write_or_not():
     served = (path for path, method in METHODS.items() if "Unserved" not in repr(method.request))
     others = {path.rpartition("/")[2] for path in served if not calls.WRITES.fullmatch(path)}
     assert " ".join(sorted(others)) == (
-        "Alarm AuthStatus Authenticate Defragment Leader LeaseKeepAlive LeaseLeases "
-        "LeaseTimeToLive MemberList Observe Range Status Watch"
+        "Alarm AuthStatus Authenticate Check Defragment Leader LeaseKeepAlive LeaseLeases "
+        "LeaseTimeToLive MemberList Observe Range Snapshot Status Watch"
     )
 
 
