@@ -88,8 +88,7 @@ class PatroniRecipe:
         )
         commands = [self._moved(block) for block in blocks("sh", PAGE)]
         self.issue, listeners, patronis, self.switchover, self.show = commands
-        self._export, *listeners = listeners.splitlines()
-        self._listeners = dict(zip(("one", "two"), listeners, strict=True))
+        self._listeners = dict(zip(("one", "two"), listeners.splitlines(), strict=True))
         self._patronis = dict(zip(("db1", "db2"), patronis.splitlines(), strict=True))
         shutil.copytree(packages, self.home / "packages")
         programs = self.home / "packages/bin", Path(sys.executable).parent, os.environ["PATH"]
@@ -115,7 +114,7 @@ class PatroniRecipe:
 
     def start_endpoint(self, name):
         """Its listener, and the process id of the endpoint."""
-        line = f"{self._export}; exec {self._listeners[name]}"
+        line = f"exec {self._listeners[name]}"
         child = self._start(name, self.cluster.directory, line, self._path)
         ready = child.wait_for_line('.*"listener.etcd.ready".*', SOON_S)
         return child, json.loads(ready[0])["pid"]
