@@ -620,6 +620,38 @@ class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     why: str
 
 
+class MethodFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The calls of a service's method that one voter has run since its start. ``errors`` of them
+    raised or lost their result. ``time_us`` is the time of all, and ``longest_us`` of one."""
+
+    name: str
+    is_command: bool
+    calls: Number
+    errors: Number
+    time_us: Number
+    longest_us: Number
+
+
+class ServiceFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One voter's figures of its service (``monitoring.services``).
+
+    - ``state_bytes``: the size of the encoded state after ``state_slot`` (0: not measured yet).
+    - ``methods``: those from number ``first`` on, of ``method_count``.
+    - ``buckets``: what this group does with each bucket, packed. Empty: the class has no keys.
+    - ``moves``: some moves under way, as (bucket, the group that it goes to, bytes received).
+    """
+
+    level: Number
+    level_known: Number
+    state_bytes: Number = 0
+    state_slot: Number = 0
+    method_count: Number = 0
+    first: Number = 0
+    methods: tuple[MethodFigures, ...] = ()
+    buckets: bytes = b""
+    moves: tuple[tuple[Number, str, Number], ...] = ()
+
+
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's status, sent in its stream heartbeat.
 
@@ -680,6 +712,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     divergence: Divergence | None = None
     snapshot_error: str = ""
     """Why its last snapshot failed, shortened; "" if it did not."""
+    service: ServiceFigures | None = None
+    """In some tips of a leader with a service. Successive ones rotate through all methods."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):

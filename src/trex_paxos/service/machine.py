@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from time import perf_counter_ns
 from types import MethodType
 from typing import Any, Final
 from zlib import crc32
@@ -42,6 +43,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import state
 from trex_paxos.service.context import MOMENT, CommandMoment, with_room
+from trex_paxos.service.counts import counts_for
 from trex_paxos.service.databases import begun, ended
 from trex_paxos.service.deferred import UnreadStates
 from trex_paxos.service.definition import service_of
@@ -92,6 +94,7 @@ class ServiceMachine(MetadataMachine):
         self.instance: Any = new_instance(self.service)
         """The user's object. A restore replaces it."""
         self.service_level = 1
+        self.counts: Final = counts_for(self.service.methods.values())
         self.after_command: Callable[[Method, int, object], None] | None = None
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
@@ -177,7 +180,9 @@ class ServiceMachine(MetadataMachine):
         context = Context()  # without the program's variables, such as the precision of decimals
         context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
         try:
+            began_ns = perf_counter_ns()
             result = with_room(context.run, self._run, slot, instance, method, args, kwargs)
+            self.counts[method.name].add(began_ns, result)
             if self.after_command is not None:
                 self.after_command(method, slot, instance)
             return encode_call_result(result)
@@ -323,7 +328,8 @@ class ServiceMachine(MetadataMachine):
                 args, kwargs = method.decode_call(call)
                 if isinstance(instance := self._instance_for(call), Moved):
                     return instance
-                return self._run(0, instance, method, args, kwargs)
+                count = self.counts[method.name]
+                return count.add(perf_counter_ns(), self._run(0, instance, method, args, kwargs))
             case ServiceDescribe():
                 summaries = [method.summary for method in self.service.methods.values()]
                 return Returned(encode_unsorted(summaries))
