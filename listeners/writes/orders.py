@@ -23,9 +23,9 @@ from trex_paxos.core.metadata.commands import (
     RejectedResult,
     Txn,
     TxnDone,
+    decode_result,
     text_bytes,
 )
-from trex_paxos.core.metadata.kv.commands import KvDone
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.writes.parameters import (
     AnyWrite,
@@ -71,12 +71,13 @@ class Order(NamedTuple):
     """A ``command``. ``shown`` makes the answer of its result (default: the slot). A transaction
     that does not hold fails for the reason ``unmet``, if that is given."""
 
-    command: Command
+    command: Command | bytes
     shown: Callable[[Done], object] | None = None
     unmet: str = ""
 
-    def receipt(self, result: Done | KvDone | RejectedResult, slot: int) -> Receipt:
-        """The response for the ``result`` of ``slot``."""
+    def receipt(self, data: bytes, slot: int) -> Receipt:
+        """The response for ``data``, the encoded result of ``slot``."""
+        result = decode_result(data)
         if isinstance(result, RejectedResult):
             if result.reason == Reason.DENIED:
                 return Receipt(403, encode(Failure("forbidden", _OTHERS)), slot)

@@ -15,7 +15,6 @@ from trex_paxos.core.metadata.commands import (
     Command,
     Lease,
     LeaseRevoke,
-    decode_result,
     encode_command,
 )
 from trex_paxos.core.metadata.kv.commands import KvRevoke
@@ -104,7 +103,7 @@ class WriteSender:
                 ) from None
             except TrexError as error:
                 raise _refusal(error) from None
-            return order.receipt(decode_result(outcome.body), outcome.slot)
+            return order.receipt(outcome.body, outcome.slot)
 
         return await settled(driver.submit(data, until_s - anyio.current_time()), goes_on=has_key)
 
@@ -150,9 +149,9 @@ class WriteSender:
         return lease
 
 
-def _encoded(command: Command) -> bytes:
+def _encoded(command: Command | bytes) -> bytes:
     try:
-        return encode_command(command)
+        return command if isinstance(command, bytes) else encode_command(command)
     except (OverflowError, ValueError) as error:
         why = f"A number has over 64 bits, or a text is not Unicode: {error}"
         raise RefusedError(400, "invalid", why) from error

@@ -20,7 +20,7 @@ from trex_paxos.listeners.etcd.rpc import Code, RpcError
 from trex_paxos.listeners.etcd.store import errors, ranges
 from trex_paxos.listeners.etcd.wire import calls
 from trex_paxos.listeners.etcd.wire.messages import METHODS
-from trex_paxos.listeners.writes import sender
+from trex_paxos.listeners.writes import orders, sender
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -149,7 +149,7 @@ async def test_the_errors_of_the_http_service(web, client, monkeypatch):
         patch.setattr(web.watch, "ready", not_ready)
         await put("stopped")
     with monkeypatch.context() as patch:
-        patch.setattr(sender, "decode_result", broken)
+        patch.setattr(orders, "decode_result", broken)
         await put("done-failed")
     async with answers_withheld(monkeypatch):
         while answers.get("done-unknown", 503) == 503:  # a busy machine may not send it in time
