@@ -228,6 +228,8 @@ class Call(NamedTuple):
     groups: tuple[Path, ...] = ()
     folders: tuple[Path, ...] = ()
     """The credentials of ``groups``, if the user has given them."""
+    kept: Rows | None = None
+    """Takes the JSON rows in place of stdout, if this call is for one of several groups."""
 
     def read_groups(self) -> list[GroupFile]:
         """The groups of ``--group``, or else the one cluster. Raises :class:`ConfigError`."""
@@ -259,7 +261,10 @@ class Call(NamedTuple):
 
     def show(self, rows: Rows, empty: str = "nothing there") -> None:
         """Print rows as a table, or as JSON with ``--json``."""
-        show(rows, self.as_json, empty)
+        if self.as_json and self.kept is not None:
+            self.kept.extend(rows)
+        else:
+            show(rows, self.as_json, empty)
 
     def run(
         self,
@@ -310,11 +315,13 @@ def on_cluster(
     json: bool = True,
     config_first: bool = False,
     groups: bool = False,
+    cluster_wins: bool = False,
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
     """Decorate a command that uses a cluster. It gets ``--config``, ``--deadline`` with this
     default (None: no such option), ``--json`` and ``--credentials``, and :func:`reports_errors`.
     The help lists them after the command's own options, except ``--config`` if ``config_first``.
     With ``groups`` it gets ``--group`` too, and these options may also precede its subcommand.
+    With ``cluster_wins``, TREX_GROUP counts only if the command would find no cluster file.
 
     An ``async def`` takes a connected ``client`` first, and may return rows to print. A plain
     ``def`` is for a command that must check or read something before it connects, or needs no
@@ -341,6 +348,8 @@ def on_cluster(
                 if not groups:
                     _refuse_options_before_subcommand(context)
                 return
+            if cluster_wins and (os.environ.get("TREX_CONFIG") or os.path.lexists("cluster.toml")):
+                arguments["groups"] = None  # those on the command line are read from the context
             call = (_take_groups if groups else _take_call)(context, arguments)
             if "call" in own:
                 arguments["call"] = call
@@ -412,7 +421,7 @@ def _take_groups(context: typer.Context, arguments: dict[str, Any]) -> Call:
         end(USAGE, "There are more credentials than groups. Give one folder for each --group")
     call = _take_call(context, arguments | {"credentials": None})
     for name in ("config", "deadline_s", "as_json"):
-        del arguments[name]
+        arguments.pop(name, None)
         if given := typed(name):
             value: Any = Path(given[-1]) if name == "config" else given[-1]
             call = call._replace(**{name: value})

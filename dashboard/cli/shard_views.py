@@ -31,6 +31,9 @@ RANGES_SHOWN: Final = 6
 """A table shows this many ranges of a group. JSON has all."""
 SILENCE_S: Final = 10.0
 """A mover that has taken no step for this many seconds says so."""
+BAR_COLUMNS: Final = 20
+LINE_S: Final = 60.0
+"""Without a terminal, progress gets a line for each quarter, and one after this many seconds."""
 
 
 def ranges_of(buckets: Iterable[int]) -> list[list[int]]:
@@ -120,7 +123,7 @@ class ShardSurvey:
         return [(buckets, self.faults[buckets[0]]) for buckets in alike.values()]
 
 
-async def survey(files: Sequence[GroupFile], deadline_s: float) -> ShardSurvey:
+async def survey(files: Sequence[GroupFile], deadline_s: float, sizes: bool = True) -> ShardSurvey:
     """Ask all groups, and go on without those that do not answer. Raises ConfigError."""
     async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
         found, mover = ShardSurvey(groups), Mover(groups, deadline_s)
@@ -132,7 +135,7 @@ async def survey(files: Sequence[GroupFile], deadline_s: float) -> ShardSurvey:
                 found.errors[group] = error
                 return
             with suppress(TrexError):  # then the size is unknown
-                held = _having(group, "serving", "frozen")
+                held = _having(group, "serving", "frozen") if sizes else []
                 found.sizes[group] = sum([await mover.size_of(group, at) for at in held])
 
         await asyncio.gather(*map(ask, groups))
@@ -167,8 +170,8 @@ async def repair_plan(mover: Mover) -> list[str]:
 
 
 class ProgressLine:
-    """A mover's progress on stderr: one line that changes on a terminal, and else a line for each
-    bucket. ``total`` is the number of buckets that will move, if it is known."""
+    """A mover's progress on stderr: a bar on a terminal, and else a few lines.
+    ``total`` is the number of buckets that will move, if it is known."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -193,11 +196,14 @@ class ProgressLine:
         self.__enter__()
         self.step_s = time.monotonic()
         step, bucket, name = progress.step, progress.bucket, progress.group.name
+        quiet_s = self.step_s - self._shown_s
         if step == "install" and progress.done == progress.size:
             self._moved += 1
-            count = f"{self._moved}/{max(self.total, self._moved)}: " if self.total else ""
-            self._show(f"{count}bucket {bucket} ({size(progress.size)}) is now in {name}")
-        elif step == "install" and time.monotonic() - self._shown_s >= 1:
+            self.total = self.total and max(self.total, self._moved)
+            is_quarter = not self.total or self._moved == 1 or 4 * self._moved % self.total < 4
+            if self._is_terminal or is_quarter or quiet_s >= LINE_S:
+                self._show(f"bucket {bucket} ({size(progress.size)}) is now in {name}")
+        elif step == "install" and quiet_s >= (1 if self._is_terminal else LINE_S):
             self._show(f"bucket {bucket}: {size(progress.done)} of {size(progress.size)} sent")
         elif step == "thaw":
             self._show(f"bucket {bucket} stays in {name}")
@@ -209,6 +215,10 @@ class ProgressLine:
 
     def _show(self, text: str) -> None:
         self._shown_s = time.monotonic()
+        if self.total:
+            bar = "#" * (BAR_COLUMNS * self._moved // self.total)
+            drawn = f"[{bar:.<{BAR_COLUMNS}}] " if self._is_terminal else ""
+            text = f"{drawn}{self._moved}/{self.total}: {text}"
         (self._replace if self._is_terminal else say)(text)
 
     def _replace(self, text: str) -> None:

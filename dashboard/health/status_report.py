@@ -175,11 +175,13 @@ def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
             yield f"The certificate of voter {voter} ends in {left}. {rules.RENEW}"
 
 
-def status_json(found: Mapping[int, Status | Unavailable], judged: Health) -> list[object]:
+def status_json(
+    found: Mapping[int, Status | Unavailable], judged: Health
+) -> list[dict[str, object]]:
     """One object for each voter, with all that it reports, or with ``error`` if it does not answer.
     ``problems`` are the codes of the causes that keep it from counting towards a majority, and of
     the alarms about its state."""
-    objects: list[object] = []
+    objects: list[dict[str, object]] = []
     problems = _problems(found, judged)
     for voter, each in found.items():
         seen = judged.voter(voter)

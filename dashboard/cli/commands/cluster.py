@@ -25,6 +25,7 @@ from trex_paxos.dashboard.cli.common import (
     reports_errors,
     say,
 )
+from trex_paxos.dashboard.cli.groups import for_each_group, watch_groups
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
@@ -327,7 +328,7 @@ def _confirm_loss() -> None:
 
 
 @app.command()
-@on_cluster(config_first=True)
+@on_cluster(config_first=True, groups=True, cluster_wins=True)
 def status(
     call: Call,
     watch: Annotated[
@@ -353,7 +354,17 @@ def status(
     not answer.
 
     Without credentials/admin, it uses the credentials of this machine's node.
+
+    With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """
+    if watch and call.groups:
+        watch_groups(call, _status, interval, count)
+    else:
+        for_each_group(call, lambda one: _status(one, (interval, count) if watch else None))
+
+
+def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
+    """Show the status of one cluster. ``watch`` is the interval and the number of updates."""
     import anyio
 
     from trex_paxos.dashboard.cli import tables
@@ -400,12 +411,12 @@ def status(
 
     def show(found: dict[int, Status | Unavailable], judged: Health) -> None:
         if call.as_json:
-            tables.show_json(status_report.status_json(found, judged))
+            call.show(status_report.status_json(found, judged))
         else:
             tables.show_status(driver.cluster, found, judged)
 
     if watch:
-        anyio.run(_watch_status, driver, ask, show, interval, count, call.as_json)
+        anyio.run(_watch_status, driver, ask, show, *watch, call.as_json)
         return
     found, judged = anyio.run(ask_until_current)
     with reader_may_leave():
@@ -450,7 +461,7 @@ async def _watch_status(
 
 
 @app.command()
-@on_cluster(deadline=None, config_first=True)
+@on_cluster(deadline=None, config_first=True, groups=True, cluster_wins=True)
 def doctor(
     call: Call,
     directory: Annotated[
@@ -473,7 +484,13 @@ def doctor(
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
 
     Without credentials/admin, it uses the credentials of this machine's node.
+
+    With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """
+    for_each_group(call, lambda one: _doctor(one, directory, seconds))
+
+
+def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
     import anyio
 
     from trex_paxos.core.cluster import ConfigError

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from trex_paxos.dashboard.cli.common import (
     BROKEN,
+    NO_QUORUM,
+    REFUSED,
+    USAGE,
     Call,
     Json,
     ListenerDirectory,
@@ -18,8 +22,10 @@ from trex_paxos.dashboard.cli.common import (
     end,
     on_cluster,
     reports_errors,
+    say,
     show,
 )
+from trex_paxos.dashboard.cli.groups import GroupResults
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
@@ -27,6 +33,9 @@ if TYPE_CHECKING:
 snapshot_app = typer.Typer(
     help="Have a voter write a snapshot, save one to a file, or check such a file."
 )
+
+SETS_MAX: Final = 3
+"""How often the backups of all groups are taken before a move is reported."""
 
 File = Annotated[
     Path, typer.Argument(metavar="FILE", dir_okay=False, help="`-`: standard input or output.")
@@ -47,10 +56,10 @@ async def snapshot(client: Client, voter: Voter = 0) -> Rows:
 
 
 @snapshot_app.command()
-@on_cluster(deadline=30.0)
+@on_cluster(deadline=30.0, groups=True, cluster_wins=True)
 def save(
     call: Call,
-    file: File,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="`-`: standard output.")],
     voter: Voter = 0,
     stored: Annotated[
         str | None,
@@ -67,7 +76,61 @@ def save(
 
     FILE is written atomically, and replaced if it exists. Only you can read it. It may also be a
     pipe, or `-` for standard output. `trex init DIR --seed FILE` makes a new cluster from it.
+
+    With --group, or with TREX_GROUP and no other cluster file, it covers each group. Then
+    FILE is a new folder, which gets a backup of each.
     """
+    if call.groups and (stored or str(file) == "-"):
+        end(USAGE, "Groups are saved from their voters into a folder. For one, give --config")
+    elif call.groups:
+        _save_groups(call, file, voter)
+    elif str(file) != "-" and os.path.isdir(file):  # noqa: PTH112 - it never raises
+        end(USAGE, f"{file} is a directory. Name a file, or give --group for each group")
+    else:
+        _save(call, file, voter, stored, directory)
+
+
+def _save_groups(call: Call, folder: Path, voter: int) -> None:
+    """Save each group into ``folder``. Places only ever advance, so if the tables are the same
+    before and after, no bucket is missing from the backups or is served by two of them."""
+    import asyncio
+
+    from trex_paxos.dashboard.cli.shard_views import survey
+
+    found, files = call.read_groups(), dict[str, Path]()
+    for at, path in enumerate(call.groups, 1):
+        label = path.absolute().parent.name if path.stem == "cluster" else path.stem
+        files[str(path)] = folder / f"{at}-{label}.backup"
+    try:
+        folder.mkdir(0o700, parents=True, exist_ok=True)
+        if any(folder.iterdir()):
+            end(REFUSED, f"{folder} is not empty, and sets must not be mixed. Name a new folder")
+    except OSError as error:
+        end(BROKEN, f"The folder {folder} cannot be made: {error.strerror}")
+    after = asyncio.run(survey(found, call.deadline_s, sizes=False))
+    for _ in range(SETS_MAX):
+        before, results, is_steady = after, GroupResults(call), False
+        try:
+            results.run(lambda one: _save(one, files[str(one.config)], voter))
+            after = asyncio.run(survey(found, call.deadline_s, sizes=False))
+            pairs = zip(before.groups, after.groups, strict=True)
+            is_steady = all(a.table == b.table for a, b in pairs if a.name not in results.failed)
+        finally:
+            for file in () if is_steady else files.values():
+                file.unlink(missing_ok=True)
+        if is_steady:
+            break
+        say("trex: These backups were deleted, because a bucket may have moved meanwhile")
+    else:
+        end(NO_QUORUM, "Nothing was saved. Repeat it after `trex shards balance` or `drain`")
+    results.finish(f". {folder} lacks their backups")
+    if problems := after.problems():
+        end(REFUSED, f"The backups in {folder} may lack buckets: {problems[0]}")
+
+
+def _save(
+    call: Call, file: Path, voter: int, stored: str | None = None, directory: Path | None = None
+) -> None:
     import msgspec
 
     from trex_paxos.core.snapshot import SnapshotError

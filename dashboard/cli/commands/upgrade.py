@@ -14,10 +14,11 @@ from trex_paxos.dashboard.cli.common import (
     on_cluster,
     output,
 )
+from trex_paxos.dashboard.cli.groups import GroupResults, for_each_group
 
 if TYPE_CHECKING:
     from trex_paxos.core.wire.messages import Levels, Status
-    from trex_paxos.dashboard.health.feature_levels import Upgrade
+    from trex_paxos.dashboard.health.feature_levels import Node, Upgrade
     from trex_paxos.voters.client import Client
 
 upgrade_app = typer.Typer(help="Show the feature level of the cluster, or raise it.")
@@ -28,29 +29,29 @@ from all listeners."""
 
 
 @upgrade_app.callback(invoke_without_command=True)
-@on_cluster()
-async def upgrade(client: Client, call: Call) -> None:
+@on_cluster(groups=True, cluster_wins=True)
+def upgrade(call: Call) -> None:
     """Show the feature level of the cluster, the highest level that each voter and listener
     supports, and what to do next.
 
     New commands need a new level. Raise it once all nodes support it. A service has a level of its
     own, which is shown too.
+
+    With --group, or with TREX_GROUP and no other cluster file, it covers each group.
     """
-    await _show(client, call)
+    for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))
 
 
 @upgrade_app.command("status")
-@on_cluster()
-async def status(client: Client, call: Call) -> None:
+@on_cluster(groups=True, cluster_wins=True)
+def status(call: Call) -> None:
     """The same as `trex upgrade`: versions, levels, and which nodes to upgrade first."""
-    await _show(client, call)
+    for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))
 
 
-async def _show(client: Client, call: Call) -> None:
-    import msgspec
-
+async def _judge(client: Client, call: Call) -> tuple[list[Node], int, Upgrade, Upgrade | None]:
+    """The nodes, how many more listeners there are, and the state of both levels."""
     from trex_paxos.core.wire.messages import Status
-    from trex_paxos.dashboard.fmt import visible
     from trex_paxos.dashboard.health import feature_levels
 
     found = await client.driver.statuses(call.deadline_s)
@@ -59,8 +60,22 @@ async def _show(client: Client, call: Call) -> None:
         end(NO_QUORUM, f"unavailable: {next(iter(found.values()))}")
     seen = await _listeners(client, known, call.deadline_s)
     nodes = feature_levels.nodes_of(found, seen.listeners)
-    judged = feature_levels.judge(found, nodes)
-    service = feature_levels.judge_service(found, nodes)
+    more = seen.listeners_known - len(seen.listeners)
+    return (
+        nodes,
+        more,
+        feature_levels.judge(found, nodes),
+        feature_levels.judge_service(found, nodes),
+    )
+
+
+async def _show(client: Client, call: Call) -> None:
+    import msgspec
+
+    from trex_paxos.dashboard.fmt import visible
+    from trex_paxos.dashboard.health import feature_levels
+
+    nodes, more, judged, service = await _judge(client, call)
     if call.as_json:
         name, newest = client.driver.cluster.name, service.newest if service else None
         nodes.insert(0, feature_levels.Node("cluster", name, judged.newest, None, newest))
@@ -75,7 +90,7 @@ async def _show(client: Client, call: Call) -> None:
         return
     call.show(rows)
     with output():
-        if more := seen.listeners_known - len(seen.listeners):
+        if more:
             print(f"and {more:,} more listeners")
         print(visible(f"\n{_words(judged, service)}"))
 
@@ -102,9 +117,8 @@ async def _listeners(client: Client, known: list[Status], deadline_s: float) -> 
 
 
 @upgrade_app.command("raise")
-@on_cluster(deadline=RAISE_S)
-async def raise_(
-    client: Client,
+@on_cluster(deadline=RAISE_S, groups=True, cluster_wins=True)
+def raise_(
     call: Call,
     level: Annotated[
         int | None,
@@ -121,7 +135,50 @@ async def raise_(
 
     It is refused while a voter, listener or read replica does not support a level. The error names
     those nodes.
+
+    With --group, or with TREX_GROUP and no other cluster file, it covers each group. It raises
+    none unless all are ready for the same levels.
     """
+    if call.groups:
+        goals: dict[str, str] = {}
+
+        async def check(client: Client, one: Call) -> None:
+            goals[str(one.config)] = await _goal(client, one, level)
+
+        checks = GroupResults(call)
+        checks.run(lambda one: one.run(lambda client: check(client, one)), headings=False)
+        if checks.failed:
+            checks.finish(". No group was raised")
+        if len(set(goals.values())) > 1:
+            each = "; ".join(f"{name} to {goal}" for name, goal in goals.items())
+            end(
+                REFUSED,
+                f"No group was raised, because they would differ: {each}. Upgrade all first",
+            )
+    for_each_group(call, lambda one: one.run(lambda client: _raise(client, one, level)))
+
+
+async def _goal(client: Client, call: Call, level: int | None) -> str:
+    """The levels to which a group would be raised. Exits if its leader would refuse."""
+    from trex_paxos.voters.driver.driver import grant_held_by
+
+    if (grant := grant_held_by(client.driver)).role != "admin":
+        end(REFUSED, f"{grant.name!r} has the role {grant.role}. Name an admin with --credentials")
+    nodes, _, judged, service = await _judge(client, call)
+    await client.driver.find_leader()
+    wanted = level or max(judged.level, judged.newest)
+    goal = f"feature level {wanted}"
+    missing = [each for each in nodes if judged.level < wanted > (each.level_known or 0)]
+    if service and not level:
+        goal += f" and service level {max(service.level, service.newest)}"
+        missing += service.missing if service.newest > service.level else ()
+    if missing:
+        names = ", ".join(dict.fromkeys(f"{each.kind} {each.name}" for each in missing))
+        end(REFUSED, f"not ready for {goal}. First start or upgrade {names}")
+    return goal
+
+
+async def _raise(client: Client, call: Call, level: int | None) -> None:
     from trex_paxos.voters.client import Rejected
 
     try:

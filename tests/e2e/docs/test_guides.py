@@ -95,6 +95,7 @@ def test_shards_are_made_grown_restored_and_repaired(tmp_path):
 
     assert plain(table) in plain(output) and plain(claim) in plain(output), output
     assert re.search(r"Repaired 4[23] buckets", output), output
+    assert "== b/cluster.toml ==" in output and output.count("is now in") <= 5, output
 
 
 @pytest.mark.slow
