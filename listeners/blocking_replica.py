@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import partial
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 from trex_paxos.listeners.blocking import BlockingListener
 from trex_paxos.listeners.listener import ListenerStoppedError
@@ -53,13 +52,13 @@ class _Turns:
         self._failure = error
         self._lock.release()
 
-    def guarded(self, query: Target) -> Target:
-        """``query``, run between two turns of the loop."""
+    def guarded(self, query: Target, forked: Target) -> Target:
+        """``query``, run between two turns of the loop. A forked child runs ``forked`` instead."""
         lock, gate, process = self._lock, self._gate, os.getpid()
 
         def run(*args: object, **kwargs: object) -> object:
-            if why := why_not_here(_WHAT, process):
-                raise ListenerStoppedError(why)
+            if why_not_here(_WHAT, process):
+                return forked(*args, **kwargs)
             if gate.locked():
                 with gate:
                     pass
@@ -73,27 +72,42 @@ class _Turns:
 
 class BlockingReplica(BlockingListener, Generic[T]):
     """A read replica with blocking methods. :func:`open_replica_blocking` creates it. Any thread
-    may use it. In a process that was forked after it was opened, it raises
-    :class:`ListenerStoppedError`: open a new one there."""
+    may use it. A forked child gets a replica of its own, as from a :class:`BlockingListener`."""
 
     def __init__(
-        self, cls: type[T], opener: Callable[[], AbstractAsyncContextManager[ReadReplica[T]]]
+        self,
+        cls: type[T],
+        cluster: ClusterSource,
+        credentials: Path | str | None,
+        name: str | None,
+        deadline_s: float,
+        options: ListenerOptions,
     ) -> None:
-        service, turns = service_of(cls), _Turns()
+        service = service_of(cls)
+        turns_in: dict[int, _Turns] = {}  # by process. The loop must not keep `self` alive
 
         @asynccontextmanager
-        async def opened() -> AsyncIterator[ReadReplica[T]]:
-            async with opener() as replica:
+        async def opened(*access: Any, name: str | None) -> AsyncIterator[ReadReplica[T]]:  # noqa: ANN401
+            turns = turns_in[os.getpid()] = _Turns()
+            async with open_replica(
+                cls, *access, name=name, deadline_s=deadline_s, options=options
+            ) as replica:
                 replica.apply_within(turns)
                 yield replica
 
-        self._start(_WHAT, opened)
+        self._start(_WHAT, opened, cluster, credentials, name)
+        self._ready_s = deadline_s
         on_loop = service.has_own_snapshot or None in service.attributes.values()
-        guarded = self._on_loop if on_loop else turns.guarded
-        queries, inner = LocalQueries(service), self._replica.local
+        queries = LocalQueries(service)
 
         def target_of(query: Method) -> Target:
-            return guarded(getattr(inner, query.name))
+            def forked(*args: object, **kwargs: object) -> object:
+                queries.aim(target_of)
+                return target_of(query)(*args, **kwargs)
+
+            inner = cast("ReadReplica[T]", self._readable).local
+            guarded = self._on_loop if on_loop else turns_in[os.getpid()].guarded
+            return guarded(getattr(inner, query.name), forked)
 
         queries.aim(target_of)
         queries.keep(self)
@@ -105,8 +119,13 @@ class BlockingReplica(BlockingListener, Generic[T]):
     def _replica(self) -> ReadReplica[T]:
         return cast("ReadReplica[T]", self._listener)
 
-    def _on_loop(self, query: Target) -> Target:
+    def _on_loop(self, query: Target, forked: Target) -> Target:
+        thread = self._thread
+
         def run(*args: object, **kwargs: object) -> object:
+            if thread.inherited:
+                return forked(*args, **kwargs)
+
             async def answer() -> tuple[object, Exception | None]:
                 try:
                     return query(*args, **kwargs), None
@@ -133,6 +152,10 @@ class BlockingReplica(BlockingListener, Generic[T]):
         """As :meth:`ReadReplica.wait_applied`."""
         self._call(lambda: self._replica.wait_applied(slot, deadline_s))
 
+    def wait_changed(self, slot: int, deadline_s: float | None = None) -> int:
+        """As :meth:`ReadReplica.wait_changed`."""
+        return self._call(lambda: self._replica.wait_changed(slot, deadline_s))
+
     def barrier(self, deadline_s: float | None = None) -> int:
         """As :meth:`ReadReplica.barrier`."""
         return self._call(lambda: self._replica.barrier(deadline_s))
@@ -149,13 +172,4 @@ def open_replica_blocking(
 ) -> BlockingReplica[T]:
     """As :func:`open_replica`, for programs with threads. Use it in a ``with`` statement, or call
     ``close()``. If the replica has failed, its waits and ``close()`` raise the error."""
-    opener = partial(
-        open_replica,
-        service,
-        cluster,
-        credentials,
-        name=name,
-        deadline_s=deadline_s,
-        options=options,
-    )
-    return BlockingReplica(service, opener)
+    return BlockingReplica(service, cluster, credentials, name, deadline_s, options)

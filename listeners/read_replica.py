@@ -53,6 +53,8 @@ class ReadReplica(Listener, Generic[T]):
         sharded class it raises :class:`BucketNotServedError` for a bucket that the group does not
         serve; a query without a key needs all 256."""
         self._aimed: tuple[object, ...] = ()
+        self._aimed_slot = 0
+        """The slot at which the whole state was last replaced, or first became readable."""
         self._waiting.on_change = self._aim
         self._aim()
 
@@ -68,6 +70,7 @@ class ReadReplica(Listener, Generic[T]):
         aimed = (closed, ready, id(machine.instance), machine.service_level)
         if aimed != self._aimed:
             self._aimed = aimed
+            self._aimed_slot = self._aimed_slot if closed else self.applied
             self._queries.aim(partial(self._target, machine.instance))
 
     def _target(self, instance: object, query: Method) -> Target:
@@ -113,6 +116,18 @@ class ReadReplica(Listener, Generic[T]):
         """Wait until ``slot`` is applied and :attr:`local` answers. Errors are as for
         :meth:`wait_ready`."""
         await super().wait_applied(slot, await self._left_when_ready(deadline_s))
+
+    async def wait_changed(self, slot: int, deadline_s: float | None = None) -> int:
+        """Wait until the service may have changed after ``slot``, and return :attr:`applied`. To
+        miss no change, take :attr:`applied` before you read, and pass it here. Errors are as for
+        :meth:`wait_ready`."""
+        await self._within(
+            lambda: min(self.applied, max(self._machine.request_slot, self._aimed_slot)) > slot,
+            self._waiting.window.moved,
+            await self._left_when_ready(deadline_s),
+            lambda: f"the service has not changed since slot {slot}",
+        )
+        return self.applied
 
     async def barrier(self, deadline_s: float | None = None) -> int:
         """As :meth:`Listener.barrier`. What :attr:`local` answers after it is linearizable."""

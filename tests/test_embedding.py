@@ -402,6 +402,8 @@ with BlockingListener(cluster, name="a", directory=os.environ["HERE"]) as listen
     listener.wait_applied(1, 20)
     child = os.fork()
     if child == 0:
+        held = [os.path.realpath(f"/proc/self/fd/{each}") for each in os.listdir("/proc/self/fd")]
+        assert not [each for each in held if each.endswith(".lock")], "it could outlive its parent"
         for use in (lambda: listener.state, lambda: listener.wait_applied(2, 600)):
             try:
                 use()

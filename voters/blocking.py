@@ -2,22 +2,28 @@
 
 The voter runs until it is closed, whether or not the program keeps a reference to it. It does not
 keep the program alive, and is closed when the program exits. It belongs to the process that opened
-it: a forked child can only get clients from it.
+it: a forked child gets clients from it, and can see whether it runs.
 """
 
 from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
-from functools import partial
+from collections.abc import AsyncIterator, Callable
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+)
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, TypeVar, Unpack, overload
 
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
+from trex_paxos.runtime.aio.forks import EndNotice
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import (
     Closable,
@@ -37,6 +43,23 @@ T = TypeVar("T")
 _Client = TypeVar("_Client", bound=AbstractContextManager[Any])
 
 
+@asynccontextmanager
+async def _reporting(
+    opener: Callable[[], AbstractAsyncContextManager[Voter]], end: EndNotice
+) -> AsyncIterator[Voter]:
+    try:
+        async with opener() as voter:
+            try:
+                yield voter
+            finally:
+                if voter.failure is not None:  # at once: closing may wait for a broken disk
+                    end.send(str(voter.failure))
+    except BaseException as error:
+        end.send(str(error) or repr(error))
+        raise
+    end.send("")
+
+
 class BlockingVoter(Closable):
     """A running voter. Created by :func:`open_voter_blocking`. Any thread may use it."""
 
@@ -46,7 +69,8 @@ class BlockingVoter(Closable):
         # which servers such as gunicorn depend on.
         loop = asyncio.SelectorEventLoop()
         loop.set_default_executor(DaemonExecutor("trex-voter-work"))
-        self._thread: Final = LoopThread("voter", opener, loop)
+        self._end: Final = EndNotice()
+        self._thread: Final = LoopThread("voter", partial(_reporting, opener, self._end), loop)
         self._voter: Final = self._thread.value
         self._clients: Final[weakref.WeakKeyDictionary[AbstractContextManager[Any], None]] = (
             weakref.WeakKeyDictionary()
@@ -64,26 +88,39 @@ class BlockingVoter(Closable):
 
     @property
     def failure(self) -> VoterFailedError | None:
-        """Why the voter has stopped itself, for example a failed disk; None if it has not. Raises
-        ``RuntimeError`` in a forked child, which cannot know."""
-        self._thread.check()
-        return self._voter.failure
+        """Why the voter has stopped itself, for example a failed disk; None if it has not. In a
+        forked child it also reports that the voter's process has ended."""
+        why = self._end.read()
+        reported = VoterFailedError(f"the voter has stopped: {why}") if why else None
+        return self._voter.failure or reported
 
     def wait(self, deadline_s: float | None = None) -> bool:
         """Wait until the voter is closed, and return True; False after ``deadline_s`` seconds.
-        Raises ``VoterFailedError`` if it has stopped itself, ``RuntimeError`` in a forked child."""
-        return self._thread.wait(deadline_s)
+        Raises ``VoterFailedError`` if it has stopped itself."""
+        if not self._thread.inherited:
+            return self._thread.wait(deadline_s)
+        has_ended = self._end.read(deadline_s) is not None
+        if (failure := self.failure) is not None:
+            raise failure
+        return has_ended
 
     def status(self) -> Status:
         """What this voter reports of itself. Raises ``VoterFailedError`` if it has stopped itself,
-        and ``RuntimeError`` if it is closed, or in a forked child."""
+        and ``RuntimeError`` if it is closed. A forked child asks as a client, and gets the errors
+        of one."""
 
         async def ask() -> Status:
             return self._voter.status()
 
         if (failure := self.failure) is not None:
             raise failure
+        if self._thread.inherited and self._end.read() is None:
+            return self._asker.status(self._voter.config.voter)
         return self._thread.run(ask)
+
+    @cached_property
+    def _asker(self) -> BlockingDriver:
+        return self.open_driver()
 
     def connect(self, **options: Unpack[ClientOptions]) -> BlockingClient:
         """As :func:`trex_paxos.connect_blocking`, with the credentials of this voter."""

@@ -36,6 +36,7 @@ from trex_paxos.listeners.store.schema import (
     Statement,
     ring_json,
 )
+from trex_paxos.runtime.aio.forks import keep_from_children
 
 FIRST_FORMAT: Final = 1
 """The format number of a file that the first release can still use: at feature level 1, until the
@@ -391,6 +392,7 @@ class _FileLock:
                 raise
             self.is_taken_by_another = True
             raise StoreDiskError(f"{self._store} {_IN_USE}", by_hand=True) from None
+        keep_from_children(descriptor)  # else a forked child would hold the lock after this process
         self._descriptor = descriptor
 
     def release(self) -> None:

@@ -182,7 +182,7 @@ def test_a_machine_is_replicated_from_threads_and_survives_a_restart(one):
         for thread in threads:
             thread.join()
         assert not voter.wait(0)
-        with pytest.raises(JournalError, match=r"in use|another process"):
+        with pytest.raises(JournalError, match=r"another process.*docs/guides/workers\.md"):
             open_voter_blocking(one, 1, machine=Counter())
     assert voter.wait() and voter.failure is None
     with pytest.raises(Unavailable, match="closed"):
@@ -342,13 +342,13 @@ pinned = voter.open_driver(session=voter.open_driver(deadline_s=60).open_session
 if (child := os.fork()) == 0:
     client.put("inherited", "1")
     voter.connect(deadline_s=60).put("new", "1")
-    for call in (voter.status, voter.wait, pinned.settled_slot):
-        try:
-            call()
-        except (RuntimeError, Unavailable) as error:
-            assert "was forked" in str(error)
-        else:
-            sys.exit(f"{call} works")
+    assert (voter.failure, voter.wait(0), voter.status().voter) == (None, False, 1)
+    try:
+        pinned.settled_slot()
+    except Unavailable as error:
+        assert "was forked" in str(error)
+    else:
+        sys.exit("the pinned driver works")
     voter.close()
     sys.exit()
 assert os.waitpid(child, 0)[1] == 0
@@ -362,6 +362,40 @@ def test_a_forked_child_gets_clients_and_leaves_the_voter_to_its_parent(program)
     child = program(FORKS)
     child.wait_for_line(r"^\['inherited', 'new', 'parent'\] voter 1$", SOON_S)
     assert child.wait(SOON_S) == 0
+
+
+WATCHES = """
+import os, signal
+{counter}
+from trex_paxos import open_voter_blocking
+from trex_paxos.voters import VoterFailedError
+voter = open_voter_blocking(None, 1, machine=Counter())
+driver = voter.open_driver(deadline_s=60)
+driver.submit(b"1")
+if os.fork() == 0:
+    try:
+        print("closed", voter.wait(60), voter.failure)
+    except VoterFailedError as error:
+        print("failed", str(error) == str(voter.failure), error)
+    os._exit(0)
+{end}
+os.wait()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("end", "said"),
+    [
+        ("voter.close()", "^closed True None$"),
+        ("driver.begin(b'too much')", "^failed True the voter has stopped: .*MemoryError"),
+        ("os.kill(os.getpid(), signal.SIGKILL)", r"^failed True .* its process \d+ has ended$"),
+    ],
+    ids=["closed", "failed", "killed"],
+)
+def test_a_forked_child_sees_how_the_voter_ends(program, end, said):
+    code = WATCHES.format(counter=inspect.getsource(Counter), end=end)
+    program(code).wait_for_line(said, SOON_S)
 
 
 ORPHAN = """

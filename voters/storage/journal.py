@@ -109,8 +109,9 @@ def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
     except BlockingIOError as error:
         raise JournalError(
             directory,
-            "another process uses this journal. Stop that voter first. If this folder is on a "
-            "network file system, that voter may run on another machine",
+            "another process uses this journal, and a voter runs in only one process. Stop that "
+            "voter first. On a network file system it may run on another machine. If each worker "
+            "of a web server opens the voter, see docs/guides/workers.md",
         ) from error
     except (FileNotFoundError, NotADirectoryError) as error:
         raise JournalError(

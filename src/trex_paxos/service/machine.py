@@ -94,6 +94,8 @@ class ServiceMachine(MetadataMachine):
         self.instance: Any = new_instance(self.service)
         """The user's object. A restore replaces it."""
         self.service_level = 1
+        self.request_slot = 0
+        """The newest slot with a request for the service that this object has applied."""
         self.counts: Final = counts_for(self.service.methods.values())
         self.after_command: Callable[[Method, int, object], None] | None = None
         """Gets the method, slot and instance of each command that has run. It must not raise."""
@@ -154,6 +156,7 @@ class ServiceMachine(MetadataMachine):
         if not is_service(command):
             return super().apply(slot, command)
         self.changes = ()
+        self.request_slot = slot
         try:
             request = decode_request(command)
         except CommandError as error:

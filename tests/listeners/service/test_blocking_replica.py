@@ -2,8 +2,12 @@
 
 import gc
 import os
+import re
+import signal
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
 
 import anyio.lowlevel
 import pytest
@@ -18,7 +22,9 @@ from tests.listeners.service.stage import (
     call,
     pretended,
 )
+from trex_paxos.core.stream.roster import NAME_BYTES_MAX
 from trex_paxos.listeners import (
+    BlockingListener,
     ConfigError,
     ListenerStoppedError,
     NotReadyError,
@@ -168,15 +174,109 @@ def test_a_kept_method_keeps_its_replica_open(stage_of):
     thread.close()
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_a_forked_child_gets_no_answer_from_its_frozen_copy(stage_of):
-    with stage_of(Pair).replica() as replica:
+def test_closing_ends_the_wait_of_another_thread(stage_of):
+    stage = stage_of(Pair)
+    with ThreadPoolExecutor() as threads, stage.replica() as replica:
         replica.wait_ready()
-        if not (child := os.fork()):
-            try:
-                replica.local.both()
-            except ListenerStoppedError:
-                os._exit(0)
-            finally:
-                os._exit(1)
+        waiting = threads.submit(replica.wait_changed, replica.applied)
+        assert stage.call("bump") == waiting.result(SOON_S)
+        waiting = threads.submit(replica.wait_changed, replica.applied)
+        assert not wait([waiting], 0.05).done
+        replica.close()
+        assert isinstance(waiting.exception(SOON_S), ListenerStoppedError)
+
+
+# --- forks ----------------------------------------------------------------------------------
+
+forks = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+
+
+@contextmanager
+def forked(work):
+    """A forked child runs ``work`` during the block, and must not raise."""
+    if not (child := os.fork()):
+        try:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(2 * int(SOON_S))
+            work()
+            os._exit(0)
+        except BaseException:  # noqa: BLE001 - the exit code reports it
+            traceback.print_exc()
+        finally:
+            os._exit(1)
+    try:
+        yield
+    finally:
         assert os.waitpid(child, 0)[1] == 0
+
+
+@forks
+@pytest.mark.slow
+@pytest.mark.parametrize("cls", [Pair, SqlPair])
+def test_a_forked_child_follows_with_a_replica_of_its_own(stage_of, cls):
+    stage, (fixed, tell) = stage_of(cls), os.pipe()
+    with stage.replica() as replica:
+        replica.wait_ready()
+        both = replica.local.both
+
+        def child():
+            os.read(fixed, 1)
+            with ThreadPoolExecutor() as threads:
+                assert list(threads.map(lambda _: both(), range(4))) == [(1, 1)] * 4
+            assert [each.name for each in threading.enumerate()].count("trex-read replica") == 1
+            assert replica.status.name.endswith(f"-{os.getpid()}")
+            replica.close()
+            with pytest.raises(ListenerStoppedError, match="closed"):
+                both()
+
+        with forked(child):
+            stage.call("bump")
+            os.write(tell, b"!")
+        replica.wait_applied(stage.call("bump"))
+        assert both() == (2, 2)
+    os.close(fixed)
+    os.close(tell)
+
+    def too_late():
+        with pytest.raises(ListenerStoppedError):
+            both()
+
+    with forked(too_late):
+        pass
+
+
+@forks
+@pytest.mark.slow
+def test_a_forked_child_gets_a_listener_but_not_the_iterators_of_its_parent(stage_of):
+    stage, name = stage_of(Pair), "é" * (NAME_BYTES_MAX // 2)
+    with BlockingListener(*stage.voters.access, name=name) as listener:
+        listener.wait_applied(slot := stage.call("bump"), SOON_S)
+        listener._ready_s, changes = SOON_S, listener.changes()
+
+        def child():
+            assert listener.applied == slot
+            assert re.fullmatch(f"é+-{os.getpid()}", listener.status.name)
+            assert list(listener.changes(deadline_s=0)) == []
+            for iterator in (changes, listener.fetches()):
+                with pytest.raises(ListenerStoppedError, match="was forked"):
+                    next(iterator)
+
+        with forked(child):
+            pass
+
+
+@forks
+def test_a_forked_child_reads_nothing_before_it_has_caught_up(stage_of):
+    stage = stage_of(Pair)
+    with open_replica_blocking(Pair, *stage.voters.access, deadline_s=0.02) as replica:
+        replica.wait_ready(SOON_S)
+        stage.connect(False)
+
+        def child():
+            for read in (lambda: replica.state, lambda: replica.ring, replica.local.both):
+                with pytest.raises(NotReadyError, match="forked"):
+                    read()
+            assert not replica.status.ready
+
+        with forked(child):
+            pass

@@ -8,7 +8,9 @@ merely outlives the parent, ports stay bound, locks stay held, and peers do not 
 from __future__ import annotations
 
 import os
+import select
 import socket
+import weakref
 from collections.abc import Collection
 from contextlib import suppress
 from contextvars import ContextVar
@@ -20,6 +22,7 @@ _sockets: Final[dict[int, tuple[int, int]]] = {}
 """The descriptors passed to :func:`keep_from_children`, each with the identity of its file at that
 time, because descriptor numbers are reused."""
 _passed: Final[ContextVar[Collection[int]]] = ContextVar("passed", default=())
+_NOTICE_BYTES_MAX: Final = 4096
 
 
 def why_not_here(what: str, process: int) -> str:
@@ -43,6 +46,31 @@ def pass_to_children(descriptors: Collection[int]) -> None:
     """Exempt ``descriptors`` from :func:`keep_from_children` in the processes that the current task
     starts. uvloop starts a program with an ordinary fork."""
     _passed.set(descriptors)
+
+
+class EndNotice:
+    """Tells this process and its forks that something here has ended, and why. It also ends when
+    this process does, however that happens. Reading the notice does not use it up."""
+
+    def __init__(self) -> None:
+        self._process: Final = os.getpid()
+        self._sender, self._receiver = socket.socketpair()
+        keep_from_children(self._sender.fileno())
+        weakref.finalize(self, self._receiver.close).atexit = False
+
+    def send(self, why: str) -> None:
+        """Report the end; ``why`` is "" if it is no failure. Only the first call counts."""
+        with self._sender, suppress(OSError):
+            self._sender.send(why.encode(errors="replace")[:_NOTICE_BYTES_MAX] or b"\0")
+
+    def read(self, timeout_s: float | None = 0) -> str | None:
+        """Why it has ended; None if it has not within ``timeout_s`` seconds (None: no limit)."""
+        poll = select.poll()
+        poll.register(self._receiver, select.POLLIN)
+        if not poll.poll(None if timeout_s is None else min(max(0, timeout_s) * 1000, 2**31 - 1)):
+            return None
+        why = self._receiver.recv(_NOTICE_BYTES_MAX, socket.MSG_PEEK).decode(errors="replace")
+        return why.strip("\0") if why else f"its process {self._process} has ended"
 
 
 def _file(descriptor: int) -> tuple[int, int]:
