@@ -93,6 +93,11 @@ def one_line(text: str) -> str:
     return visible(text).replace("\n", "\\n")
 
 
+def written_by(writer: str | None, caller: str | None) -> str:
+    """The end of a line that names who wrote: ", by 'etcd' for 'ann'"; "" if that is not known."""
+    return (f", by {writer!r}" if writer else "") + (f" for {caller!r}" if caller else "")
+
+
 def json_line(value: object, *, for_terminal: bool) -> str:
     """``value`` as JSON on one line. JSON escapes only the ASCII control characters below the
     space; ``for_terminal`` escapes the others too."""

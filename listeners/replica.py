@@ -71,6 +71,7 @@ from trex_paxos.core.stream.learner import (
 )
 from trex_paxos.core.stream.proof import ContradictionError
 from trex_paxos.core.stream.roster import Roster
+from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
     SNAPSHOT_SLOTS,
     VOTER_ID_MAX,
@@ -111,7 +112,7 @@ from trex_paxos.listeners.source.network import (
     Remembering,
     Signed,
 )
-from trex_paxos.listeners.source.receiver import LED_MS, Source
+from trex_paxos.listeners.source.receiver import LED_MS, Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import command_id
@@ -382,6 +383,11 @@ class ListenerReplica:
         """The ids of the voters that can be asked."""
         return self._voters.ids
 
+    def stream_keys(self) -> KeyRing | None:
+        """The current keys of the stream, if the network has such."""
+        network = self._network
+        return network.credentials.keys.stream if isinstance(network, Sockets) else None
+
     def past(self) -> Archives | None:
         """A new catch-up client for old slots, if the network has such. The caller closes it."""
         network = self._network
@@ -591,7 +597,7 @@ class ListenerReplica:
             for slot, data, _ in replica.apply(run):
                 changes, machine.changes = machine.changes, ()  # not every slot reaches the machine
                 if changes:
-                    self.kept.add(SlotChanges(slot, changes), len(data))
+                    self.kept.add(SlotChanges(slot, changes, *replica.who_wrote(data)), len(data))
                     for change in changes:
                         if change.key.startswith(PLAN_PREFIX):
                             self._plans_changed = True
@@ -600,7 +606,7 @@ class ListenerReplica:
                 elif not self.revisions_from[0] and machine.level >= 4:
                     self.revisions_from = slot, ()
                 if storage is not None:
-                    storage.add(replica, len(data), changes)
+                    storage.add(replica, data, changes)
                 if traced and replica.value.sequence:
                     name = command_id(replica.value.session, replica.value.sequence)
                     log(logging.DEBUG, "listener.command.applied", command=name, slot=slot)

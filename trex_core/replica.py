@@ -28,7 +28,16 @@ from trex_paxos.core.monitoring.fingerprints import OwnHashes
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered, Sessions
 from trex_paxos.core.sessions_fastpath import Delivery
 from trex_paxos.core.snapshot import NOT_FORMED, Snapshot, encode_snapshot
-from trex_paxos.core.wire.messages import NO_BALLOT, Eras, Genesis, Kind, Value, decode_values
+from trex_paxos.core.wire.messages import (
+    NAMES_LEVEL,
+    NO_BALLOT,
+    Eras,
+    Genesis,
+    Kind,
+    Value,
+    decode_values,
+    value_caller,
+)
 
 _M = TypeVar("_M", bound=Machine)
 
@@ -230,6 +239,15 @@ class MachineReplica(Generic[_M]):
                 self.genesis = genesis_of((value,), self.genesis)
                 self.eras = eras_after(self.eras, self.genesis, slot, (value,))
             yield slot, value, delivered
+
+    def who_wrote(self, data: bytes) -> tuple[str | None, str | None]:
+        """The writer and the caller of the slot that :meth:`apply` has just yielded with ``data``.
+        The writer owns the slot's session: the leader lets no other certificate use that."""
+        machine = self.machine
+        if not isinstance(machine, MetadataMachine) or machine.level < NAMES_LEVEL:
+            return None, None
+        writer = self._delivery.sender_of(self.applied, self.value)
+        return (writer.decode(errors="replace"), value_caller(data)) if writer else (None, None)
 
     def capture(self) -> Capture:
         """Capture the current state for a snapshot."""

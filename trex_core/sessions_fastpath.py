@@ -48,6 +48,8 @@ class Delivery:
         self._apply = apply
         self._working: dict[int, _Working] = {}
         self._totals: dict[bytes, _Totals] = {}
+        self._before: Session | None = None
+        """The session of the last value that left the fast path, as it was before."""
 
     @property
     def sessions(self) -> Sessions:
@@ -65,6 +67,20 @@ class Delivery:
     def why_not_owner(self, session: int, owner: bytes) -> str:
         """Like :func:`sessions.why_not_owner`. The fast path never changes a session's owner."""
         return rules.why_not_owner(self._sessions, session, owner)
+
+    def sender_of(self, slot: int, value: Value) -> bytes:
+        """The owner of the session in which ``value`` was just delivered; b"" if there is none, or
+        if it is the leader's."""
+        match value.kind:
+            case Kind.COMMAND | Kind.SKIP:
+                session = self._sessions.open.get(value.session)
+            case Kind.OPEN:
+                session = self._sessions.open[slot]
+            case Kind.CLOSE:
+                session = self._before
+            case _:
+                session = None
+        return b"" if session is None or session.owner == rules.LEADER else session.owner
 
     def deliver(self, slot: int, value: Value) -> Delivered | None:
         """As :func:`sessions.deliver`."""
@@ -97,6 +113,7 @@ class Delivery:
         return Delivered(slot, status, body)
 
     def _by_definition(self, slot: int, value: Value, apply: Apply) -> Delivered | None:
+        self._before = self._sessions.open.get(value.session)
         self._sessions, delivered = rules.deliver(self.sessions, slot, value, apply)
         return delivered
 

@@ -26,9 +26,11 @@ changes AS (
     SELECT slot, op, {{preview}} AS preview FROM history
     WHERE {_OF_KEY} AND slot >= (SELECT min(slot) FROM newest)
 )
-SELECT history_from_slot, slot, epoch_ms(time), op, preview
+SELECT history_from_slot, slot, epoch_ms(time), op, preview,
+    commits.* EXCLUDE (slot, ballot, voter, time, kind, key, bytes, chain)
 FROM listener LEFT JOIN (changes LEFT JOIN commits USING (slot)) ON true ORDER BY slot DESC
 """
+"""Its last columns are ``writer`` and ``caller``, if the store's feature level has them."""
 _VALUE: Final = f"""
 SELECT new ->> 'value', from_base64(new ->> 'value_base64'), (new ->> 'lease')::BIGINT
 FROM history WHERE slot = {{slot}} AND {_OF_KEY}
@@ -43,6 +45,8 @@ class KeyVersion(msgspec.Struct, frozen=True):
     time_ms: int | None
     op: str
     preview: str | None
+    writer: str | None = None
+    caller: str | None = None
 
 
 class KeyPast(msgspec.Struct, frozen=True):

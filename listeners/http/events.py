@@ -8,7 +8,7 @@ one ``reset`` event and continues from there. While nothing changes, heartbeats 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -77,13 +77,14 @@ async def _following(
         else:
             delivery, gap = gap or changes.take(), None
             match delivery:
-                case SlotChanges(slot, changed):
+                case SlotChanges(slot, changed, writer, caller):
                     looked += 1
                     if looked % LOOKED_MAX == 0:
                         await anyio.lowlevel.checkpoint()
                     if not any(map(wanted, changed)):
                         continue
-                    parts = event("change", slot, map(responses.change, filter(wanted, changed)))
+                    shown = map(responses.change, filter(wanted, changed))
+                    parts = event("change", slot, shown, (writer, caller))
                 case Reset():
                     changes = None
                     continue
@@ -124,10 +125,15 @@ def _resumed(listener: Listener, since: int) -> tuple[Subscription, Lagged | Non
         return listener.changes(error.first_slot - 1), Lagged(since + 1, error.first_slot - 1)
 
 
-def event(name: str, slot: int, changes: Iterable[responses.ChangeShown]) -> Iterator[bytes]:
-    """One event, in pieces. The JSON has no line breaks, so no string in it can end the event."""
+def event(
+    name: str, slot: int, changes: Iterable[responses.ChangeShown], names: Sequence[str | None] = ()
+) -> Iterator[bytes]:
+    """One event, in pieces, with the ``names`` of its writer and its caller. The JSON has no line
+    breaks, so no string in it can end the event."""
+    named = zip((b',"writer":', b',"caller":'), names, strict=False)
+    who = b"".join(field + responses.encode(each) for field, each in named if each)
     head = b'event: %s\nid: %d\ndata: {"slot":%d,"changes":[' % (name.encode(), slot, slot)
-    return map(_in_one_line, responses.pieces(head, changes, b"]}\n\n"))
+    return map(_in_one_line, responses.pieces(head, changes, b"]%s}\n\n" % who))
 
 
 def _in_one_line(piece: bytes) -> bytes:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from itertools import groupby
-from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 import anyio
@@ -41,14 +40,15 @@ SELECT history_from_slot, (
     )
 ) FROM listener"""
 _PAGE: Final = """
-SELECT slot, kind, key, old, new FROM history
+SELECT * EXCLUDE (op) FROM history
 WHERE slot BETWEEN {first} AND {last} AND {wanted}
     AND (SELECT history_from_slot FROM listener) <= {first}
 ORDER BY slot, rowid"""
-"""It has no rows if the beginning of the page has been removed meanwhile."""
+"""Slot, kind, key, old and new; from feature level 6 on also writer and caller. It has no rows if
+the beginning of the page has been removed meanwhile."""
 
-Page: TypeAlias = list[tuple[int, list[responses.ChangeShown]]]
-"""Slots in ascending order, each with its changes."""
+Page: TypeAlias = list[tuple[int, list[responses.ChangeShown], Sequence[str | None]]]
+"""Slots in ascending order, each with its changes and the names of those who wrote."""
 
 
 class NotStoredError(Exception):
@@ -79,7 +79,7 @@ class StoredChanges:
             raise NotStoredError
         for end in ends or ():
             rows = await self._rows(_PAGE.format(first=first, last=end, wanted=wanted), end)
-            if shown := [row for row in rows if _is_in(sight, *row[1:])]:
+            if shown := [row for row in rows if _is_in(sight, *row[1:5])]:
                 yield _page(shown)
             first = end + 1
 
@@ -106,8 +106,8 @@ def _is_in(
 def _page(rows: Sequence[Sequence[Any]]) -> Page:
     try:
         return [
-            (slot, [responses.stored_change(*row[1:]) for row in of_slot])
-            for slot, of_slot in groupby(rows, itemgetter(0))
+            (slot, [responses.stored_change(*row[1:5]) for row in of_slot], names)
+            for (slot, *names), of_slot in groupby(rows, lambda row: (row[0], *row[5:]))
         ]
     except msgspec.ValidationError as error:  # another version has written it
         raise NotStoredError from error

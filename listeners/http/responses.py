@@ -188,10 +188,13 @@ ChangeShown: TypeAlias = ConfigChange | MemberChange | LeaseChange | ClaimChange
 
 
 class Event(msgspec.Struct, frozen=True):
-    """The data of an event: the changes of `slot` that match the request."""
+    """The data of an event: the changes of `slot` that match the request. `writer` is the name in
+    the certificate that wrote them, and `caller` the name for which a listener's port did so."""
 
     slot: int
     changes: tuple[ChangeShown, ...]
+    writer: str | msgspec.UnsetType = msgspec.UNSET
+    caller: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class SqlAnswer(msgspec.Struct, frozen=True):

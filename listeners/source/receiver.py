@@ -145,7 +145,7 @@ class Sockets:
         helps: bool,
     ) -> None:
         self._cluster = cluster
-        self._credentials = credentials
+        self.credentials = credentials
         self._name = name
         self._directory = directory
         self._keep = keep
@@ -156,7 +156,7 @@ class Sockets:
         """Open the stream and join the group. Raises :class:`SourceError`."""
         self._source = Source(
             self._cluster,
-            self._credentials,
+            self.credentials,
             counters,
             name=self._name,
             keep=self._keep,
@@ -171,7 +171,7 @@ class Sockets:
         assert self._source is not None, "stream() comes first"
         return CatchupClient(
             self._cluster,
-            self._credentials,
+            self.credentials,
             self._name,
             counters,
             self._directory,
@@ -190,7 +190,7 @@ class Sockets:
         assert self._source is not None, "stream() comes first"
         trust = self._source.trust
         return CatchupConnection(
-            self._cluster, self._credentials, counters, {}, revoked, lambda: trust.voters
+            self._cluster, self.credentials, counters, {}, revoked, lambda: trust.voters
         )
 
     def use(self, voters: Voters) -> None:

@@ -244,7 +244,7 @@ class Backfill:
         slots, slice_slots = [], SLICE_SLOTS * self._stride
         for slot, data, _ in replica.apply(run):
             changes, machine.changes = machine.changes, ()  # not every slot reaches the machine
-            slots.append(AppliedSlot(slot, replica.value, len(data), replica.chain, changes))
+            slots.append(AppliedSlot.of(replica, data, changes))
             if slot % slice_slots == 0:
                 self._pace.rest()
         return Stored.of(replica), slots

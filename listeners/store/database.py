@@ -65,6 +65,7 @@ from trex_paxos.listeners.store.schema import (
     LEASED,
     LEAVE_VOTERS,
     LOG_TABLES,
+    LOG_TABLES_6,
     MACROS,
     MEMBERS,
     MOVE_CURSOR,
@@ -298,7 +299,7 @@ class Store:
         genesis, eras = self._genesis, self._eras
         if last is not None:
             if self._filled is None and self.keeps_history:
-                statements.defer(partial(logged, batch.slots))
+                statements.defer(partial(logged, batch.slots, batch.metadata.level))
             names, session_statements = self._sessions_after(batch)
             changes = [change for slot in batch.slots for change in slot.changes]
             edits = self._rings.after(changes, batch.metadata)
@@ -428,7 +429,7 @@ class Store:
             statements.extend(_restart_history(begin))
         elif self._is_surplus(oldest := self._oldest_that_fits()):
             statements.extend(Statement(sql, (oldest,)) for sql in (SET_HISTORY, *FORGET))
-        statements.defer(partial(logged, added))
+        statements.defer(partial(logged, added, self._file.level))
         statements.extend(self._record_earlier_voters(past, slots))
         filled = last if last < self._slot else None
         statements.extend(
@@ -736,7 +737,8 @@ def _whole_state(
     metadata: MetadataState, rings: StoredRings, sessions: Sessions
 ) -> Iterator[Statement]:
     """Statements that replace all rows of the state."""
-    raised = (table for step in level_steps(metadata.level) for table in step.tables)
+    steps = level_steps(metadata.level)
+    raised = (table for step in steps for table in step.tables if table not in LOG_TABLES_6)
     return joined(
         (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
         inserts(MEMBERS, map(row_json, metadata.members.values())),

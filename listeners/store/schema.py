@@ -24,8 +24,10 @@ Tables::
               it waits), waiting
     elections as ``locks``; the holder is the leader
     commits   slot, ballot ("era.round.voter" first proposed under), voter, time (the proposer's
-              clock, UTC, informational), kind, key, bytes (of the command), chain
-    history   slot, kind ("member", "config", "lease", "claim"), key, old JSON, new JSON, op
+              clock, UTC, informational), kind, key, bytes (of the command), chain; from feature
+              level 6 on also writer (the name in the certificate) and caller (at a listener's port)
+    history   slot, kind ("member", "config", "lease", "claim"), key, old JSON, new JSON, op; from
+              level 6 on also writer and caller
     listener  one row: name, applied, stored, tip, lag (slots behind the tip), history_from_slot;
               applied and tip are as of the last transaction
     voters    one row for each voter after each change of the voters: id, host, peer_port,
@@ -80,8 +82,9 @@ from trex_paxos.core.metadata.commands import (
     describe_command,
 )
 from trex_paxos.core.metadata.ring import Range, RingSettings
+from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
-from trex_paxos.core.wire.messages import Kind, Seat, Value
+from trex_paxos.core.wire.messages import NAMES_LEVEL, Kind, Seat, Value
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
 """Approximate limit on the text of one insert statement, in bytes."""
@@ -93,13 +96,23 @@ TIME_MS_MAX: Final = 253_402_300_799_999
 
 class AppliedSlot(msgspec.Struct, frozen=True, gc=False):
     """One applied slot: its decoded value, the size of the encoded value, the hash chain at the
-    slot, and the rows that it changed."""
+    slot, the rows that it changed, and who wrote it."""
 
     slot: int
     value: Value
     size_bytes: int
     chain: bytes
     changes: tuple[Change, ...] = ()
+    writer: str | None = None
+    caller: str | None = None
+
+    @classmethod
+    def of(
+        cls, replica: MachineReplica[Any], data: bytes, changes: tuple[Change, ...]
+    ) -> AppliedSlot:
+        """The slot that ``replica`` has just applied. ``data`` is its encoded value."""
+        names = replica.who_wrote(data)
+        return cls(replica.applied, replica.value, len(data), replica.chain, changes, *names)
 
 
 # --- tables -----------------------------------------------------------------------------------
@@ -264,6 +277,9 @@ SESSIONS: Final = _Table(
 )
 STATE_TABLES: Final = (MEMBERS, RING, CONFIG, LEASES, SESSIONS)
 LOG_TABLES: Final = (_COMMITS, _HISTORY)
+_NAMES: Final = (_column("writer", "VARCHAR"), _column("caller", "VARCHAR"))
+LOG_TABLES_6: Final = tuple(_Table(table.name, *table.columns, *_NAMES) for table in LOG_TABLES)
+"""``commits`` and ``history`` from feature level 6 on."""
 
 CREATE: Final = (
     "CREATE SCHEMA internal",
@@ -450,8 +466,8 @@ _RING_VIEWS: Final = (
 
 
 class LevelStep(NamedTuple):
-    """What a feature level adds to the file: state ``tables``, the statements that create them
-    (``changes``), and ``views`` and macros."""
+    """What a feature level adds to the file: new or wider ``tables``, the statements that create
+    them (``changes``), and ``views`` and macros."""
 
     tables: tuple[_Table, ...]
     changes: tuple[str, ...]
@@ -483,6 +499,15 @@ LEVEL_STEPS: Final = {
         (_at("config_at", CONFIG_4, "config"),),
     ),
     5: LevelStep((RINGS, NAMED_RANGES), (RINGS.create, NAMED_RANGES.create), _RING_VIEWS),
+    6: LevelStep(
+        LOG_TABLES_6,
+        tuple(
+            f"ALTER TABLE {table.name} ADD COLUMN {column.name} VARCHAR"
+            for table in LOG_TABLES
+            for column in _NAMES
+        ),
+        (),
+    ),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until
 then."""
@@ -539,7 +564,7 @@ class _RingRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     ring: str = ""
 
 
-class _CommitRow(msgspec.Struct, frozen=True, gc=False):
+class _CommitRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     slot: int
     ballot: str
     voter: int
@@ -548,15 +573,19 @@ class _CommitRow(msgspec.Struct, frozen=True, gc=False):
     key: str | None
     chain: bytes
     bytes: int
+    writer: str | None = None
+    caller: str | None = None
 
 
-class _HistoryRow(msgspec.Struct, frozen=True, gc=False):
+class _HistoryRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     slot: int
     kind: str
     key: str
     old: msgspec.Struct | None
     new: msgspec.Struct | None
     op: str
+    writer: str | None = None
+    caller: str | None = None
 
 
 class _VoterRow(msgspec.Struct, frozen=True, gc=False):
@@ -660,6 +689,8 @@ def _commit_json(slot: AppliedSlot) -> bytes:
             key,
             slot.chain,
             len(value.command),
+            slot.writer,
+            slot.caller,
         )
     )
 
@@ -759,19 +790,21 @@ class _Edits:
         yield from inserts(table, (line for line in self._lines.values() if line is not None))
 
 
-def logged(slots: Sequence[AppliedSlot]) -> Iterator[Statement]:
-    """Add ``slots`` to ``commits`` and ``history``."""
-    yield from inserts(_COMMITS, map(_commit_json, slots))
+def logged(slots: Sequence[AppliedSlot], level: int) -> Iterator[Statement]:
+    """Add ``slots`` to ``commits`` and ``history`` of feature level ``level``."""
+    commits, history = LOG_TABLES_6 if level >= NAMES_LEVEL else LOG_TABLES
+    yield from inserts(commits, map(_commit_json, slots))
     yield from inserts(
-        _HISTORY, (_history_json(slot.slot, change) for slot in slots for change in slot.changes)
+        history, (_history_json(slot, change) for slot in slots for change in slot.changes)
     )
 
 
-def _history_json(slot: int, change: Change) -> bytes:
+def _history_json(slot: AppliedSlot, change: Change) -> bytes:
     old = _shown(change.old) if change.old is not None else None
     new = _shown(change.new) if change.new is not None else None
     op = "insert" if old is None else "delete" if new is None else "update"
-    return _json.encode(_HistoryRow(slot, change.kind, change.key, old, new, op))
+    names = slot.writer, slot.caller
+    return _json.encode(_HistoryRow(slot.slot, change.kind, change.key, old, new, op, *names))
 
 
 def config_table(level: int) -> _Table:

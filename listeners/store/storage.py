@@ -43,13 +43,10 @@ class Storage:
         return self.backfill is not None or not self.store.keeps_history
 
     def add(
-        self, replica: MachineReplica[MetadataMachine], size_bytes: int, changes: tuple[Change, ...]
+        self, replica: MachineReplica[MetadataMachine], data: bytes, changes: tuple[Change, ...]
     ) -> None:
-        """Collect the slot that ``replica`` has just applied. ``size_bytes`` is the size of its
-        encoded value."""
-        self._slots.append(
-            AppliedSlot(replica.applied, replica.value, size_bytes, replica.chain, changes)
-        )
+        """Collect the slot that ``replica`` has just applied. ``data`` is its encoded value."""
+        self._slots.append(AppliedSlot.of(replica, data, changes))
 
     def flush(self, replica: MachineReplica[MetadataMachine], tip: int) -> None:
         """Pass the collected slots to the writer. Without any, pass on ``tip`` if it is newer than

@@ -29,7 +29,7 @@ from trex_paxos.listeners.writes.parameters import REQUEST_S
 from trex_paxos.listeners.writes.receipts import KEPT_S
 from trex_paxos.listeners.writes.rights import command_for, shared_prefixes
 from trex_paxos.runtime.http.errors import RefusedError
-from trex_paxos.voters.driver.driver import Driver, grant_held_by
+from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
 from trex_paxos.voters.driver.errors import (
     OutcomeUnknown,
     Rejected,
@@ -105,7 +105,8 @@ class WriteSender:
                 raise _refusal(error) from None
             return order.receipt(outcome.body, outcome.slot)
 
-        return await settled(driver.submit(data, until_s - anyio.current_time()), goes_on=has_key)
+        call = submit_for(driver, caller, data, until_s - anyio.current_time())
+        return await settled(call, goes_on=has_key)
 
     async def renew(self, lease_id: int, wait_s: float) -> Lease:
         """Have the leader renew a lease, and return it."""

@@ -21,7 +21,7 @@ from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.connection_state import ConnectionState
-from trex_paxos.voters.driver.driver import Driver, also_try, open_driver
+from trex_paxos.voters.driver.driver import Driver, also_try, open_driver, vouch_with
 
 LOOK_S: Final = 1.0
 """Interval between checks for new credentials, in seconds."""
@@ -143,6 +143,7 @@ class FolderWriter:
         user = self._user
         async with open_driver(self._cluster, self._folder) as user.driver:
             also_try(user.driver, lambda: self._replica.seats)
+            vouch_with(user.driver, self._replica.stream_keys)
             self._replaced.set()
             replaced = self._replaced = anyio.Event()
             task_status.started()

@@ -30,8 +30,10 @@ COMMAND_BYTES_MAX: Final = 1 << 20
 """Largest command a client may submit, in bytes."""
 KV_COMMAND_BYTES_MAX: Final = (16 << 20) // 10
 """The same for the commands of feature level 4. Each holds a request to etcd, of up to 1.5 MiB."""
-VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX + 128
-"""Largest encoded :class:`Value`, in bytes: a command and its envelope."""
+VALUE_BYTES_MAX: Final = KV_COMMAND_BYTES_MAX + 128 + 512
+"""Largest encoded :class:`Value`, in bytes: a command, its envelope and the name of a caller."""
+NAMES_LEVEL: Final = 6
+"""The feature level from which on a value may name a caller, and listeners show who wrote."""
 DATAGRAM_BYTES_MAX: Final = 1400
 """Largest UDP payload sent, in bytes: below every common path MTU."""
 PEER_DATAGRAMS_MAX: Final = 8
@@ -137,6 +139,13 @@ class Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
     command: bytes = b""
 
 
+class ValueWithCaller(Value, frozen=True, array_like=True, gc=False):
+    """A value that a listener's port has submitted for ``caller``. It decodes as a :class:`Value`
+    too: only :func:`value_caller` reads the name."""
+
+    caller: str = ""
+
+
 class Genesis(msgspec.Struct, frozen=True, array_like=True):
     """The value of the first slot: ``incarnations[i]`` belongs to ``voters[i]``. Its
     ``Value.sequence`` is the feature level that the cluster begins with (0: older versions)."""
@@ -200,6 +209,8 @@ class Eras(msgspec.Struct, frozen=True, array_like=True):
 
 _encoder = msgspec.msgpack.Encoder()
 _value_decoder = msgspec.msgpack.Decoder(Value)
+_caller_decoder = msgspec.msgpack.Decoder(ValueWithCaller)
+_PLAIN_HEADER: Final = _encoder.encode(Value(Kind.NOOP, NO_BALLOT))[0]
 
 
 def encode_value(value: Value) -> bytes:
@@ -221,6 +232,11 @@ def value_kind(data: bytes) -> int:
     """The kind of an encoded value, read without decoding (it follows the array header). -1 if the
     data is too short."""
     return data[1] if len(data) > 1 else -1
+
+
+def value_caller(data: bytes) -> str | None:
+    """The caller that an encoded value names, if any."""
+    return None if data[0] == _PLAIN_HEADER else _caller_decoder.decode(data).caller or None
 
 
 def message_tag(body: bytes) -> int:
@@ -900,9 +916,18 @@ CatchupMessage: TypeAlias = (
 # --- clients --------------------------------------------------------------------------------
 
 
+class Vouched(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The ``name`` of a caller that a listener's port has checked, and the ``proof`` that a
+    listener says so (``access.vouching``)."""
+
+    name: str
+    proof: bytes
+
+
 class Submit(msgspec.Struct, frozen=True, array_like=True, tag=80, gc=False):
     """Propose a command. ``kind`` is COMMAND, SKIP, OPEN or CLOSE; ``id`` pairs the reply with
-    the request on this connection; ``unanswered`` is the lowest sequence without an answer."""
+    the request on this connection; ``unanswered`` is the lowest sequence without an answer.
+    Older voters ignore ``caller``."""
 
     id: int
     kind: int
@@ -910,6 +935,7 @@ class Submit(msgspec.Struct, frozen=True, array_like=True, tag=80, gc=False):
     sequence: int
     unanswered: int
     command: bytes
+    caller: Vouched | None = None
 
 
 class Query(msgspec.Struct, frozen=True, array_like=True, tag=81):

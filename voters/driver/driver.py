@@ -28,7 +28,9 @@ import anyio
 import msgspec
 
 from trex_paxos.core.access import Grant
+from trex_paxos.core.access.vouching import vouched
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
+from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
     RENEW_LEASES_MAX,
@@ -154,6 +156,24 @@ def also_try(driver: Driver, seats: Callable[[], Iterable[Seat]]) -> None:
     driver._topology.told = seats  # noqa: SLF001 - as above
 
 
+def vouch_with(driver: Driver, stream: Callable[[], KeyRing | None]) -> None:
+    """Give ``driver`` the stream keys of its listener, for :func:`submit_for`."""
+    driver._stream = stream  # noqa: SLF001 - as above
+
+
+async def submit_for(
+    driver: Driver, caller: Grant | None, command: bytes, deadline_s: float
+) -> Outcome:
+    """As :meth:`Driver.submit`, for a ``caller`` that a listener's port has checked. The log names
+    that caller beside the driver's own certificate."""
+    if caller is None:
+        return await driver.submit(command, deadline_s)
+    named = vouched(driver._stream(), grant_held_by(driver), caller.name)  # noqa: SLF001 - as above
+    ticket = await driver.begin(command, driver._left_s(deadline_s))  # noqa: SLF001 - as above
+    ticket.call.caller = named  # it is sent in a later turn of the loop
+    return await driver.finish(ticket, ticket.since + deadline_s - loop_time())
+
+
 def check_usable(driver: Driver) -> None:
     """Raise Unavailable unless ``driver`` is open in this process and this event loop."""
     contact_of(driver).check_process()
@@ -245,6 +265,7 @@ class Driver:
         self._thread = 0
         """The thread in which that loop was last seen running."""
         self._tracer = tracer_in_use()
+        self._stream: Callable[[], KeyRing | None] = lambda: None
 
     # --- the cluster and the connection -----------------------------------------------------
 

@@ -34,6 +34,7 @@ from trex_paxos.core.wire.messages import (
     Refusal,
     RefusalReason,
     Submit,
+    Vouched,
 )
 from trex_paxos.voters.driver.deadlines import OneShot
 
@@ -75,6 +76,7 @@ class PendingCommand(msgspec.Struct, eq=False):
     copies: int = 0
     given_up: bool = False
     end: Outcome | Refusal | None = None
+    caller: Vouched | None = None
 
     @property
     def place(self) -> tuple[int, int]:
@@ -251,7 +253,9 @@ class Pipeline:
         call.copies += 1
         self._copies[call.id] = call
         unanswered = self._unanswered(call)
-        return Submit(call.id, call.kind, call.session, call.sequence, unanswered, call.command)
+        return Submit(
+            call.id, call.kind, call.session, call.sequence, unanswered, call.command, call.caller
+        )
 
     def _again(self, calls: Iterable[PendingCommand]) -> None:
         everything = {call.place: call for call in (*self._ready, *calls) if call.end is None}

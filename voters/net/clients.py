@@ -17,8 +17,11 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final, Generic, TypeVar
 
+import msgspec
+
 from trex_paxos.core.access import Holder, Names, nothing_named, why_denied
 from trex_paxos.core.access.reading import OutsideLimitError, limited
+from trex_paxos.core.access.vouching import is_proven
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
@@ -280,6 +283,7 @@ class ClientServer(FrameServer):
         """Total size of the replies since the last flush."""
         self.held: list[ClientConnection] = []
         self._entry = entry
+        self._credentials = credentials
         self._names = names
         self._on_input = on_input
         self.on_alone = on_input
@@ -362,7 +366,8 @@ class ClientServer(FrameServer):
             elif (size := len(request.command)) <= COMMAND_BYTES_MAX or size <= self._limit(
                 request
             ):
-                is_queued = self.submits.add(client, request, size)
+                submit = request if request.caller is None else self._proven(client, request)
+                is_queued = self.submits.add(client, submit, size)
                 commands += is_queued
             else:
                 self.count("client.too_large")
@@ -392,6 +397,15 @@ class ClientServer(FrameServer):
             except OutsideLimitError as error:
                 self._deny(client, request, why_denied(grant, request, self._names) or str(error))
         return kept
+
+    def _proven(self, client: ClientConnection, submit: Submit) -> Submit:
+        """``submit``, without its caller unless a listener vouches for that. The command stays: a
+        listener with an old stream key must still be able to write."""
+        stream, caller = self._credentials.keys.stream, submit.caller
+        if caller is not None and is_proven(stream, client.holder.grant, caller):
+            return submit
+        self.count("client.caller_dropped")
+        return msgspec.structs.replace(submit, caller=None)
 
     def _deny(self, client: ClientConnection, request: ClientRequest, why: str) -> None:
         self.count("client.unauthorized")

@@ -32,6 +32,7 @@ from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import LEADER, Delivered
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
+    NAMES_LEVEL,
     QUERY_RAISED,
     Answer,
     Await,
@@ -45,6 +46,7 @@ from trex_paxos.core.wire.messages import (
     SessionQuery,
     Submit,
     Value,
+    ValueWithCaller,
     encode_value,
 )
 from trex_paxos.runtime.logs import command_id
@@ -226,6 +228,8 @@ class Leadership:
                 submit.unanswered,
                 command,
             )
+            if submit.caller is not None and self._replica.level >= NAMES_LEVEL:  # it is proven
+                value = ValueWithCaller(**msgspec.structs.asdict(value), caller=submit.caller.name)
             values.append(encode_value(value))
             self.pending[slot] = (caller, submit.id, values[-1])
             if traced and submit.sequence:

@@ -65,7 +65,7 @@ def watch(
 
     The changes come from the multicast stream. Voters are only asked for what was missed. A
     reader or writer, which has no stream, follows a listener with --via. An etcd port shows only
-    keys: no members, leases or locks.
+    keys: no members, leases or locks, and not who wrote.
     """
     if kind not in (None, "config", "member", "lease", "claim"):
         end(USAGE, "--kind must be config, member, lease or claim")
@@ -175,10 +175,10 @@ async def _print(
     shown = 0
     async for delivery in deliveries:
         match delivery:
-            case SlotChanges(slot=slot, changes=changes):
+            case SlotChanges(slot=slot, changes=changes, writer=writer, caller=caller):
                 pass
             case Reset(to_slot=slot, changes=changes):
-                pass
+                writer = caller = None
             case Lagged(from_slot=first, to_slot=last):
                 typer.echo(
                     f"{why_lagged}: the changes of slots {first} to {last} were skipped",
@@ -188,25 +188,28 @@ async def _print(
             case _:
                 continue
         for change in changes:
-            print(_change_json(slot, change) if as_json else _change_words(slot, change))
+            print((_change_json if as_json else _change_words)(slot, change, writer, caller))
             shown += 1
             if shown == count:
                 return
         sys.stdout.flush()
 
 
-def _change_json(slot: int, change: Change) -> str:
+def _change_json(slot: int, change: Change, writer: str | None, caller: str | None) -> str:
     from trex_paxos.dashboard.fmt import json_line, plain
 
     old, new = plain(change.old), plain(change.new)
     fields = {"slot": slot, "kind": change.kind, "key": change.key, "old": old, "new": new}
-    return json_line(fields, for_terminal=sys.stdout.isatty())
+    return json_line(
+        fields | {"writer": writer, "caller": caller}, for_terminal=sys.stdout.isatty()
+    )
 
 
-def _change_words(slot: int, change: Change) -> str:
-    from trex_paxos.dashboard.fmt import one_line
+def _change_words(slot: int, change: Change, writer: str | None, caller: str | None) -> str:
+    from trex_paxos.dashboard.fmt import one_line, written_by
 
-    return one_line(f"{slot} {change.kind} {change.key}: {_row(change.old)} -> {_row(change.new)}")
+    rows = f"{_row(change.old)} -> {_row(change.new)}"
+    return one_line(f"{slot} {change.kind} {change.key}: {rows}{written_by(writer, caller)}")
 
 
 def _row(row: object) -> str:

@@ -15,7 +15,7 @@ from textual.worker import Worker
 
 from trex_paxos.core.metadata.commands import BytesEntry, text_bytes
 from trex_paxos.core.metadata.state import EMPTY
-from trex_paxos.dashboard.fmt import count, moment, one_line, size
+from trex_paxos.dashboard.fmt import count, moment, one_line, size, written_by
 from trex_paxos.dashboard.tui.key_history import (
     FAILURES,
     VERSIONS_MAX,
@@ -49,7 +49,8 @@ VALUE_COLUMNS: Final = (Column("value", "value", 1, grows=10_000),)
 HISTORY_COLUMNS: Final = (
     Column("slot", "slot", 11, right=True),
     Column("time", "time", 10),
-    Column("history", "history", 8, grows=10_000),
+    Column("by", "by", 16, rank=1, grows=12),
+    Column("history", "history", 16, grows=10_000),
 )
 NO_STORE: Final = "No history: this listener keeps no store."
 _NO_LINES: Final = ValueLines("", ())
@@ -206,19 +207,26 @@ class KeyDetail(Vertical):
         """The value to show, or the reason why there is none."""
         chosen, entry = self._chosen, self._state.config.get(key)
         if chosen is not None:
-            return (
-                f"Deleted in slot {count(chosen.slot)}." if chosen.op == "delete" else self._older
-            )
+            return self._deleted(chosen.slot) if chosen.op == "delete" else self._older
         if entry is not None:
             value = entry.raw if isinstance(entry, BytesEntry) else entry.value
             return KeyWritten(value, entry.slot, entry.lease)
         if self._past and self._past.versions and self._past.versions[0].op == "delete":
-            return f"Deleted in slot {count(self._past.versions[0].slot)}."
+            return self._deleted(self._past.versions[0].slot)
         return "There is no such key now."
+
+    def _by(self, slot: int) -> str:
+        """Who wrote ``slot``, as the end of a sentence, once the history is read."""
+        found = (each for each in (self._past.versions if self._past else ()) if each.slot == slot)
+        return next((written_by(each.writer, each.caller) for each in found), "")
+
+    def _deleted(self, slot: int) -> str:
+        return f"Deleted in slot {count(slot)}{self._by(slot)}."
 
     def _facts(self, shown: KeyWritten) -> str:
         lease = f"lease {shown.lease}" if shown.lease else "no lease"
         words = f"slot {count(shown.slot)}, {lease}, {size(self._bytes)}, {self._lines.form}"
+        words += self._by(shown.slot)
         if len(shown.value) > SHOWN_MAX:
             unit = "bytes" if isinstance(shown.value, bytes) else "characters"
             words += f". Only the first {count(SHOWN_MAX)} {unit} are shown"
@@ -248,7 +256,8 @@ class KeyDetail(Vertical):
             what = ("(select to see)", "dim")
         if version.op == "delete":
             what = ("✗ deleted", "warn")
-        return (count(version.slot), ""), (when, "dim"), what
+        who = " for ".join(filter(None, (version.writer, version.caller))) or "-"
+        return (count(version.slot), ""), (when, "dim"), (who, "dim"), what
 
     def _title(self, key: str) -> tuple[Line, ...]:
         lines = key_lines(key, max(10, self.size.width - 1), KEY_LINES) if key else ()

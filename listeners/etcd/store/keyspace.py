@@ -29,7 +29,7 @@ from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.listeners.writes.rights import shared_prefixes
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.voters.driver.driver import Driver, grant_held_by
+from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
 from trex_paxos.voters.driver.errors import Failed, Rejected, TooLarge, TrexError, Unauthorized
 
 REQUEST_S: Final = 7.0
@@ -195,7 +195,7 @@ class Keyspace:
                 ) from None
             left_s = ends_s - time.monotonic()
         try:
-            outcome = await driver.submit(encode_command(command), left_s)
+            outcome = await submit_for(driver, caller.grant, encode_command(command), left_s)
         except TrexError as error:
             raise error_of(error) from None
         self._written = max(self._written, outcome.slot)

@@ -13,10 +13,14 @@ KINDS: Final[tuple[str, ...]] = get_args(get_type_hints(Change)["kind"])
 
 
 class SlotChanges(msgspec.Struct, frozen=True):
-    """The changes of one slot that match the subscription, in the order they were made."""
+    """The changes of one slot that match the subscription, in the order they were made.
+    ``writer`` is the name in the certificate that wrote them, and ``caller`` the name for which a
+    listener's port did so. Each is None if there is none, or if it is not known."""
 
     slot: int
     changes: tuple[Change, ...]
+    writer: str | None = None
+    caller: str | None = None
 
 
 class Reset(msgspec.Struct, frozen=True):

@@ -77,12 +77,15 @@ class _SentChange(msgspec.Struct, gc=False):
 class _SentEvent(msgspec.Struct):
     slot: int
     changes: list[_SentChange]
+    writer: str | None = None
+    caller: str | None = None
 
 
 def changes_in(data: bytes) -> SlotChanges:
     """Decode the data of an event. Raises ``ValueError``."""
     event = msgspec.json.decode(data, type=_SentEvent)
-    return SlotChanges(event.slot, tuple(each.change() for each in event.changes))
+    changes = tuple(each.change() for each in event.changes)
+    return SlotChanges(event.slot, changes, event.writer, event.caller)
 
 
 def _whole(data: bytes) -> WholeState:

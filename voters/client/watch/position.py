@@ -66,7 +66,9 @@ class WatchPosition:
         self.slot = news.slot
         if isinstance(news, Progress) or not news.changes:
             return None
-        return SlotChanges(news.slot, tuple(map(self._apply, news.changes)))
+        return SlotChanges(
+            news.slot, tuple(map(self._apply, news.changes)), news.writer, news.caller
+        )
 
     def _apply(self, change: Change) -> Change:
         if self._rows is None:

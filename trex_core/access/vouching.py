@@ -1,0 +1,35 @@
+"""Vouching: how a listener's port names the caller of a write, and why a voter believes it.
+
+A port writes with the certificate of an ordinary writer. It shows that it is a listener with a hash
+under the stream key, which such a writer lacks. The hash covers both names, so it is of no use for
+another caller, or with another certificate. It travels only to voters, and is not in the log.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+
+from trex_paxos.core.access.grants import NAME_CHARS_MAX, Grant
+from trex_paxos.core.wire.keys import Key, KeyRing
+from trex_paxos.core.wire.messages import Vouched
+
+
+def vouched(stream: KeyRing | None, writer: Grant, caller: str) -> Vouched | None:
+    """The statement that ``writer`` writes for ``caller``; None without a ``stream`` key."""
+    return None if stream is None else Vouched(caller, _proof(stream.first, writer, caller))
+
+
+def is_proven(stream: KeyRing | None, writer: Grant, caller: Vouched) -> bool:
+    """Whether a listener has named ``caller`` for a command that came with the certificate of
+    ``writer``. A writer that follows has the stream key itself, so that proves nothing."""
+    name = caller.name
+    if stream is None or writer.follows or not 0 < len(name) <= NAME_CHARS_MAX:
+        return False
+    proofs = (_proof(key, writer, name) for key in stream.keys)
+    return name.isprintable() and any(hmac.compare_digest(caller.proof, each) for each in proofs)
+
+
+def _proof(key: Key, writer: Grant, caller: str) -> bytes:
+    names = f"{writer.name}\n{caller}".encode()  # no name has a line break
+    return hashlib.blake2b(names, key=key.secret, person=b"trex caller", digest_size=16).digest()
