@@ -50,7 +50,7 @@ HISTORY_COLUMNS: Final = (
     Column("slot", "slot", 11, right=True),
     Column("time", "time", 10),
     Column("by", "by", 16, rank=1, grows=12),
-    Column("history", "history", 16, grows=10_000),
+    Column("history", "history", 12, grows=10_000),
 )
 NO_STORE: Final = "No history: this listener keeps no store."
 _NO_LINES: Final = ValueLines("", ())

@@ -176,13 +176,13 @@ async def test_the_history_follows_a_real_cluster_and_shows_older_values():
         await client.delete(key)
         await client.put(key, '{"a":1}')
         async with tab(listener=listener) as (stage, pilot, sees):
-            await sees('"a": 1', "7 B, JSON, indented", "✗ deleted", "(not text)")
+            await sees('"a": 1', "7 B, JSON, indented, by 'admin'", "✗ deleted", "(not text)")
             await pilot.press("tab", "tab", "end")
             await sees("Older value: slot", "3 B, not text", "ff 00 41")
             await client.put(key, "newest")
             await sees("newest", "ff 00 41")
             await pilot.press("home")
-            await sees("6 B, text value ▸newest")
+            await sees("6 B, text, by 'admin' value ▸newest")
 
             async with anyio.create_task_group() as writes:
                 await pilot.press("end")

@@ -20,8 +20,10 @@ MUTANTS = (
         "http-jump-is-a-change",
         "a jump is a reset for every follower",
         EVENTS,
-        "case SlotChanges(slot, changed):",
-        "case SlotChanges(slot, changed) | Reset(_, slot, changed):",
+        "case SlotChanges(slot, changed, writer, caller):",
+        "case SlotChanges(slot, changed) | Reset(_, slot, changed):\n"
+        + 20 * " "
+        + "writer = caller = None",
         "listeners/http/test_http.py::test_a_jump_is_a_reset_for_every_follower",
     ),
     one(

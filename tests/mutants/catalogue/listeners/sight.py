@@ -54,7 +54,7 @@ MUTANTS = (
         "stored",
         "stored changes are cut",
         "listeners/http/history.py",
-        " if _is_in(sight, *row[1:])",
+        " if _is_in(sight, *row[1:5])",
         "",
         CHANGES,
     ),

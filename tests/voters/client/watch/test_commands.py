@@ -61,10 +61,11 @@ def test_a_writer_follows_its_prefix_across_a_restart_of_the_listener(tmp_path):
             slots.append(client.put("b/rate", "1").slot)
             cluster.start(*listen)
         assert words.wait(SOON_S) == lines.wait(SOON_S) == 0
-        words.wait_for_line("config b/rate: '0' -> '1'", SOON_S)
+        words.wait_for_line("config b/rate: '0' -> '1', by 'billing'$", SOON_S)
         last = json.loads(lines.wait_for_line(r'^\{.*"1".*', SOON_S)[0])
         old, new = ({"key": "b/rate", "value": str(n), "slot": slots[n]} for n in (0, 1))
-        assert last == {"slot": slots[1], "kind": "config", "key": "b/rate", "old": old, "new": new}
+        change = {"slot": slots[1], "kind": "config", "key": "b/rate", "old": old, "new": new}
+        assert last == change | {"writer": None, "caller": None}  # an etcd port cannot tell
         assert "shows only keys" in lines.output and "shows only keys" not in words.output
 
 
