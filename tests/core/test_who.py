@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import msgspec
 import pytest
 
@@ -136,7 +138,7 @@ def test_a_proof_holds_for_one_caller_one_writer_and_one_key():
 
 def test_a_proof_holds_while_a_step_of_a_rotation_has_reached_only_one_side():
     steps = [RING, KeyRing((OLD, NEW)), KeyRing((NEW, OLD)), KeyRing((NEW,))]
-    for before, after in zip(steps, steps[1:], strict=False):
+    for before, after in pairwise(steps):
         assert is_proven(before, PORT, vouched(after, PORT, "bob"))
         assert is_proven(after, PORT, vouched(before, PORT, "bob"))
 

@@ -87,7 +87,11 @@ def test_each_way_of_writing_is_named_and_a_backfill_finds_the_same(cluster, por
         # A new store starts from the snapshot. Its port has no changes in memory.
         assert listener.terminate(SOON_S) == 0
         shutil.rmtree(cluster.directory / "here")
-        event(listen(cluster, ports), "listener.history.filled")
+        cluster.voter(1).terminate()  # or it would send the few slots as repairs
+        cluster.start("voter-1", *voter, extra={"PYTHONPATH": str(ROOT)})
+        listener = listen(cluster, ports)
+        assert event(listener, "listener.(?:reset|ready)")["event"] == "listener.reset"
+        event(listener, "listener.history.filled")
         assert sql(web, history, last) == keys and sql(web, commits, last) == logged
         with web.stream("GET", f"/v1/changes?since={first - 1}") as stream:
             events = (json.loads(x[6:]) for x in stream.iter_lines() if x.startswith("data: "))

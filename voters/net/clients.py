@@ -404,7 +404,7 @@ class ClientServer(FrameServer):
         stream, caller = self._credentials.keys.stream, submit.caller
         if caller is not None and is_proven(stream, client.holder.grant, caller):
             return submit
-        self.count("client.caller_dropped")
+        self.count("caller.dropped")
         return msgspec.structs.replace(submit, caller=None)
 
     def _deny(self, client: ClientConnection, request: ClientRequest, why: str) -> None:

@@ -34,7 +34,7 @@ async def test_a_caller_without_proof_is_dropped_and_its_command_stays(desk):
     await desk.until(lambda: len(desk.gateway.submits) == len(callers))
     queued = [(each.command, each.caller) for _, each in desk.gateway.submits]
     assert queued == [(PUT, good), (PUT, None), (PUT, None), (PUT, None)]
-    assert desk.counted["client.caller_dropped"] == 2
+    assert desk.counted["caller.dropped"] == 2
 
 
 @pytest.mark.parametrize(("level", "logged"), [(5, None), (6, "bob")])
