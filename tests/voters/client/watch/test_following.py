@@ -69,7 +69,11 @@ async def test_it_yields_what_a_subscription_yields(ports, kind):
         await admin.revoke(lease)
         last = (await admin.delete(p + "a")).slot
         while watch.slot < last:
-            assert await following(watch) == await following(expected)
+            due = await following(expected)
+            assert due.writer == "admin"
+            if kind == "etcd":  # its events have no names
+                due = SlotChanges(due.slot, due.changes)
+            assert await following(watch) == due
 
 
 @both
@@ -303,7 +307,8 @@ async def test_blocking(ports, monkeypatch):
             with client.watch(p) as watch:
                 slot = client.put(p, "1").slot
                 change = Change("config", p, None, ConfigEntry(p, "1", slot))
-                assert next(watch) == SlotChanges(slot, (change,)) and watch.slot == slot
+                assert next(watch) == SlotChanges(slot, (change,), folder.name)
+                assert watch.slot == slot
             assert list(watch) == []
             left = client.watch(p)
         assert list(left) == []
