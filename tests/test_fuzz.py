@@ -93,6 +93,8 @@ KNOWN = {
     "src/trex_paxos/service/meaning.py": None,  # what its own voter wrote
     "src/trex_paxos/service/state.py": "service.",
     "src/trex_paxos/service/sharded.py": "shards.",
+    "src/trex_paxos/service/dumps/checking.py": "dumps.load",
+    "src/trex_paxos/service/dumps/dumping.py": "dumps.dump",
     "voters/shards/groups.py": None,  # the result of a request, from a voter by TLS
     "trex_core/metadata/encoding.py": "metadata.state_from",
     "trex_core/metadata/plans.py": "metadata.plan_of",

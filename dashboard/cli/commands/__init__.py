@@ -43,6 +43,7 @@ GROUPS: Final = {
     "lease": "locks",
     "leader": "cluster",
     "voters": "voters",
+    "service": "service",
     "shards": "shards",
     "upgrade": "upgrade",
     "snapshot": "snapshots",

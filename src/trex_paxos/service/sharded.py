@@ -146,6 +146,29 @@ def _free_later(items: list[object]) -> None:
             threading.Thread(target=free, name="trex-free", daemon=True).start()
 
 
+def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int, Arriving]]:
+    """The table in a group's snapshot, the state of each bucket that it holds, and the arriving
+    ones. Raises ``StateError``."""
+    found: defaultdict[bytes, list[memoryview]] = defaultdict(list)
+    pieces = pieces_in(data)
+    try:
+        table, heads = _head.decode(next(pieces, b""))
+    except (ValueError, RecursionError, OverflowError) as error:
+        raise StateError(f"no state of a sharded service: {error}") from error
+    for piece in pieces:
+        found[bytes(piece[:2])].append(piece[2:])
+    states = {
+        at: b"".join(found[bytes((_STATE, at))])
+        for at, place in enumerate(table.places)
+        if place.status in ("serving", "frozen")
+    }
+    arriving = {
+        at: Arriving(*head, tuple(map(bytes, found[bytes((_PART, at))])))
+        for at, head in heads.items()
+    }
+    return table, states, arriving
+
+
 def machine_for(cls: type) -> ServiceMachine:
     """A new replica of the class ``cls``, sharded or not."""
     return ShardedMachine(cls) if service_of(cls).keys else ServiceMachine(cls)
@@ -401,22 +424,9 @@ class ShardedMachine(ServiceMachine):
 
     def _state_from(self, data: bytes, *, is_newer: bool) -> Holdings:
         """The holdings in a snapshot, with decoded states in place of instances."""
-        found: defaultdict[bytes, list[memoryview]] = defaultdict(list)
-        pieces = pieces_in(data)
-        try:
-            table, heads = _head.decode(next(pieces, b""))
-        except (ValueError, RecursionError, OverflowError) as error:
-            raise StateError(f"no state of a sharded service: {error}") from error
-        for piece in pieces:
-            found[bytes(piece[:2])].append(piece[2:])
+        table, stored, arriving = split_holdings(data)
         states = {
-            at: state.decoded(self.service, b"".join(found[bytes((_STATE, at))]), is_newer=is_newer)
-            for at, place in enumerate(table.places)
-            if place.status in ("serving", "frozen")
-        }
-        arriving = {
-            at: Arriving(*head, tuple(map(bytes, found[bytes((_PART, at))])))
-            for at, head in heads.items()
+            at: state.decoded(self.service, it, is_newer=is_newer) for at, it in stored.items()
         }
         return Holdings(table, states, arriving)
 

@@ -610,7 +610,7 @@ def test_every_verb_takes_the_cluster_file():
     without = {path for path in all_verbs - with_config if len(path) > 1}
     assert without <= {
         ("trex", "init"), ("trex", "demo"), ("trex", "config"), ("trex", "lease"),
-        ("trex", "snapshot", "verify"), ("trex", "dev"),
+        ("trex", "snapshot", "verify"), ("trex", "dev"), ("trex", "service", "load"),
         ("trex", "user", "add"), ("trex", "user", "list"), ("trex", "user", "remove"),
     }  # fmt: skip
 

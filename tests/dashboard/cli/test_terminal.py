@@ -92,6 +92,8 @@ upgrade raise
 snapshot
 snapshot save X.backup
 snapshot verify X.backup
+service dump X --from X.backup
+service load X.json --service X:X --out X.seed
 init X.new --voters 1 --seed X.json
 cert issue X --role reader
 cert issue w --role writer --prefix X

@@ -298,7 +298,7 @@ class TypedDictKind(ValueKind):
     def __init__(self, cls: type, keys: Iterable[str], required: frozenset[str]) -> None:
         self.name, self.classes, self.is_mutable = cls.__name__, (dict,), True
         self.keys: Final = tuple(keys)
-        self._required = required
+        self.required = required
         typed_dict: Any = TypedDict
         self.wire = typed_dict(self.name, dict.fromkeys(self.keys, bytes), total=False)
         self.wire_classes = (dict,)
@@ -312,16 +312,16 @@ class TypedDictKind(ValueKind):
         """As dicts."""
         self.check(column, walk)
         for at, each in enumerate(column):
-            if odd := (each.keys() - self.keys) or (self._required - each.keys()):
+            if odd := (each.keys() - self.keys) or (self.required - each.keys()):
                 key = shown(min(odd, key=str))
-                fault = f"it lacks {key}" if odd <= self._required else f"there is no field {key}"
+                fault = f"it lacks {key}" if odd <= self.required else f"there is no field {key}"
                 raise Unfaithful(at, f"is not of the type {self.name}: {fault}")
         return self._converted(column, lambda part, values: part.pack(values, walk))
 
     def unpack(self, column: Column) -> Column:
         """From dicts."""
         for each in column:
-            if lacking := self._required - each.keys():
+            if lacking := self.required - each.keys():
                 raise ValueError(f"{self.name} lacks its key {min(lacking)!r}")
         return self._converted(column, lambda part, values: part.unpack(values))
 

@@ -198,6 +198,10 @@ class ObjectKind(ValueKind):
                     return one != two
         return False
 
+    def takes_others(self, names: Iterable[str]) -> bool:
+        """Whether an object can have these attributes beside its fields."""
+        return all(it in self._slots or (self._has_dict and it not in self._names) for it in names)
+
     # --- what other kinds of objects do otherwise -------------------------------------------
 
     def _blanks(self, count: int) -> Column:

@@ -105,6 +105,11 @@ class ClassUnionKind(ValueKind):
         members = dict(zip(self.classes, self.parts, strict=True))
         return _by_member(column, [members[type(each)] for each in column], packed)
 
+    def wrapped(self, member: ValueKind, shadow: msgspec.Struct) -> object:
+        """The decoded wire form of the union, for that of one ``member``."""
+        key = next((key for each, key in self._places.items() if each is member), None)
+        return self.wire(**{key: shadow}) if key else self.wire(*msgspec.structs.astuple(shadow))
+
     def unpack(self, column: Column) -> Column:
         """Each value by its key."""
         chosen, shadows = [self._first] * len(column), column.copy()

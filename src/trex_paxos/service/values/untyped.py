@@ -18,11 +18,11 @@ from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, Walk, with_a
 from trex_paxos.service.values.packing import DEPTH_MAX, decode_as, encode_unsorted
 
 _SINGLE: Final = (type(None), bool, int, float, str, bytes, Decimal, UUID)
-_SCALARS: Final = {
+SCALARS: Final = {
     cls.__name__: (ScalarKind(cls, [cls], cls.__name__), msgspec.msgpack.Decoder(cls))
     for cls in (*_SINGLE, dt.datetime, dt.date, dt.time, dt.timedelta)
 }
-_CONTAINERS: Final[dict[str, Any]] = {
+CONTAINERS: Final[dict[str, Any]] = {
     cls.__name__: cls for cls in (tuple, list, set, frozenset, dict)
 }
 _named: Final = msgspec.msgpack.Decoder(tuple[str, list[bytes]])
@@ -50,9 +50,9 @@ def decode_attributes(encoded: Mapping[str, bytes]) -> dict[str, object]:
 
 def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
     cls = type(value)
-    if cls.__name__ in _SCALARS and cls in (scalar := _SCALARS[cls.__name__][0]).classes:
+    if cls.__name__ in SCALARS and cls in (scalar := SCALARS[cls.__name__][0]).classes:
         return encode_unsorted((cls.__name__, [encode_unsorted(*scalar.pack([value], walk))]))
-    if _CONTAINERS.get(cls.__name__) is not cls or not depth:
+    if CONTAINERS.get(cls.__name__) is not cls or not depth:
         raise Unfaithful(
             0,
             f"is no field, and holds {with_article(cls)}, so it would be lost. Make it a field "
@@ -67,13 +67,13 @@ def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
 
 def _decoded(data: bytes, depth: int) -> object:
     name, encoded = _named.decode(data)
-    if name in _SCALARS:
-        decoder = _SCALARS[name][1]
+    if name in SCALARS:
+        decoder = SCALARS[name][1]
         is_extension = encoded[0][0] in (0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9))
         return decode_as(decoder, encoded[0]) if is_extension else decoder.decode(encoded[0])
     if not depth:
         raise ValueError(f"an attribute is nested more than {DEPTH_MAX} deep")
-    cls, items = _CONTAINERS[name], [_decoded(each, depth - 1) for each in encoded]
+    cls, items = CONTAINERS[name], [_decoded(each, depth - 1) for each in encoded]
     if cls in (set, frozenset, dict):
         check_hashes(items[::2] if cls is dict else items)
     return dict(zip(items[::2], items[1::2], strict=True)) if cls is dict else cls(items)

@@ -1,0 +1,185 @@
+"""Commands for a service's state: print it as JSON, and make a seed from such JSON."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    BROKEN,
+    NO_QUORUM,
+    REFUSED,
+    Call,
+    end,
+    on_cluster,
+    output,
+    reports_errors,
+    say,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.core.seed import Seed
+
+service_app = typer.Typer(
+    help="Print the state of a service as JSON, or make a new cluster's seed from such JSON.",
+    no_args_is_help=True,
+)
+
+ROUNDS_MAX: Final = 4
+"""How often a dump asks all groups, if buckets move between their answers."""
+
+
+@service_app.command()
+@on_cluster(deadline=30.0, groups=True)
+def dump(
+    call: Call,
+    attribute: Annotated[
+        str | None, typer.Argument(metavar="[ATTRIBUTE]", help="Print only this attribute.")
+    ] = None,
+    backups: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--from",
+            envvar="TREX_SERVICE_DUMP_FROM",
+            metavar="FILE",
+            dir_okay=False,
+            help="Read this backup or seed instead of a running cluster. Give one for each group. "
+            "`-`: standard input.",
+        ),
+    ] = None,
+) -> None:
+    """Print the state of a service as JSON, with every write that was acknowledged before.
+
+    It needs the role admin, and no class. With --group, it shows all groups as one state.
+    """
+    from trex_paxos.core.metadata.state import StateError
+    from trex_paxos.dashboard.admin.backup import read_seeds
+    from trex_paxos.service.dumps.dumping import DumpError, SavedService, ServiceDump
+
+    found = ServiceDump()
+    try:
+        for _ in range(1 if backups else ROUNDS_MAX):
+            seeds = (read_seeds([it]).newest for it in backups) if backups else _taken(call)
+            missing = found.add(list(map(SavedService, seeds)))
+            del seeds
+            if not missing:
+                break
+        else:
+            end(
+                REFUSED if backups else NO_QUORUM,
+                f"{len(missing)} of the 256 buckets, such as {missing[0]}, are in none of these "
+                "groups, or may have left them. Name every group. Backups must be from the same "
+                "side of each move. `trex shards` shows where the buckets are",
+            )
+        with output():
+            sys.stdout.writelines(found.text(attribute))
+    except DumpError as error:
+        end(REFUSED, str(error))
+    except StateError as error:
+        end(BROKEN, f"the snapshot is damaged: {error}")
+
+
+def _taken(call: Call) -> list[Seed]:
+    """A new backup of each group."""
+    import asyncio
+
+    from trex_paxos.core.machine import SERVICE_PREFIX
+    from trex_paxos.core.seed import decode_seed
+    from trex_paxos.dashboard.admin import backup
+    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.voters.driver.errors import TrexError
+    from trex_paxos.voters.shards.groups import open_groups
+
+    files, seeds = call.read_groups(), []
+
+    async def take() -> None:
+        async with open_groups(files, SERVICE_PREFIX, call.deadline_s) as groups:
+            for file, group in zip(files, groups, strict=True):
+                credentials = Credentials(file.credentials, file.cluster.cluster_id_bytes)
+                try:
+                    data = await backup.take(group.driver, credentials, 0, call.deadline_s)
+                except TrexError as error:
+                    raise group.named(error) from error
+                seeds.append(decode_seed(file.name, data))
+
+    asyncio.run(take())
+    return seeds
+
+
+@service_app.command()
+@reports_errors
+def load(
+    file: Annotated[
+        Path,
+        typer.Argument(metavar="FILE", dir_okay=False, help="A whole dump. `-`: standard input."),
+    ],
+    service: Annotated[
+        str,
+        typer.Option(
+            "--service",
+            envvar="TREX_SERVICE_LOAD_SERVICE",
+            metavar="MODULE:CLASS",
+            help="The class that the new cluster will run.",
+        ),
+    ],
+    seed: Annotated[
+        Path,
+        typer.Option(
+            "--out",
+            envvar="TREX_SERVICE_LOAD_OUT",
+            metavar="SEED",
+            dir_okay=False,
+            help="A new file. `-`: standard output.",
+        ),
+    ],
+    metadata_of: Annotated[
+        int | None,
+        typer.Option(
+            envvar="TREX_SERVICE_LOAD_METADATA_OF",
+            metavar="N",
+            min=1,
+            help="If several groups have keys or members: keep those of the Nth, and no others.",
+        ),
+    ] = None,
+) -> None:
+    """Check a dump against a class, and write a seed for `trex init --seed`. Needs no cluster.
+
+    For a sharded class, the seed is one group with all buckets, and dicts are spread by their keys.
+
+    Exit code 1: the file has faults. Each is printed with its path, and nothing is written.
+    """
+    from trex_paxos.runtime import files
+    from trex_paxos.service import ServiceError
+    from trex_paxos.service.definition import load_service
+    from trex_paxos.service.dumps.checking import parsed
+    from trex_paxos.service.dumps.dumping import DumpError
+    from trex_paxos.service.dumps.loading import seed_of
+    from trex_paxos.voters.recovery.seed_file import SEED_BYTES_MAX
+    from trex_paxos.voters.storage.snapshots import write_whole
+
+    name, out = files.input_name(file), files.output_name(seed)
+    if seed.is_file() and not files.is_standard_output(seed):
+        end(REFUSED, f"{out} exists and is not overwritten. Choose another name")
+    gc.disable()  # each collection would search all objects, and none is garbage
+    try:
+        cls = load_service(service)
+        chunks = seed_of(parsed(files.read_file(file, SEED_BYTES_MAX)), cls, metadata_of)
+    except ServiceError as error:
+        end(REFUSED, str(error))
+    except OSError as error:
+        end(BROKEN, f"{name} cannot be read: {error.strerror}")
+    except (DumpError, RecursionError) as error:
+        for line in error.args if isinstance(error, DumpError) else ["it is nested too deeply"]:
+            say(f"{name}: {line}")
+        end(REFUSED, f"{out} was not written")
+    finally:
+        gc.enable()
+    try:
+        files.write_file(seed, chunks, write_whole)
+    except OSError as error:
+        end(BROKEN, f"{out} cannot be written: {error.strerror}")
+    say(f"Wrote {out}. Make a new cluster from it: trex init DIR --seed {seed}")
