@@ -26,6 +26,7 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.service_view import ServiceView, with_page
 
 SPANS_MAX: Final = 4_000
 """Maximum number of spans kept for the ballot timeline."""
@@ -347,6 +348,7 @@ class View(msgspec.Struct, frozen=True):
     resumed_ms: int = 0
     """When the observer resumed after its last pause, which lasted ``paused_ms``."""
     paused_ms: int = 0
+    service: ServiceView | None = None
 
     def voter(self, voter: int) -> VoterView | None:
         """The voter with that id."""
@@ -586,6 +588,8 @@ def _tipped(view: View, event: Tipped) -> View:
     view = _merge_transitions(view, known, digest, at_ms)
     view = _settled(view, event.voter, tip, at_ms)
     view = _seated(view, tip, at_ms)
+    if digest.service is not None:
+        view = _with(view, service=with_page(view.service, tip.ballot, digest.service, at_ms))
     for row in digest.listeners.rows:
         view = _reported(view, row.report, at_ms - max(0, row.age_ms), direct=False)
     return view

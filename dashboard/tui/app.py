@@ -36,6 +36,7 @@ from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.tabs.overview import Overview
+from trex_paxos.dashboard.tui.tabs.service import ServicePane
 from trex_paxos.dashboard.tui.tabs.sql import SqlPane
 from trex_paxos.dashboard.tui.widgets import confirm
 from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, explain
@@ -72,6 +73,7 @@ PANES: Final[tuple[Callable[[], Pane], ...]] = (
     SqlPane,
     LocksPane,
     KeysPane,
+    ServicePane,
 )
 """The tabs, in order."""
 READ_ONLY: Final = "read-only: start with --admin to do this"
@@ -80,7 +82,7 @@ A_RECORDING: Final = "this is a recording: nothing can be done to what it shows"
 KEYS: Final = """
 | Key | |
 |---|---|
-| 1 to 6 | the tabs (or click) |
+| 1 to 7 | the tabs (or click), also the empty ones |
 | tab, arrows | move; what is selected is what Explain explains |
 | e, Enter | explain what is selected, or the cluster |
 | g | explain a ballot, slot or voter by name |
@@ -279,6 +281,8 @@ class DashApp(App[None]):
         replay = () if progress is None else replay_words(feed.source, progress, feed.speed)
         cluster = visible(view.cluster)
         late_ms = self.delay.late_ms
+        panes = self._panes()
+        self._tabs.empty -= {at for at in self._tabs.empty if panes[at].has_content(view, feed)}
         self._tabs.show(right_sides(cluster, age_ms, stale=stale, replay=replay, late_ms=late_ms))
         self.pane.show(view, feed)
 

@@ -25,6 +25,7 @@ SCREENS = (
     ("sql", "failover", 20_000, (120, 30), ("4", "f2", "enter")),
     ("keys", "applications", 10_500, (80, 24), ("6", "down", "right", *["down"] * 3)),
     ("keys-filter", "applications", 10_500, (80, 24), ("6", "slash", *"time", "enter")),
+    ("service", "shards", 8_500, (80, 24), ("7",)),
 )
 """(name, recording, milliseconds into it, size, keys pressed)"""
 

@@ -98,6 +98,8 @@ class StateHash:
         self._sessions = sessions
         self._machine = machine
         self._hash = hashlib.blake2b(digest_size=8)
+        self.size_bytes = 0
+        """The size of the chunks that have been read."""
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the machine's chunks, and hash them on the way. Any one thread may read them."""
@@ -108,6 +110,7 @@ class StateHash:
             self._hash.update(_encoder.encode(fields))
         for chunk in self._machine:
             self._hash.update(chunk)
+            self.size_bytes += len(chunk)
             yield chunk
 
     @property

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
+from trex_paxos.core.machine import SERVICE_PREFIX
+from trex_paxos.core.monitoring.services import count_buckets
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, Durations, EtcdState, is_ready
 from trex_paxos.core.wire.messages import Divergence
 
@@ -39,6 +41,16 @@ def _beginning(counters: Mapping[str, int], *prefixes: str) -> dict[str, float]:
 
 def _differs_since(found: Divergence | None, *, only_bytes: bool) -> int:
     return found.since if found is not None and found.only_bytes == only_bytes else 0
+
+
+def _by_method(name: str, text: str, field: str, per_unit: float = 1) -> Metric:
+    return Metric(
+        f"trex_service_{name}",
+        "counter" if name.endswith("_total") else "gauge",
+        text,
+        lambda v, _: {each.name: getattr(each, field) / per_unit for each in v.service.methods},
+        "method",
+    )
 
 
 _FIRST: Final = (
@@ -236,6 +248,40 @@ VOTER: Final = (
     ),
 )
 
+SERVICE: Final = (
+    Metric(
+        "trex_service_level",
+        "gauge",
+        "Level that the service has been raised to",
+        lambda v, _: {v.status.machine.removeprefix(SERVICE_PREFIX): v.service.level},
+        "service",
+    ),
+    Metric(
+        "trex_service_state_bytes",
+        "gauge",
+        "Size of the encoded state, with the keys, when it was last checked; missing until then",
+        lambda v, _: v.service.state_bytes or None,
+    ),
+    _by_method("calls_total", "Calls run here: commands, and queries while it leads", "calls"),
+    _by_method("errors_total", "Those that raised, or whose result was lost", "errors"),
+    _by_method("call_seconds_total", "Time that it spent in these calls", "time_us", 1e6),
+    _by_method("longest_call_seconds", "Time of the longest since it started", "longest_us", 1e6),
+    Metric(
+        "trex_service_read_replicas",
+        "gauge",
+        "Read replicas that report",
+        lambda v, _: v.read_replicas,
+    ),
+    Metric(
+        "trex_service_buckets",
+        "gauge",
+        "Buckets of a sharded class: `serving`, `leaving`, `arriving` or `elsewhere`",
+        lambda v, _: count_buckets(v.service.buckets) or None,
+        "state",
+    ),
+)
+"""The further metrics of a voter with a service."""
+
 LISTENER: Final = (
     *_FIRST,
     Metric("trex_info", "gauge", "1", lambda v, _: {v.version: 1}, "version"),
@@ -400,6 +446,7 @@ def tables() -> str:
     parts = []
     for who, metrics in (
         ("voter", VOTER),
+        ("voter with a service", SERVICE),
         ("listener", LISTENER),
         ("listener with `--etcd`", ETCD),
     ):

@@ -15,7 +15,7 @@ import msgspec
 
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
-from trex_paxos.core.wire.messages import Status
+from trex_paxos.core.wire.messages import ServiceFigures, Status
 
 VITALS: Final = b"="
 """The prefix of a report among the lines sent to a child process. Older versions ignore it."""
@@ -113,6 +113,8 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     """When the newest snapshot was written, in milliseconds since 1970; 0: there is none."""
     quotas: dict[str, tuple[int, int]] = {}
     """For each quota of the state: how much is used, and the limit."""
+    service: ServiceFigures | None = None
+    read_replicas: int = 0
 
 
 class EtcdState(enum.IntEnum):

@@ -307,6 +307,11 @@ class Roster:
         self._survey(now_ms)
         return tuple(self._levels)
 
+    @property
+    def read_replicas(self) -> int:
+        """How many of the known listeners have the class of a service."""
+        return sum(number for (_, service_level), number in self._levels.items() if service_level)
+
     def entries(self, now_ms: int) -> tuple[ListenerSeen, ...]:
         """All listeners, the one with the oldest report first."""
         self._survey(now_ms)

@@ -649,23 +649,16 @@ class MethodFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ServiceFigures(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One voter's figures of its service (``monitoring.services``).
-
-    - ``state_bytes``: the size of the encoded state after ``state_slot`` (0: not measured yet).
-    - ``methods``: those from number ``first`` on, of ``method_count``.
-    - ``buckets``: what this group does with each bucket, packed. Empty: the class has no keys.
-    - ``moves``: some moves under way, as (bucket, the group that it goes to, bytes received).
-    """
+    """One voter's figures of its service. ``state_bytes`` is the size of the encoded state after
+    ``state_slot`` (0: not measured yet). ``methods`` are those from number ``first`` on.
+    ``buckets`` is packed by ``monitoring.services``, and empty for a class without keys."""
 
     level: Number
-    level_known: Number
     state_bytes: Number = 0
     state_slot: Number = 0
-    method_count: Number = 0
     first: Number = 0
     methods: tuple[MethodFigures, ...] = ()
     buckets: bytes = b""
-    moves: tuple[tuple[Number, str, Number], ...] = ()
 
 
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):

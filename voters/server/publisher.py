@@ -78,6 +78,8 @@ VOTER_TIP_MS: Final = 900
 """Interval between the tips of any other voter (guaranteed: 1000)."""
 CHANGE_TIP_MS: Final = 100
 """A voter whose role has changed sends a tip at once, but no sooner than this after its last."""
+ELECTION_TRANSITIONS: Final = 3
+"""The role changes of a voter that wins an election: it polls, stands and leads."""
 QUIET_TICKS: Final = 2
 """After this many ticks without new slots the leader sends an extra tip, so that a listener soon
 notices if the last datagram was lost."""
@@ -178,7 +180,7 @@ class Publisher:
     ) -> None:
         """Multicast the tip, the stream's heartbeat, in one datagram. ``listeners(bytes_max)``
         fills the space that ``digest`` leaves. If that space is too small, the oldest transitions
-        are dropped from ``digest``."""
+        are dropped from ``digest``, and before the last few the figures of its service."""
         self.announce = False
         mark = self._signer.mark
         last = self._cache.last
@@ -200,8 +202,11 @@ class Publisher:
         )
         body = encode_body(tip)
         size_max = DATAGRAM_BODY_BYTES_MAX - DIGEST_BYTES
-        while len(body) > size_max and digest.transitions:
-            digest = replace(digest, transitions=digest.transitions[1:])
+        while len(body) > size_max and (digest.transitions or digest.service):
+            if digest.service and len(digest.transitions) <= ELECTION_TRANSITIONS:
+                digest = replace(digest, service=None)
+            else:
+                digest = replace(digest, transitions=digest.transitions[1:])
             body = encode_body(replace(tip, digest=digest))
         if listeners is not None:
             left = DATAGRAM_BODY_BYTES_MAX - len(body)

@@ -237,6 +237,7 @@ class SnapshotWriter:
                     self._on_done()
                     continue
                 self._report.snapshot_ended("")
+                self._report.state_size = hashed.size_bytes, capture.slot
                 self._on_hashed(capture.slot, hashed.value)
                 self._report.snapshot_slot = max(self._report.snapshot_slot, capture.slot)
                 if oldest:

@@ -33,9 +33,11 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.process import product_version
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.service_figures import ServiceReporter
 from trex_paxos.voters.storage.journal import Journal
 
 TRANSITIONS_PER_TIP: Final = 8
@@ -135,6 +137,10 @@ class StatusReporter:
         self.free_bytes = 0
         self.snapshot_slot = snapshot_slot
         """The slot of the newest durable snapshot; 0: none."""
+        self.state_size = (0, 0)
+        """The bytes of the encoded state when it was last hashed, and that slot."""
+        machine = replica.machine
+        self._service = ServiceReporter(machine) if isinstance(machine, ServiceMachine) else None
         self.divergence: Divergence | None = None
         self.agreed: Fingerprints | None = None
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
@@ -286,7 +292,14 @@ class StatusReporter:
         )
 
     def vitals(
-        self, state: State, now_s: float, *, clients: int, listeners: int, revoked: bool
+        self,
+        state: State,
+        now_s: float,
+        *,
+        clients: int,
+        listeners: int,
+        revoked: bool,
+        read_replicas: int = 0,
     ) -> VoterVitals:
         """The figures for the metrics and health endpoints."""
         if state.leader != NO_BALLOT:
@@ -313,6 +326,8 @@ class StatusReporter:
                 quota.name: (used, quota.limit)
                 for quota, used in zip(QUOTAS, self._replica.used, strict=False)
             },
+            service=self._service and self._service.whole(self.state_size),
+            read_replicas=read_replicas,
         )
 
     def digest(self, state: State, now_s: float, commit_us: tuple[int, int]) -> VoterDigest:
@@ -322,6 +337,7 @@ class StatusReporter:
         sync_us = self._sync_figures_us
         since_s = time.monotonic()
         voters = voters_now(config, state)
+        service = self._service if isinstance(role, Leader) else None
         return VoterDigest(
             role=self._role(state),
             promised=state.promised,
@@ -365,5 +381,6 @@ class StatusReporter:
             agreed=self.agreed,
             divergence=self.divergence,
             snapshot_error=one_line(self.snapshot_error, ERROR_BYTES_MAX),
+            service=service and service.page(self.state_size, now_s),
             used=self._replica.used,
         )

@@ -951,6 +951,7 @@ class Voter(OwnClients):
                 now_s,
                 clients=len(self._clients.connections),
                 listeners=self._roster.expected(int(now_s * 1000)),
+                read_replicas=self._roster.read_replicas,
                 revoked=self._revocation_check.is_revoked,
             )
             self._archive.report(encode_vitals(vitals))

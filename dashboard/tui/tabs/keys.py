@@ -173,6 +173,10 @@ all keys at a past slot, use the slider of the SQL tab.
 
     # --- what is shown
 
+    def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
+        """Whether there is a key."""
+        return bool(feed.listener.state.config)
+
     def show(self, view: View, feed: Feed) -> None:
         """Draw the keys of the listener's state."""
         self._listener, self._state, self._now_ms = feed.listener, feed.listener.state, view.now_ms

@@ -57,6 +57,10 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         yield self._summary
         yield self._table
 
+    def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
+        """Whether a lock or an election is held."""
+        return bool(feed.listener.state.claims.rows)
+
     def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
         """Draw the claims of the listener's state."""
         claims = feed.listener.state.claims

@@ -193,6 +193,10 @@ selected. A click on the band selects its owner.
         """Stop the worker thread."""
         self._thread.close()
 
+    def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
+        """Whether there is a member or a named ring."""
+        return bool(feed.listener.state.members or feed.listener.state.rings)
+
     def show(self, view: View, feed: Feed) -> None:
         """Draw the members and the ring of the newest state, as soon as its layout is computed."""
         self._view = view

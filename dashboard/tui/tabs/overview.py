@@ -17,8 +17,10 @@ from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.tabs.service import headline, service_name
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog
 from trex_paxos.dashboard.tui.widgets.header import NOW_MS, whole_age
+from trex_paxos.dashboard.tui.widgets.lines import Lines
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable, arranged
 from trex_paxos.dashboard.tui.widgets.slots import SlotLane, Sparks
@@ -161,8 +163,9 @@ In a healthy cluster nearly all are fixed. ← → choose one.
 """
 
     def compose(self) -> ComposeResult:
-        """Create the voters' table, the timeline, the slots, the rates and the log, from the
-        top."""
+        """Create the service's line, the voters' table, the timeline, the slots, the rates and the
+        log, from the top."""
+        yield Lines(id="service")
         yield VotersTable(COLUMNS, id="voters")
         yield Timeline(id="timeline")
         yield SlotLane(id="slots")
@@ -180,9 +183,12 @@ In a healthy cluster nearly all are fixed. ← → choose one.
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw ``view``. Cheap when nothing changed."""
-        if len(view.voters) != self._voters:
-            self._voters = len(view.voters)
+        service, has_service = self.query_one("#service", Lines), bool(service_name(view))
+        if (len(view.voters), has_service) != (self._voters, service.display):
+            self._voters, service.display = len(view.voters), has_service
             self._lay_out()
+        if has_service:
+            service.put((headline(view, self.app.size.width),))
         levels = voter_levels(view)
         by_id = {each.voter: each for each in view.voters}
         known = voter_addresses(feed)
@@ -217,7 +223,7 @@ In a healthy cluster nearly all are fixed. ← → choose one.
             self.query_one(Sparks),
         )
         table.styles.height = voters + 1
-        left = height - (voters + 1) - (voters + 2) - 2 - 2
+        left = height - (voters + 1) - (voters + 2) - 2 - 2 - self.query_one("#service").display
         terse = left < LOG_LINES_MIN
         self.set_class(left >= LOG_LINES_ROOMY, "-roomy")
         timeline.terse = rates.terse = terse

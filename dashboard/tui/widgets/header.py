@@ -115,31 +115,39 @@ class Tabs(Lines):
         super().__init__(id=id)
         self._titles = titles
         self.active = 0
+        self.empty = set(range(len(titles)))
+        """The tabs that have had nothing to show so far. One that had stays, so none flickers."""
         self._rights: tuple[Line, ...] = ()
+        self._labels: list[tuple[int | None, Piece]] = []
+        """The pieces that are shown on the left, each with its tab."""
 
     def show(self, rights: Sequence[Line]) -> None:
-        """Draw the tabs and the longest of ``rights`` that fits. If none fits, shorten the inactive
-        tabs to their numbers."""
+        """Draw the tabs, the empty ones last, and the longest of ``rights`` that fits. To make it
+        fit, shorten the empty tabs to their numbers, and then all inactive ones."""
         self._rights = tuple(rights)
-        width = self.size.width
-        labels: list[Piece] = []
-        for at, title in enumerate(self._titles):
-            label = f" {at + 1} {title} "
-            if width < TIGHT_COLUMNS and at != self.active:
-                label = label.lstrip() if at > self.active else label.rstrip()
-            labels.append((label, "tab" if at == self.active else ""))
-        for tabs in (labels, self._short(labels)):
-            for right in self._rights:
-                gap = width - width_of(tabs) - width_of(right)
-                if gap > 0:
-                    self.put(((*tabs, (" " * gap, ""), *right),))
-                    return
-        self.put((tuple(labels),))
+        width, every = self.size.width, set(range(len(self._titles)))
+        tries = [(set(), right) for right in self._rights[:1] if width >= TIGHT_COLUMNS]
+        tries += [(short, right) for short in (self.empty, every) for right in self._rights]
+        for short, right in (*tries, (set(), ())):
+            self._labels = self._labelled(short, tight=width < TIGHT_COLUMNS)
+            tabs = [piece for _, piece in self._labels]
+            if (gap := width - width_of(tabs) - width_of(right)) > 0:
+                break
+        self.put(((*tabs, (" " * gap, ""), *right),))
 
-    def _short(self, labels: Sequence[Piece]) -> list[Piece]:
-        return [
-            each if at == self.active else (f" {at + 1} ", "") for at, each in enumerate(labels)
-        ]
+    def _labelled(self, short: set[int], *, tight: bool) -> list[tuple[int | None, Piece]]:
+        front: list[tuple[int | None, Piece]] = []
+        back: list[tuple[int | None, Piece]] = []
+        for at, title in enumerate(self._titles):
+            label = f" {at + 1} " if at in short else f" {at + 1} {title} "
+            if at == self.active:
+                front.append((at, (f" {at + 1} {title} ", "tab")))
+            elif at in self.empty and self._rights:  # else the feed is not open yet
+                back.append((at, (label.rstrip() if at in short else label, "dim")))
+            else:
+                squeezed = label.lstrip() if at > self.active else label.rstrip()
+                front.append((at, (squeezed if tight else label, "")))
+        return [*front, (None, (" empty:", "dim")), *back] if back else front
 
     def on_resize(self) -> None:
         """Redraw for the new width."""
@@ -148,8 +156,8 @@ class Tabs(Lines):
     def on_click(self, event: events.Click) -> None:
         """Post :class:`Chosen` for the clicked tab."""
         left = 0
-        for at, (words, _) in enumerate(self.picture[0][: len(self._titles)]):
-            if left <= event.x < left + len(words):
+        for at, (words, _) in self._labels:
+            if at is not None and left <= event.x < left + len(words):
                 self.post_message(self.Chosen(at))
                 return
             left += len(words)

@@ -34,6 +34,10 @@ class Pane(Widget):
         """Draw ``view``. Cheap when nothing changed: only what changed is refreshed."""
         raise NotImplementedError
 
+    def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
+        """Whether the tab has anything to show. Until it has, it steps back in the tab bar."""
+        return True
+
     def subject(self) -> Subject | None:
         """The selection, for Explain; None means the verdict."""
         return None

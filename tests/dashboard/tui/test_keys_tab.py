@@ -220,7 +220,7 @@ async def test_a_replay_has_the_keys_and_their_history(tmp_path):
         await pilot.press("6", "slash", *"lim", "enter")
         await sees('"per_second": 320')
         await sees('{"per_second":100')
-        assert "5 Locks 6 Keys      REPLAY 00:11 paused" in screen_text(app)
+        assert "4 SQL 6 Keys  empty: 3 5 7" in screen_text(app)
         await pilot.press("enter")
         await sees("It is on no lease")
 

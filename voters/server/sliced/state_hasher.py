@@ -75,6 +75,7 @@ class StateHasher:
         self._task = None
         self._ended(captured_s + worked_s, why)
         if not why:
+            self._report.state_size = hashed.size_bytes, slot
             self._on_hashed(slot, hashed.value)
 
     def _read(self, hashed: StateHash) -> tuple[float, str]:

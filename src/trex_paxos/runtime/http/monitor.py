@@ -31,7 +31,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, VOTER, Metric
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, SERVICE, VOTER, Metric
 from trex_paxos.core.monitoring.vitals import (
     DURATIONS_US,
     Durations,
@@ -80,7 +80,7 @@ class Monitor:
         """The metrics."""
         vitals, body = self.vitals, b""
         if isinstance(vitals, VoterVitals):
-            body = exposition(vitals.pid, (VOTER, vitals))
+            body = exposition(vitals.pid, (VOTER + SERVICE if vitals.service else VOTER, vitals))
         elif vitals is not None:
             etcd = ETCD if vitals.etcd is not None else ()
             body = exposition(vitals.pid, (LISTENER, vitals), (etcd, vitals.etcd))

@@ -1,0 +1,27 @@
+"""The buckets in a service's figures: what a group does with each, packed into two bits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+BUCKET_STATES: Final = ("elsewhere", "serving", "leaving", "arriving")
+_CODES: Final = {"serving": 1, "frozen": 2}
+
+
+def pack_buckets(statuses: Sequence[str], arriving: Iterable[int]) -> bytes:
+    """Pack the ``BucketPlace.status`` of each bucket, and the buckets of which parts have come."""
+    number = sum(_CODES[it] << 2 * at for at, it in enumerate(statuses) if it in _CODES)
+    number |= sum(3 << 2 * at for at in arriving)
+    return number.to_bytes(len(statuses) // 4, "little")
+
+
+def unpack_buckets(packed: bytes) -> list[str]:
+    """One of BUCKET_STATES for each bucket."""
+    return [BUCKET_STATES[byte >> shift & 3] for byte in packed for shift in (0, 2, 4, 6)]
+
+
+def count_buckets(packed: bytes) -> dict[str, int]:
+    """The number of buckets in each state; empty for a class without keys."""
+    states = unpack_buckets(packed)
+    return {state: states.count(state) for state in BUCKET_STATES if states}
