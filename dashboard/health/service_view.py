@@ -27,7 +27,7 @@ class MethodView(msgspec.Struct, frozen=True):
 
 
 class ServiceView(msgspec.Struct, frozen=True):
-    """What the leader of ``ballot`` has reported, last at ``heard_ms``. ``methods`` are by number."""
+    """What the leader of ``ballot`` has reported until ``heard_ms``. ``methods`` are by number."""
 
     ballot: Ballot
     heard_ms: int

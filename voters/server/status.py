@@ -326,7 +326,7 @@ class StatusReporter:
                 quota.name: (used, quota.limit)
                 for quota, used in zip(QUOTAS, self._replica.used, strict=False)
             },
-            service=self._service and self._service.whole(self.state_size),
+            service=self._service.whole(self.state_size) if self._service else None,
             read_replicas=read_replicas,
         )
 
@@ -381,6 +381,6 @@ class StatusReporter:
             agreed=self.agreed,
             divergence=self.divergence,
             snapshot_error=one_line(self.snapshot_error, ERROR_BYTES_MAX),
-            service=service and service.page(self.state_size, now_s),
+            service=service.page(self.state_size, now_s) if service else None,
             used=self._replica.used,
         )

@@ -126,7 +126,7 @@ class Tabs(Lines):
         fit, shorten the empty tabs to their numbers, and then all inactive ones."""
         self._rights = tuple(rights)
         width, every = self.size.width, set(range(len(self._titles)))
-        tries = [(set(), right) for right in self._rights[:1] if width >= TIGHT_COLUMNS]
+        tries = [(set[int](), right) for right in self._rights[:1] if width >= TIGHT_COLUMNS]
         tries += [(short, right) for short in (self.empty, every) for right in self._rights]
         for short, right in (*tries, (set(), ())):
             self._labels = self._labelled(short, tight=width < TIGHT_COLUMNS)
