@@ -43,7 +43,7 @@ _PAGE: Final = """
 SELECT * EXCLUDE (op) FROM history
 WHERE slot BETWEEN {first} AND {last} AND {wanted}
     AND (SELECT history_from_slot FROM listener) <= {first}
-ORDER BY slot, rowid"""
+ORDER BY slot, row_number() OVER ()"""
 """Slot, kind, key, old and new; from feature level 6 on also writer and caller. It has no rows if
 the beginning of the page has been removed meanwhile."""
 

@@ -49,6 +49,7 @@ from trex_paxos.listeners.store.file import (
     StoreMovedError,
     format_number,
     format_of,
+    level_of_format,
     level_steps,
     translating_errors,
     voters_changed,
@@ -61,17 +62,13 @@ from trex_paxos.listeners.store.schema import (
     CLAIMS,
     END_FILLING,
     END_VOTERS,
-    FORGET,
     LEASED,
     LEAVE_VOTERS,
-    LOG_TABLES,
-    LOG_TABLES_6,
     MACROS,
     MEMBERS,
     MOVE_CURSOR,
     MOVE_CURSOR_4,
     NEW_MACHINE,
-    OLDEST_THAT_FITS,
     ORDER_VOTERS,
     SESSIONS,
     SET_ERAS,
@@ -88,10 +85,13 @@ from trex_paxos.listeners.store.schema import (
     Statements,
     config_table,
     deletes,
+    forgotten,
     inserts,
     is_leased,
     leases_table,
+    log_tables,
     logged,
+    oldest_that_fits,
     row_json,
     session_json,
     state_after,
@@ -338,7 +338,7 @@ class Store:
         if forgets:
             statements.append(Statement(SET_HISTORY, (oldest,)))
             if self._history_from_slot <= self._slot:
-                statements.extend(Statement(sql, (oldest,)) for sql in FORGET)
+                statements.extend(forgotten(oldest, batch.metadata.level))
         self._commit(statements, slot, self._filled)
         self._slot, self._chain, self._rings, self._session_names = slot, chain, rings, names
         self._genesis, self._eras, self._garbage_bytes = genesis, eras, garbage_bytes
@@ -426,9 +426,10 @@ class Store:
             last = self._slot
         statements = Statements()
         if begin > self._filled + 1:
-            statements.extend(_restart_history(begin))
+            statements.extend(_restart_history(begin, self._file.level))
         elif self._is_surplus(oldest := self._oldest_that_fits()):
-            statements.extend(Statement(sql, (oldest,)) for sql in (SET_HISTORY, *FORGET))
+            statements.append(Statement(SET_HISTORY, (oldest,)))
+            statements.extend(forgotten(oldest, self._file.level))
         statements.defer(partial(logged, added, self._file.level))
         statements.extend(self._record_earlier_voters(past, slots))
         filled = last if last < self._slot else None
@@ -531,7 +532,7 @@ class Store:
             yield from (Statement(sql, ()) for sql in BEGIN_FILLING)
             yield Statement(SET_FORMAT, (number + FILLING_FORMAT,))
         else:
-            yield from _restart_history(slot + 1)
+            yield from _restart_history(slot + 1, level_of_format(number))
             yield from _mark_complete(number)
 
     def _oldest(self, slot: int) -> int:
@@ -547,7 +548,7 @@ class Store:
         # The transaction that follows deals with any trouble, and the next one measures.
         with suppress(StoreError, *OUT_OF_MEMORY), translating_errors(self.path):
             if not file.needs_opening():
-                found = file.rows(OLDEST_THAT_FITS, limit_bytes)
+                found = file.rows(oldest_that_fits(file.level), limit_bytes)
                 step_bytes = max(MEASURE_BYTES_MIN, limit_bytes // 32)
                 self._measure_at_bytes = file.written_bytes + step_bytes
                 return max((slot for (slot,) in found if slot is not None), default=1)
@@ -737,8 +738,7 @@ def _whole_state(
     metadata: MetadataState, rings: StoredRings, sessions: Sessions
 ) -> Iterator[Statement]:
     """Statements that replace all rows of the state."""
-    steps = level_steps(metadata.level)
-    raised = (table for step in steps for table in step.tables if table not in LOG_TABLES_6)
+    raised = (table for step in level_steps(metadata.level) for table in step.tables)
     return joined(
         (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
         inserts(MEMBERS, map(row_json, metadata.members.values())),
@@ -760,9 +760,9 @@ def _voters_after(
     return genesis, eras_after(eras, genesis, entry.slot, values)
 
 
-def _restart_history(slot: int) -> Iterator[Statement]:
+def _restart_history(slot: int, level: int) -> Iterator[Statement]:
     """Statements that empty ``commits`` and ``history`` and restart them at ``slot``."""
-    yield from (Statement(table.clear, ()) for table in LOG_TABLES)
+    yield from (Statement(table.clear, ()) for table in log_tables(level))
     yield Statement(SET_HISTORY, (slot,))
 
 

@@ -27,13 +27,13 @@ from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,
     CREATE,
     LEVEL_STEPS,
-    LOG_TABLES,
     MACROS,
     RING,
     STATE_TABLES,
     VOTERS,
     LevelStep,
     Statement,
+    log_tables,
     ring_json,
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
@@ -132,7 +132,7 @@ class StoreFile:
     @property
     def level(self) -> int:
         """The feature level of the file."""
-        return max(1, self.format - FORMAT + 1)
+        return level_of_format(self.format)
 
     @property
     def is_lent(self) -> bool:
@@ -341,7 +341,7 @@ class StoreFile:
                 self._root.close()
 
     def _prepare(self) -> None:
-        for table in (*STATE_TABLES, *LOG_TABLES):
+        for table in (*STATE_TABLES, *log_tables(self.level)):
             self._writer.execute(table.prepare)
         if self.format >= FORMAT:
             self._writer.execute(VOTERS.prepare)
@@ -407,6 +407,11 @@ class _FileLock:
 def format_of(metadata: MetadataState) -> int:
     """The format for the feature level of ``metadata``."""
     return FORMAT + metadata.level - 1
+
+
+def level_of_format(number: int) -> int:
+    """The feature level of a complete file with that format number."""
+    return max(1, number - FORMAT + 1)
 
 
 def voters_changed(eras: Eras | None) -> bool:

@@ -278,8 +278,18 @@ SESSIONS: Final = _Table(
 STATE_TABLES: Final = (MEMBERS, RING, CONFIG, LEASES, SESSIONS)
 LOG_TABLES: Final = (_COMMITS, _HISTORY)
 _NAMES: Final = (_column("writer", "VARCHAR"), _column("caller", "VARCHAR"))
-LOG_TABLES_6: Final = tuple(_Table(table.name, *table.columns, *_NAMES) for table in LOG_TABLES)
-"""``commits`` and ``history`` from feature level 6 on."""
+_EARLIER_LOG: Final = tuple(_Table(f"{each.name}_before_6", *each.columns) for each in LOG_TABLES)
+_NAMED_LOG: Final = tuple(
+    _Table(each.name.replace("main.", "internal."), *each.columns, *_NAMES) for each in LOG_TABLES
+)
+"""From feature level 6 on, ``commits`` and ``history`` are views of these and of the rows that
+were stored earlier. Adding a column to a table takes up to 256 bytes of memory for each row."""
+
+
+def log_tables(level: int) -> tuple[_Table, ...]:
+    """The tables that hold ``commits`` and ``history``. New rows go to the last two."""
+    return (*_EARLIER_LOG, *_NAMED_LOG) if level >= NAMES_LEVEL else LOG_TABLES
+
 
 CREATE: Final = (
     "CREATE SCHEMA internal",
@@ -313,8 +323,6 @@ LEAVE_VOTERS: Final = """UPDATE main.voters SET last_slot = greatest(first_slot,
 SET_ERAS: Final = "UPDATE internal.cursor SET eras = $1"
 SET_FORMAT: Final = "UPDATE internal.identity SET format = $1"
 SET_HISTORY: Final = "UPDATE internal.cursor SET history_from_slot = $1"
-FORGET: Final = tuple(f"DELETE FROM {table.name} WHERE slot < $1" for table in LOG_TABLES)  # noqa: S608
-"""Statements that remove the history before a slot."""
 BEGIN_FILLING: Final = (
     """CREATE TABLE IF NOT EXISTS internal.filling AS
     SELECT slot, false AS begun FROM internal.cursor""",
@@ -356,10 +364,14 @@ def state_on_disk(level: int) -> str:
     FROM (SELECT unnest(blocks) AS block FROM ({_segments(tables)})) WHERE block >= 0"""  # noqa: S608
 
 
-OLDEST_THAT_FITS: Final = rf"""WITH segments AS (
+def oldest_that_fits(level: int) -> str:
+    """A query for the slot from which on ``commits`` and ``history`` take at most $1 bytes of the
+    file; no row if all of them do. A block is free once the newest row group in it is deleted. This
+    reads no rows, and does not count what is only in the write-ahead log."""
+    return rf"""WITH segments AS (
         SELECT blocks, max(TRY_CAST(regexp_extract(stats, '(?i)max\W+(\d+)', 1) AS BIGINT))
             FILTER (column_name = 'slot') OVER (PARTITION BY name, row_group_id) AS last_slot
-        FROM ({_segments(LOG_TABLES)})
+        FROM ({_segments(log_tables(level))})
     ), blocks AS (
         SELECT max(last_slot) AS last_slot
         FROM (SELECT last_slot, unnest(blocks) AS block FROM segments)
@@ -367,9 +379,6 @@ OLDEST_THAT_FITS: Final = rf"""WITH segments AS (
     )
     SELECT last_slot + 1 FROM blocks ORDER BY last_slot DESC
     LIMIT 1 OFFSET $1 // {_BLOCK_BYTES}"""  # noqa: S608
-"""The slot from which on ``commits`` and ``history`` take at most $1 bytes of the file; no row if
-all of them do. A block is free once the newest row group in it is deleted. This reads no rows, and
-does not count what is only in the write-ahead log."""
 
 
 # --- time travel ------------------------------------------------------------------------------
@@ -465,9 +474,15 @@ _RING_VIEWS: Final = (
 )
 
 
+def _with_names(name: str) -> str:
+    return f"""CREATE OR REPLACE VIEW main.{name} AS
+    SELECT *, NULL::VARCHAR AS writer, NULL::VARCHAR AS caller FROM main.{name}_before_6
+    UNION ALL FROM internal.{name}"""  # noqa: S608
+
+
 class LevelStep(NamedTuple):
-    """What a feature level adds to the file: new or wider ``tables``, the statements that create
-    them (``changes``), and ``views`` and macros."""
+    """What a feature level adds to the file: state ``tables``, the statements that create them
+    (``changes``), and ``views`` and macros."""
 
     tables: tuple[_Table, ...]
     changes: tuple[str, ...]
@@ -500,13 +515,15 @@ LEVEL_STEPS: Final = {
     ),
     5: LevelStep((RINGS, NAMED_RANGES), (RINGS.create, NAMED_RANGES.create), _RING_VIEWS),
     6: LevelStep(
-        LOG_TABLES_6,
-        tuple(
-            f"ALTER TABLE {table.name} ADD COLUMN {column.name} VARCHAR"
-            for table in LOG_TABLES
-            for column in _NAMES
-        ),
         (),
+        (
+            *(
+                f"ALTER TABLE main.{name} RENAME TO {name}_before_6"
+                for name in ("commits", "history")
+            ),
+            *(sql for table in _NAMED_LOG for sql in (table.create, table.prepare)),
+        ),
+        (_with_names("commits"), _with_names("history")),
     ),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until
@@ -792,11 +809,17 @@ class _Edits:
 
 def logged(slots: Sequence[AppliedSlot], level: int) -> Iterator[Statement]:
     """Add ``slots`` to ``commits`` and ``history`` of feature level ``level``."""
-    commits, history = LOG_TABLES_6 if level >= NAMES_LEVEL else LOG_TABLES
+    commits, history = log_tables(level)[-2:]
     yield from inserts(commits, map(_commit_json, slots))
     yield from inserts(
         history, (_history_json(slot, change) for slot in slots for change in slot.changes)
     )
+
+
+def forgotten(oldest: int, level: int) -> Iterator[Statement]:
+    """Remove the slots before ``oldest`` from ``commits`` and ``history``."""
+    for table in log_tables(level):
+        yield Statement(f"DELETE FROM {table.name} WHERE slot < $1", (oldest,))  # noqa: S608
 
 
 def _history_json(slot: AppliedSlot, change: Change) -> bytes:

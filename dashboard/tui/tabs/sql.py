@@ -113,7 +113,8 @@ QUESTIONS: Final = (
 
 _SCHEMA_COLUMNS: Final = (
     "SELECT table_name, column_name FROM duckdb_columns()"
-    " WHERE schema_name = 'main' AND NOT internal ORDER BY table_name, column_index"
+    " WHERE schema_name = 'main' AND NOT internal AND table_name NOT LIKE '%before_6'"
+    " ORDER BY table_name, column_index"
 )
 _SCHEMA_MACROS: Final = (
     "SELECT function_name, parameters FROM duckdb_functions()"

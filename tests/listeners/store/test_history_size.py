@@ -8,7 +8,7 @@ from tests.listeners.feed import GENESIS, Feed
 from tests.listeners.store.test_database import assert_holds, open_store, rows
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.commands import ConfigPut
+from trex_paxos.core.metadata.commands import ConfigPut, LevelRaise
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED
@@ -40,12 +40,14 @@ def assert_newest_are_kept(store: Store, feed: Feed) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("count", "value_bytes"), [(500, 1000), (4, 125_000)])
-def test_the_file_stops_growing(tmp_path, count, value_bytes):
+@pytest.mark.parametrize(("count", "value_bytes", "level"), [(500, 1000, 1), (4, 125_000, 6)])
+def test_the_file_stops_growing(tmp_path, count, value_bytes, level):
     path, feed = tmp_path / "store.duckdb", Feed()
     store = open_store(path, history_bytes=LIMIT_BYTES)
     store.write(feed.batch(feed.start()))
     for turn in range(24):
+        if turn == 3 and level > 1:  # from then on the rows go to other tables
+            store.write(feed.batch([feed.command(LevelRaise(level))]))
         store.write(feed.batch(puts(feed, count, value_bytes)))
         checkpoint(store)
         if turn == 12:

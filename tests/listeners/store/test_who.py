@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from tests.core.test_replica import FIRST, OPEN, START, run_of
 from tests.core.test_who import LONGEST, raised, sent
+from tests.listeners.feed import CLUSTER_ID, GENESIS
 from tests.listeners.store.test_level_4 import opened, rows
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.listeners.store import database
-from trex_paxos.listeners.store.database import StoreBatch
+from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.schema import AppliedSlot
 
 pytestmark = pytest.mark.slow
@@ -24,18 +27,51 @@ def batch(replica, *values):
     return StoreBatch(tuple(slots), replica.sessions, machine.state)
 
 
-def test_a_store_gains_the_columns_and_keeps_its_rows(tmp_path, monkeypatch):
+def test_a_store_gains_the_columns_and_keeps_its_rows(tmp_path):
     replica = MachineReplica(MetadataMachine(), START)
     with opened(tmp_path) as store:
         store.write(batch(replica, FIRST, OPEN, raised(5), sent(2, 1)))
         assert [len(rows(store, f"FROM {name}")[0]) for name in ("commits", "history")] == [8, 6]
     with opened(tmp_path) as store:
         store.write(batch(replica, sent(2, 2), raised(6), sent(2, 3, "o'neil \\")))
-    monkeypatch.setattr(database, "GARBAGE_BYTES_MIN", 0)  # the state is written afresh
-    monkeypatch.setattr(database, "GARBAGE_RATIO", 0)
     with opened(tmp_path) as store:
         store.write(batch(replica, sent(2, 4), sent(2, 5, LONGEST)))
         wanted = [(4, None, None), (5, None, None), (7, "ann", "o'neil \\"), (8, "ann", None)]
         for table in ("commits WHERE key = 'k'", "history"):
             found = [(row[0], *row[-2:]) for row in rows(store, f"FROM {table} ORDER BY slot")]
             assert found == [*wanted, (9, "ann", LONGEST)]
+
+
+@pytest.mark.parametrize("way", ["limit", "jump"])
+def test_the_earlier_rows_are_removed_like_any_others(tmp_path, monkeypatch, way):
+    monkeypatch.setattr(database, "SURPLUS_SLOTS", 1)
+    replica = MachineReplica(MetadataMachine(), START)
+    limit = 4 if way == "limit" else None
+    with closing(Store.open(tmp_path / "s", CLUSTER_ID, "l", history_slots=limit)) as store:
+        store.write(batch(replica, FIRST, OPEN, sent(2, 1), sent(2, 2)))
+        later = batch(replica, raised(6), sent(2, 3), sent(2, 4))
+        if way == "limit":
+            store.write(later)
+        else:
+            store.reset(7, replica.chain, GENESIS, later.sessions, later.metadata)
+        store.write(batch(replica, sent(2, 5)))
+        kept = [(6,), (7,), (8,)] if way == "limit" else [(8,)]
+        assert rows(store, "SELECT slot FROM history") == kept
+        assert rows(store, "SELECT min(slot) FROM commits") == [(store.history_from_slot,)]
+
+
+def test_the_raise_needs_no_memory_for_the_rows_that_are_there(tmp_path):
+    """With ADD COLUMN, DuckDB 2.0 takes 16 bytes for each row of a table, and DuckDB 1.5 512."""
+
+    def growth_bytes(count):
+        replica = MachineReplica(MetadataMachine(), START)
+        with opened(tmp_path / str(count)) as store:
+            store.write(batch(replica, FIRST, OPEN))
+            rows(store, f"INSERT INTO commits (slot) SELECT 1 FROM range({count})")
+            rows(store, "CHECKPOINT")
+            used = "SELECT sum(memory_usage_bytes) FROM duckdb_memory()"
+            ((before,),) = rows(store, used)
+            store.write(batch(replica, raised(6)))
+            return rows(store, used)[0][0] - before
+
+    assert growth_bytes(200_000) - growth_bytes(1) < 1 << 20

@@ -19,7 +19,7 @@ _EDITS = (
     ("unchecked", "a voter drops a caller without proof", "voters/net/clients.py", "request if request.caller is None else self._proven(client, request)", "request", LEADER + "a_caller_without_proof_is_dropped_and_its_command_stays"),
     ("too-early", "the log has no caller below level 6", "voters/server/leadership.py", " and self._replica.level >= NAMES_LEVEL", "", LEADER + "the_log_has_callers_from_level_6_on"),
     ("former-owner", "a closed session names nobody", SESSIONS, "self._before = self._sessions.open.get(value.session)", "self._before = self._sessions.open.get(value.session, self._before)", RULE + "a_session_that_is_not_open_names_nobody"),
-    ("history-cleared", "writing the state afresh keeps the history", "listeners/store/database.py", " if table not in LOG_TABLES_6", "", "listeners/store/test_who.py::test_a_store_gains_the_columns_and_keeps_its_rows"),
+    ("earlier-rows-stay", "the rows from before level 6 are removed with the others", "listeners/store/schema.py", "(*_EARLIER_LOG, *_NAMED_LOG) if", "_NAMED_LOG if", "listeners/store/test_who.py::test_the_earlier_rows_are_removed_like_any_others"),
 )  # fmt: skip
 
 MUTANTS = tuple(one(f"who-{name}", *rest) for name, *rest in _EDITS)
