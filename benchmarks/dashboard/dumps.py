@@ -5,6 +5,7 @@
 The time is processor time, so other programs disturb it little.
 """
 
+import argparse
 import subprocess
 import sys
 import tempfile
@@ -66,7 +67,9 @@ def measured(out: Path, *words: object) -> tuple[float, float]:
 def main() -> None:
     """Print a row for each count and command."""
     trex = ("-m", "trex_paxos.dashboard.cli", "service")
-    for count in list(map(int, sys.argv[1:])) or [100_000, 1_000_000]:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("counts", nargs="*", type=int, default=[100_000, 1_000_000])
+    for count in parser.parse_args().counts:
         with tempfile.TemporaryDirectory() as folder:
             backup, dump, seed, said = (Path(folder, each) for each in ("a", "b", "c", "d"))
             # In a process of its own: a child's peak memory is at least that of its parent.

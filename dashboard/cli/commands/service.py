@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import io
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -75,6 +76,8 @@ def dump(
                 "groups, or may have left them. Name every group. Backups must be from the same "
                 "side of each move. `trex shards` shows where the buckets are",
             )
+        if isinstance(sys.stdout, io.TextIOWrapper):  # JSON is UTF-8 in any locale
+            sys.stdout.reconfigure(encoding="utf-8")
         with output():
             sys.stdout.writelines(found.text(attribute))
     except DumpError as error:
@@ -91,7 +94,8 @@ def _taken(call: Call) -> list[Seed]:
     from trex_paxos.core.seed import decode_seed
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.runtime.credentials import Credentials
-    from trex_paxos.voters.driver.errors import TrexError
+    from trex_paxos.voters.driver.driver import grant_held_by
+    from trex_paxos.voters.driver.errors import TrexError, Unauthorized
     from trex_paxos.voters.shards.groups import open_groups
 
     files, seeds = call.read_groups(), []
@@ -99,6 +103,11 @@ def _taken(call: Call) -> list[Seed]:
     async def take() -> None:
         async with open_groups(files, SERVICE_PREFIX, call.deadline_s) as groups:
             for file, group in zip(files, groups, strict=True):
+                if (grant := grant_held_by(group.driver)).role != "admin":
+                    raise Unauthorized(
+                        f"{file.name}: {grant.name!r} has the role {grant.role}, and a dump needs "
+                        "the role admin. Name an admin's folder with --credentials"
+                    )
                 credentials = Credentials(file.credentials, file.cluster.cluster_id_bytes)
                 try:
                     data = await backup.take(group.driver, credentials, 0, call.deadline_s)

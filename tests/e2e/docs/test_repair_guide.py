@@ -18,6 +18,8 @@ def test_a_booking_is_found_corrected_and_moved_into_two_groups(tmp_path):
         "trex service dump >", "trex config put motto welcome\ntrex service dump >"
     )
     more = """trex config get motto --config a/cluster.toml
+trex cert issue w --role writer --config a/cluster.toml
+trex service dump --config a/cluster.toml --credentials a/credentials/w || :
 trex service dump --config a/cluster.toml || echo "one group: $?"
 trex service load rooms.json --service hotel_sharded:Hotel --out rooms.seed || echo "again: $?"
 kill $(jobs -p); wait"""
@@ -25,4 +27,5 @@ kill $(jobs -p); wait"""
     output = run_block(typed, tmp_path, PATH=PATH, TREX_DEADLINE=str(SOON_S))
     for expected in (*blocks("text", GUIDE), "Moved 128 buckets", "one group: 4", "again: 1"):
         assert expected.strip() in output, output
+    assert "a dump needs the role admin" in output, output
     assert "welcome" in output.partition("Moved 128 buckets")[2], output

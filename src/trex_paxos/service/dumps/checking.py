@@ -63,7 +63,7 @@ def parsed(data: bytes) -> object:
     except UnicodeDecodeError as error:
         raise DumpError(f"byte {error.start:,} is not UTF-8. Save the file as UTF-8") from error
     except ValueError as error:
-        raise DumpError(f"it is cut off, or is not one JSON value: {error}") from error
+        raise DumpError(f"it is cut off, or is not valid JSON: {error}") from error
 
 
 def _path(place: Place) -> str:
