@@ -320,7 +320,9 @@ def test_a_group_comes_back_with_the_same_bytes():
 def test_dicts_are_spread_by_their_keys_and_the_rest_is_refused():
     local = Local(Unsharded)
     local("write", "ann", "hello")
-    numbers, count = faults(dumped(local), Counted)
+    found = faults(dumped(local), Counted)
+    assert len(found) == 2
+    numbers, count = found
     assert numbers.startswith(".state.by_number: no method has a key of the type int")
     assert count.startswith(".state.count: only a dict")
     document = json.loads(dumped(local))
