@@ -7,6 +7,7 @@ listener answers. So a script only has to wait for that file.
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import os
 import shlex
@@ -52,6 +53,8 @@ ETCD: Final = "etcd"
 """The name of the credentials with which a listener writes for clients of etcd and HTTP."""
 STATE_EVENT: Final = "service.state.unrestorable"
 """The event with which a voter reports that a command has left a state that cannot be restored."""
+SAMPLES: Final = {"str": "a", "int": 1, "float": 1.5, "bool": True, "date": "2030-05-01"}
+"""Arguments for the call that is printed, by the names of their types."""
 LOG: Final = logging.getLogger("trex.dev")
 
 
@@ -312,12 +315,12 @@ def _greeting(cluster: DevCluster, service: Service | None, *, is_kept: bool) ->
         None if shutil.which("trex") else shutil.which("trex", path=Path(sys.executable).parent)
     )
     trex = shlex.quote(beside or "trex")
-    path = "config/colour" if service is None else "config"
+    path, body = ("config/colour?read=linearizable", "") if service is None else _post(service)
     sql = "key, value FROM config" if service is None else "slot, kind, key FROM commits"
     commands = (
         f"{trex} {'config put colour green' if service is None else _call(service)}",
         f"{trex} sql --read linearizable 'SELECT {sql}'",
-        f"curl -sS -w '\\n' 'http://{cluster.http}/v1/{path}?read=linearizable'",
+        f"curl -sS -w '\\n' 'http://{cluster.http}/v1/{path}'{body}",
         f"etcdctl --endpoints {cluster.etcd} {'get colour' if service is None else 'member list'}",
     )
     end = f"The data stays in {cluster.directory}." if is_kept else "All its data is then deleted."
@@ -335,3 +338,19 @@ def _call(service: Service) -> str:
     """A call that needs no arguments and changes nothing; or else the one that lists all."""
     plain = (each for each in service.methods.values() if not (each.is_command or each.parameters))
     return " ".join(("call", *(each.name for each in plain))[:2])
+
+
+def _post(service: Service) -> tuple[str, str]:
+    """The path and the options of curl for a query that a new instance answers without an
+    exception; or else for the document that lists all methods."""
+    for method in sorted(service.methods.values(), key=lambda each: len(each.required)):
+        with suppress(Exception):  # it has no sample, or the method refuses that
+            given = {
+                name: SAMPLES[method.parameters[name].name] for name in sorted(method.required)
+            }
+            if not method.is_command:
+                kinds = {name: codec.kind for name, codec in method.parameters.items()}
+                made = {name: kinds[name].made(it, is_json=True) for name, it in given.items()}
+                method.function(service.cls(), **made)
+                return f"service/{method.name}", f" -d '{json.dumps(given)}'"
+    return "openapi.json", ""

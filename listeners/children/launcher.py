@@ -22,7 +22,7 @@ from trex_paxos.runtime.supervisor import Supervisor
 
 MODULE: Final = "trex_paxos.listeners.http.service"
 WRITING_MODULE: Final = "trex_paxos.listeners.writes"
-"""The same service with writes."""
+"""The same service as a client too, for calls and writes. A port for health needs neither."""
 LOG: Final = logging.getLogger("trex.listener")
 _Setup = TypeVar("_Setup", bound=msgspec.Struct)
 
@@ -50,7 +50,7 @@ def service(
     caller must run. ``hear`` gets the number of its state. Raises :class:`ConfigError`."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site)
-        arguments = (MODULE if setup.writer is None else WRITING_MODULE, encode_setup(setup))
+        arguments = (WRITING_MODULE if options.http else MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds, hear=hear)
 

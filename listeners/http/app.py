@@ -10,7 +10,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 from urllib.parse import quote
 
 from starlette.applications import Starlette
@@ -45,6 +45,7 @@ from trex_paxos.runtime.http.sight import Sight
 
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
+SERVICE_PATH: Final = "/v1/service/{method}"
 _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
     r"(PUT|DELETE) .*/v1/(config|members|leases)/.*|POST .*/v1/(txn|leases|leases/.*)", re.DOTALL
@@ -55,12 +56,15 @@ Answer: TypeAlias = Callable[[Watch, Request], Awaitable[ASGIApp]]
 
 
 class Writes(NamedTuple):
-    """What a service that writes adds: the ``watch`` for all its reads, further operations, and
-    whether it can write."""
+    """What a service adds as a client of the voters: the ``watch`` for all its reads, the
+    operations that write, whether it can write, and those that call the cluster's service."""
 
     watch: Watch
     served: Sequence[tuple[Operation, Answer]] = ()
     state: Callable[[], EtcdState] = lambda: EtcdState.ONLY_READS
+    calls: Sequence[tuple[Operation, Answer]] = ()
+    described: Callable[[Request, dict[str, Any]], Awaitable[dict[str, Any]]] | None = None
+    """Adds the methods of that service to the OpenAPI document."""
 
 
 async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Response:
@@ -88,7 +92,7 @@ _KEEP_TO_SIGHT: Final = {
     "GET": ("/v1/changes", *(each.path for each in RESOURCES)),
     "PUT": ("/v1/config/{key}", "/v1/members/{id}"),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
-    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew"),
+    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH),
 }
 """The operations that keep to a limit on reading. Any other refuses a caller that has one."""
 
@@ -177,13 +181,15 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             query,
         ),
         *writes.served,
+        *writes.calls,
     ]
     described = document(operation for operation, _ in served)
     served = [(each, partial(_in_sight, each, answer)) for each, answer in served]
 
     async def openapi(request: Request) -> Response:
         servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted
-        return Response(responses.encode({**described, "servers": servers}), 200, PLAIN, JSON)
+        whole = await writes.described(request, described) if writes.described else described
+        return Response(responses.encode({**whole, "servers": servers}), 200, PLAIN, JSON)
 
     def route(path: str) -> Route:
         answers = {each.method: answer for each, answer in served if each.path == path}

@@ -1,4 +1,4 @@
-"""The program that ``trex-listener run --http-write`` starts: the HTTP service with writes."""
+"""The program that ``trex-listener run --http`` starts: the HTTP service with calls and writes."""
 
 import gc
 import sys

@@ -8,6 +8,7 @@ waits for that. Only a request that surely was not done is forgotten.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
@@ -15,8 +16,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
+import msgspec
+from starlette.requests import Request
+
 from trex_paxos.listeners.writes.orders import Receipt
 from trex_paxos.listeners.writes.receipts import KEPT_S_MIN, KeyedRequest, Receipts
+from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.logs import log_event
 
@@ -39,6 +44,17 @@ READ_IT: Final = "Read the state to find out"
 REPEAT_IT: Final = "Send the request again with the same Idempotency-Key to learn its result"
 
 
+def keyed_request(request: Request, cluster_id: str, key: str, *what: object) -> KeyedRequest:
+    """The digests of ``request``, which has the Idempotency-Key ``key`` and asks for ``what``."""
+    caller, token = grant_in(request.scope), request.headers.get("authorization", "").split()[-1:]
+    who = _digest(cluster_id, token if caller is None else caller)
+    return KeyedRequest(_digest(who, key), who, _digest(*what))
+
+
+def _digest(*parts: object) -> bytes:
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
+
+
 class OnceOnly:
     """The requests with a key. They are kept in the file ``path``, which the first one creates."""
 
@@ -56,6 +72,11 @@ class OnceOnly:
             await asyncio.wait(tasks)
         if self._receipts is not None:
             self._receipts.close()
+
+    def knows(self, request: KeyedRequest) -> bool:
+        """Whether its key is in use, so that :meth:`do` would make no attempt now."""
+        with self._file() as receipts:
+            return receipts.find(request.name) is not None
 
     async def do(self, request: KeyedRequest, attempt: Attempt, wait_s: float) -> Receipt:
         """The response to ``request``, by ``attempt`` if it is new. A repeated one waits for the

@@ -17,7 +17,7 @@ from trex_paxos.core.metadata.commands import MemberState
 from trex_paxos.listeners.http.parameters import SLOT_IN_TAG, SLOT_MAX, Level, Slot, converted
 from trex_paxos.listeners.http.responses import Token
 from trex_paxos.runtime.files import check_depth
-from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.errors import Failure, RefusedError
 
 REQUEST_S: Final = 7
 """How long a write waits for the voters by default, in seconds, as at the etcd endpoint."""
@@ -74,6 +74,12 @@ class LeaseWrite(AnyWrite, frozen=True, kw_only=True):
     """The parameters for a request about one lease."""
 
     lease: LeaseId
+
+
+class MethodCall(AnyWrite, frozen=True, kw_only=True):
+    """The parameters for calling a method of the service."""
+
+    method: Annotated[str, Meta(description="The name of the method.")]
 
 
 class NoHeaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -146,6 +152,14 @@ class WriteAnswer(msgspec.Struct, frozen=True):
     """The write was done in `slot`."""
 
     slot: int
+
+
+class CallFailure(Failure, frozen=True, omit_defaults=True):
+    """Why a call has no result. `exception` is the class of what the method raised, and `group` the
+    cluster id of the group to ask instead."""
+
+    exception: str = ""
+    group: str = ""
 
 
 def headers_of(request: Request, kind: type[_T]) -> _T:

@@ -7,10 +7,14 @@ the child.
 
 from __future__ import annotations
 
+from starlette.types import Scope
+
 from trex_paxos.core.access import Grant, why_denied
 from trex_paxos.core.access.reading import OutsideLimitError, limited
+from trex_paxos.core.metadata.calls import ServiceDescribe, encode_request
 from trex_paxos.core.metadata.commands import what_changes
-from trex_paxos.core.wire.messages import Kind, Renew, Submit
+from trex_paxos.core.wire.messages import Kind, Query, Renew, Submit
+from trex_paxos.runtime.http.auth import CEILING, grant_in
 from trex_paxos.runtime.http.errors import RefusedError
 
 
@@ -33,6 +37,15 @@ def check_role(caller: Grant | None) -> None:
         raise RefusedError(403, "forbidden", why)
     if caller is not None and (why := why_denied(caller, Renew(0, ()), what_changes)):
         raise RefusedError(403, "forbidden", why)
+
+
+def check_caller(scope: Scope) -> None:
+    """Raise :class:`RefusedError` if a voter would answer no query of a service for the caller, or
+    for the credentials that limit all callers."""
+    query = Query(0, encode_request(ServiceDescribe()), True)
+    for grant in (grant_in(scope), scope["state"].get(CEILING)):
+        if grant is not None and (why := why_denied(grant, query, what_changes)):
+            raise RefusedError(403, "forbidden", why)
 
 
 def command_for(caller: Grant | None, command: bytes) -> bytes:

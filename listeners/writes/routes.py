@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 import anyio
 import msgspec
+from anyio.abc import TaskGroup
 from anyio.to_thread import run_sync
 from starlette.requests import Request
 from starlette.responses import Response
@@ -24,9 +24,11 @@ from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
-from trex_paxos.listeners.writes.once import OnceOnly
+from trex_paxos.listeners.writes.calls import ServiceCalls
+from trex_paxos.listeners.writes.once import OnceOnly, keyed_request
 from trex_paxos.listeners.writes.orders import Order, Receipt
 from trex_paxos.listeners.writes.parameters import (
+    REQUEST_S,
     AnyWrite,
     FieldsWrite,
     IfHeaders,
@@ -41,13 +43,13 @@ from trex_paxos.listeners.writes.parameters import (
     WriteAnswer,
     headers_of,
 )
-from trex_paxos.listeners.writes.receipts import KeyedRequest
 from trex_paxos.listeners.writes.rights import check_role
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
+from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.txnfile import TxnRow, txn_schema
 
 TXN_BYTES_MAX: Final = 3 << 20
@@ -145,10 +147,8 @@ class WriteService:
             return await sender.send(order, caller, about.wait_s, has_key=bool(headers.once))
 
         if headers.once:
-            token = request.headers.get("authorization", "").split()[-1:]
-            who = _digest(self._cluster_id, token if caller is None else caller)
             what = route.method, route.path, msgspec.structs.replace(about, wait=""), headers, body
-            keyed = KeyedRequest(_digest(who, headers.once), who, _digest(*what))
+            keyed = keyed_request(request, self._cluster_id, headers.once, *what)
             receipt = await self._once.do(keyed, attempt, about.wait_s)
         else:
             receipt = await attempt()
@@ -159,21 +159,49 @@ class WriteService:
         return Response(receipt.body, receipt.status, {**PLAIN, **told}, JSON)
 
 
-def _digest(*parts: object) -> bytes:
-    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
+class _OwnReader:
+    """A client with the listener's own credentials, for the queries of a service. It starts in
+    ``tasks`` at its first use, so that other listeners cost the voters no connection."""
+
+    def __init__(self, listener: Listener, setup: HttpSetup, tasks: TaskGroup) -> None:
+        self.driver: Driver | None = None
+        self.request_s: float = REQUEST_S
+        self.folder: Final = FolderWriter(
+            self, listener, setup.cluster, setup.credentials, "http.query", "clients of HTTP"
+        )
+        self._tasks: TaskGroup | None = tasks
+        self._starting = anyio.Lock()
+
+    async def opened(self) -> Driver:
+        """Its driver. Raises :class:`RefusedError`."""
+        async with self._starting:
+            if tasks := self._tasks:
+                self._tasks = None
+                with anyio.CancelScope(shield=True):  # it outlives this request
+                    await tasks.start(self.folder.run)
+        if self.driver is None:
+            raise RefusedError(503, "unavailable", "The listener cannot read its credentials")
+        return self.driver
 
 
 @asynccontextmanager
 async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Writes]:
-    """The writes of the service of ``listener``, while the block lasts."""
-    assert setup.writer is not None
-    sender = WriteSender(listener)
-    writer = FolderWriter(
-        sender, listener, setup.cluster, setup.writer, "http.write", "clients of HTTP"
-    )
-    async with anyio.create_task_group() as tasks:
-        await tasks.start(writer.run)
-        async with aclosing(OnceOnly(setup.sql.with_name(receipts.FILE))) as once:
+    """What the service of ``listener`` does as a client, while the block lasts: calls, and writes
+    if ``setup`` has a writer."""
+    sender, once = WriteSender(listener), None
+    writes = Writes(sender.watch)
+    async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
+        reader = _OwnReader(listener, setup, tasks)
+        stack.callback(reader.folder.stop)
+        if setup.writer is not None:
+            writer = FolderWriter(
+                sender, listener, setup.cluster, setup.writer, "http.write", "clients of HTTP"
+            )
+            await tasks.start(writer.run)
+            stack.callback(writer.stop)
+            once = OnceOnly(setup.sql.with_name(receipts.FILE))
+            stack.push_async_callback(once.aclose)
             served = WriteService(sender, once, setup.cluster.cluster_id).served()
-            yield Writes(sender.watch, served, writer.state)
-        writer.stop()
+            writes = Writes(sender.watch, served, writer.state)
+        calls = ServiceCalls(sender, once, reader.opened)
+        yield writes._replace(calls=[(calls.operation(), calls.answer)], described=calls.described)

@@ -184,7 +184,8 @@ def test_a_service_runs_at_its_highest_level_and_its_data_needs_it(dev, place, m
     export, *commands = ready(child)
     assert commands[0].endswith("trex call read")
     output = run_block("\n".join([export, f"{TREX} call add 4711 --json", *commands]), place)
-    assert output.count("4711") >= 2, output
+    assert commands[2].endswith("/v1/service/read' -d '{}'")
+    assert output.splitlines().count("4711") == 3, output
     assert child.terminate(SOON_S) == 0
 
     without = dev("--dir", "kept")

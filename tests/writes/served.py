@@ -62,13 +62,14 @@ def holding(cluster, web: Web, grant: Grant) -> Caller:
 
 
 @asynccontextmanager
-async def serving(cluster, directory, writer=None, *, tls=False, tokens=None, **site):
+async def serving(cluster, directory, writer=None, *, tls=False, tokens=None, ceiling=None, **site):
     """A caller without a certificate, of a service that writes with the folder ``writer``. Its
-    ``listener`` is the service's follower."""
+    ``listener`` is the service's follower. With ``writer=False`` it only reads."""
     config, _ = read_cluster(cluster.config_path)
     own, number = cluster.credentials("listener"), next(_numbers)
-    writer = writer or issued(cluster, Grant("etcd", "writer"))
-    setup = HttpSetup(config, own, "web", directory / "sql", Site(host="127.0.0.1", **site), writer)
+    writer = issued(cluster, Grant("etcd", "writer")) if writer is None else writer or None
+    site = Site(host="127.0.0.1", **site)
+    setup = HttpSetup(config, own, "web", directory / "sql", site, writer, ceiling)
     secure = Tls(Credentials(own, config.cluster_id_bytes), None) if tls else None
     async with (
         open_listener(config, own, name=f"web-{number}", seed=number) as listener,

@@ -12,7 +12,7 @@ and snapshots are metadata of feature level 255, and it stops with ``TooOld``::
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -65,6 +65,18 @@ class ServiceParse(msgspec.Struct, frozen=True, array_like=True, tag=4):
     method: str
     texts: tuple[str, ...]
     named: dict[str, str]
+
+
+class ServiceParseJson(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """A query that turns a JSON object of arguments into a call, and does not run it. It returns a
+    :class:`ParsedCall`. An older voter declines it."""
+
+    method: str
+    body: bytes
+
+
+class ServiceSchema(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """A query that returns a :class:`SchemaReport`. An older voter declines it."""
 
 
 class ShardsAsk(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -138,6 +150,35 @@ class MethodSummary(msgspec.Struct, frozen=True, array_like=True):
     parameters: tuple[str, ...]
 
 
+class ParsedCall(msgspec.Struct, frozen=True):
+    """An encoded :class:`ServiceCall`. One that ``is_for_all`` is a query for each bucket, and has
+    none yet. Or else a ``fault``, which is one word, and the ``group`` to ask instead, if known."""
+
+    call: bytes = b""
+    is_command: bool = False
+    is_for_all: bool = False
+    fault: str = ""
+    why: str = ""
+    group: str = ""
+
+
+class MethodSchema(msgspec.Struct, frozen=True):
+    """A method with its docstring, and the JSON schemas of its arguments and its result."""
+
+    is_command: bool
+    level: Number
+    text: str
+    arguments: dict[str, Any]
+    result: dict[str, Any]
+
+
+class SchemaReport(msgspec.Struct, frozen=True):
+    """The methods by name, and the schemas that they refer to as OpenAPI's ``components``."""
+
+    methods: dict[str, MethodSchema]
+    components: dict[str, dict[str, Any]]
+
+
 class Returned(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     """The method returned ``value``, encoded by its annotation."""
 
@@ -190,9 +231,8 @@ class StateHead(ServiceHead, frozen=True, array_like=True):
 
 
 ShardRequest: TypeAlias = ShardsAsk | ShardsInit | BucketStep | BucketRead | BucketSize
-ServiceRequest: TypeAlias = (
-    ServiceCall | ServiceRaise | ServiceDescribe | ServiceParse | ShardRequest
-)
+_Question: TypeAlias = ServiceDescribe | ServiceParse | ServiceParseJson | ServiceSchema
+ServiceRequest: TypeAlias = ServiceCall | ServiceRaise | _Question | ShardRequest
 CallResult: TypeAlias = Returned | Raised | Lost | Declined | Moved
 
 _MARK: Final = b"\xc1\xff"

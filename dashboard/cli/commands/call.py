@@ -235,52 +235,16 @@ def _print(result: bytes, *, as_json: bool) -> None:
     """Print a result as JSON. Without ``as_json``, print text as it is, and nothing for None."""
     import json
 
-    from trex_paxos.dashboard.fmt import visible
+    import msgspec
+
+    from trex_paxos.dashboard.fmt import json_line, visible
+    from trex_paxos.service.values.results import json_of_result
 
     is_terminal = sys.stdout.isatty()
-    text = _json_of(result, for_terminal=is_terminal)
+    text = json_line(msgspec.Raw(json_of_result(result)), for_terminal=is_terminal)
     if not as_json and text == "null":
         return
     if not as_json and text.startswith('"'):
         text = visible(json.loads(text)) if is_terminal else json.loads(text)
     with output():
         print(text)
-
-
-def _json_of(data: bytes, *, for_terminal: bool) -> str:
-    """An encoded value as JSON. Bytes become base64, and NaN, the infinities and all keys text.
-
-    Containers are taken apart and never built, because a key may be an object that Python cannot
-    hash without its class, and the nesting may be deeper than a recursion could follow.
-    """
-    import json
-    from decimal import Decimal
-
-    from trex_paxos.dashboard.fmt import json_line
-    from trex_paxos.service.values.packing import decode_untyped, shown_items
-
-    written: list[str] = []
-    todo: list[str | bytes] = [data]
-    while todo:
-        part = todo.pop()
-        if isinstance(part, str):
-            written.append(part)
-        elif isinstance(found := shown_items(part), bytes):
-            todo.append(found)
-        elif found is not None:
-            brackets, items = "{}" if found.is_map else "[]", found.items
-            inside: list[str | bytes] = []
-            for at, item in enumerate(items):
-                if brackets == "[]" or at % 2:
-                    inside += item, ","
-                else:
-                    key = _json_of(item, for_terminal=for_terminal)
-                    inside += key if key.startswith('"') else json.dumps(key), ":"
-            todo += brackets[1], *reversed(inside[:-1]), brackets[0]
-        elif type(value := decode_untyped(part)) is int:
-            written.append(str(Decimal(value)))  # str() refuses more than 4,300 digits
-        else:
-            if isinstance(value, float) and value - value != 0:
-                value = json.dumps(value)
-            written.append(json_line(value, for_terminal=for_terminal))
-    return "".join(written)

@@ -15,20 +15,23 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
-from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, service_machine
+from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, message_of, service_machine
 from trex_paxos.core.metadata.calls import (
     SERVICES_LEVEL,
     CallResult,
     Declined,
     Lost,
     Moved,
+    ParsedCall,
     Returned,
     ServiceCall,
     ServiceDescribe,
     ServiceHead,
     ServiceParse,
+    ServiceParseJson,
     ServiceRaise,
     ServiceRequest,
+    ServiceSchema,
     ShardRequest,
     StateHead,
     decode_request,
@@ -50,6 +53,7 @@ from trex_paxos.service.definition import service_of
 from trex_paxos.service.instances import as_query, new_instance
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import is_listed, raised_of
+from trex_paxos.service.schemas import ServiceSchemas
 from trex_paxos.service.values.packing import encode_unsorted
 
 VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
@@ -253,6 +257,10 @@ class ServiceMachine(MetadataMachine):
         """The instance that runs ``call``, or :class:`Moved`."""
         return self.instance
 
+    def _placed(self, parsed: ParsedCall) -> ParsedCall:
+        """``parsed``, or the fault that another group serves it."""
+        return parsed
+
     def _why_not_proposed(self, request: ServiceRequest) -> str:  # noqa: ARG002
         return "a client can only call the commands of the service"
 
@@ -338,10 +346,27 @@ class ServiceMachine(MetadataMachine):
                 return Returned(encode_unsorted(summaries))
             case ServiceParse(name, texts, named):
                 return Returned(self._named(name).parse_call(texts, named))
+            case ServiceParseJson(name, body):
+                return Returned(encode_unsorted(self._parsed(name, body)))
+            case ServiceSchema():
+                return Returned(encode_unsorted(ServiceSchemas(self.service).report))
             case ServiceRaise():
                 return Declined("this is no query")
             case request:
                 return self._answer_of_shards(request)
+
+    def _parsed(self, name: str, body: bytes) -> ParsedCall:
+        if (method := self.service.methods.get(name)) is None:
+            known = ", ".join(self.service.methods)
+            why = f"{self.service.name} has no method {name[:100]!r}. It has {known}"
+            return ParsedCall(fault="unknown_method", why=why)
+        if why := self.why_not_reached(name, method.level):
+            return ParsedCall(fault="level", why=why)
+        try:
+            call = ServiceSchemas(self.service).call_of(method, body)
+        except TypeError as error:  # it may quote much of the body
+            return ParsedCall(fault="invalid", why=message_of(error))
+        return self._placed(ParsedCall(call, method.is_command))
 
     def _run(
         self, slot: int, instance: object, method: Method, args: list[Any], kwargs: dict[str, Any]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import takewhile
 from typing import Annotated, Any, Final, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -11,7 +12,7 @@ from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_re
 from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
-from trex_paxos.service.values.packing import check_depth, decode_untyped, keys_in
+from trex_paxos.service.values.packing import check_depth, decode_untyped, encode_unsorted, keys_in
 
 _Parameter: Final = inspect.Parameter
 _KEY_TYPES: Final = (str, bytes, int, UUID)
@@ -72,14 +73,14 @@ class Method:
                 f"{self.title} has no annotation for its result. Add one, such as `-> None`"
             )
         self.result: Final = codec_for(f"the result of {self.title}", hints["return"])
-        self._required = {each.name for each in parameters if each.default is each.empty}
+        self.required: Final = {each.name for each in parameters if each.default is each.empty}
         self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
         self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
         self.key: Final = None if mark.key is None else self._checked_key(mark.key)
         """The argument that decides the bucket of a call."""
 
     def _checked_key(self, key: str) -> str:
-        if key not in self._required:
+        if key not in self.required:
             raise ServiceError(
                 f"the key of {self.title} is {key!r}. It must name an argument without a default"
             )
@@ -104,7 +105,7 @@ class Method:
         """This method, for a caller without the class."""
         shown = ", ".join(
             f"{name}: {self.parameters[name].name}"
-            + ("" if name in self._required else f" = {each.default!r}")
+            + ("" if name in self.required else f" = {each.default!r}")
             for name, each in self._signature.parameters.items()
         )
         return MethodSummary(
@@ -155,6 +156,19 @@ class Method:
                 raise self._bad(name, error) from error
         return self.encode_call(*self._split(values))
 
+    def call_from_json(self, given: Mapping[str, object]) -> bytes:
+        """As :meth:`encode_call`, for decoded JSON, by the names of known arguments."""
+        values = {}
+        for name, loose in given.items():
+            codec = self.parameters[name]
+            try:
+                codec.check_keys(encode_unsorted(loose))
+                values[name] = codec.kind.made(loose, is_json=True)
+            except Exception as error:
+                raise self._bad(name, error) from error
+        args = [values.pop(name) for name in takewhile(given.__contains__, self._unnamed)]
+        return self.encode_call(args, values)
+
     def decode_call(
         self, call: ServiceCall, *, is_logged: bool = False, is_below_6: bool = False
     ) -> tuple[list[Any], dict[str, Any]]:
@@ -175,8 +189,8 @@ class Method:
                 raise
             except Exception as error:
                 raise self._bad(name, error) from error
-        if len(values) < len(self.parameters) and not self._required <= values.keys():
-            raise TypeError(f"{self.title} needs the argument {min(self._required - {*values})!r}")
+        if len(values) < len(self.parameters) and not self.required <= values.keys():
+            raise TypeError(f"{self.title} needs the argument {min(self.required - {*values})!r}")
         if self.key:
             self._check_bucket(call, self.key, values[self.key])
         return self._split(values) if self._unnamed else ([], values)

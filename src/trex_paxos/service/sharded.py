@@ -33,6 +33,7 @@ from trex_paxos.core.metadata.calls import (
     CallResult,
     Declined,
     Moved,
+    ParsedCall,
     Returned,
     ServiceCall,
     ServiceRequest,
@@ -70,6 +71,7 @@ PARTS_KEPT_MS: Final = 3_600_000
 """How long a group keeps the parts of a bucket after the newest one, by the time in its log."""
 
 _STATE, _PART = 0, 1
+_HELD: Final = ("serving", "frozen")
 _WRONG_DIGEST: Final = Declined("the bucket's data does not match its digest")
 _head: Final = msgspec.msgpack.Decoder(tuple[GroupTable, dict[Bucket, tuple[int, bytes, int]]])
 
@@ -160,7 +162,7 @@ def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int,
     states = {
         at: b"".join(found[bytes((_STATE, at))])
         for at, place in enumerate(table.places)
-        if place.status in ("serving", "frozen")
+        if place.status in _HELD
     }
     arriving = {
         at: Arriving(*head, tuple(map(bytes, found[bytes((_PART, at))])))
@@ -361,6 +363,27 @@ class ShardedMachine(ServiceMachine):
         return loaded
 
     # --- queries ----------------------------------------------------------------------------
+
+    def _placed(self, parsed: ParsedCall) -> ParsedCall:
+        call, table = decode_request(parsed.call), self.instance.table
+        assert isinstance(call, ServiceCall)
+        if not table.founders:
+            why = "This group has no buckets yet. An admin can run `trex shards init` or `balance`"
+            return ParsedCall(fault="wrong_group", why=why)
+        if call.bucket is None:
+            if all(place.status in _HELD for place in table.places):
+                return msgspec.structs.replace(parsed, is_for_all=True)
+            why = "A query without a key needs all buckets, and this group has only some"
+            return ParsedCall(fault="wrong_group", why=f"{why}. `trex call` asks all groups")
+        if (place := table.places[call.bucket]).status in _HELD:
+            return parsed
+        group = place.to or table.first_owner(call.bucket)
+        group = "" if group == table.group else group  # a move back to it was cancelled
+        which = (
+            f"the group with the cluster id {group}" if group else "its group: see `trex shards`"
+        )
+        why = f"This group does not serve bucket {call.bucket}. Ask a listener of {which}"
+        return ParsedCall(fault="wrong_group", why=why, group=group)
 
     def _answer_of_shards(self, request: ShardRequest) -> CallResult:
         held, service = self.instance, self.service

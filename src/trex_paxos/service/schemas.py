@@ -1,0 +1,242 @@
+"""The JSON schemas of a service's methods, and reading arguments that are given as JSON.
+
+The types in the arguments are checked against their schema before a class sees them. So all classes
+read JSON equally strictly: pydantic alone would take "5" for 5, and drop a mistyped field.
+"""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import re
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.metadata.calls import MethodSchema, SchemaReport
+from trex_paxos.service.definition import Service
+from trex_paxos.service.methods import Method
+from trex_paxos.service.values.containers import DictKind, ItemsKind, TupleKind, TypedDictKind
+from trex_paxos.service.values.kinds import ScalarKind, ValueKind, shown
+from trex_paxos.service.values.models import ValidatedKind
+from trex_paxos.service.values.objects import ObjectKind
+from trex_paxos.service.values.packing import CONTENT, DEPTH_MAX
+from trex_paxos.service.values.unions import ClassUnionKind, UnionKind
+
+VALUES_MAX: Final = 20_000
+"""How many values the JSON of one call may have. The leader reads them in its loop."""
+
+Schema: TypeAlias = dict[str, Any]
+
+_PLACE: Final = "#/components/schemas/"
+_TYPES: Final = {
+    type(None): "null",
+    bool: "boolean",
+    int: "integer",
+    float: "number",
+    str: "string",
+    list: "array",
+    dict: "object",
+}
+
+
+@lru_cache(maxsize=64)
+class ServiceSchemas:
+    """The schemas of ``service``. That of a class is in ``components``, as ``Hotel.Stay`` in a
+    result and ``Hotel.StayInput`` in an argument."""
+
+    def __init__(self, service: Service) -> None:
+        self._prefix = f"{_plain(service.name)}."
+        self._components: dict[str, Schema] = {}
+        self._names: dict[object, str] = {}
+        methods = service.methods.values()
+        self._models = self._of_models(it.kind for m in methods for it in m.parameters.values())
+        described = {each.name: self._of_method(each, service) for each in methods}
+        self.report: Final = SchemaReport(described, self._components)
+
+    def call_of(self, method: Method, body: bytes) -> bytes:
+        """The request for a call whose arguments are a JSON object. Raises ``TypeError``."""
+        try:
+            given = msgspec.json.decode(body.strip() or b"{}")
+            _JsonCheck(self._components).check(self.report.methods[method.name].arguments, given)
+        except (ValueError, RecursionError) as error:
+            raise TypeError(f"{method.title}{method.summary.signature}: {error}") from error
+        return method.call_from_json(given)
+
+    def _of_method(self, method: Method, service: Service) -> MethodSchema:
+        parts = {name: self._of(it.kind, is_input=True) for name, it in method.parameters.items()}
+        arguments = _object(parts, method.required, is_closed=True)
+        result = self._of(method.result.kind, is_input=False)
+        if service.keys and not method.key:
+            result = {"type": "array", "items": result, "description": "One for each bucket."}
+        text = inspect.getdoc(method.function) or ""
+        return MethodSchema(method.is_command, method.level, text, arguments, result)
+
+    def _of_models(self, kinds: Iterable[ValueKind]) -> dict[type, Schema]:
+        """Only pydantic knows what its classes take: they have aliases, limits and validators."""
+        classes = {it.cls: 0 for k in kinds for it in k.within() if isinstance(it, ValidatedKind)}
+        with suppress(Exception):  # there is no model, or pydantic cannot describe one
+            adapter = sys.modules["pydantic"].TypeAdapter
+            found, inner = adapter.json_schemas(
+                [(cls, "validation", adapter(cls)) for cls in classes],
+                ref_template=f"{_PLACE}{self._prefix}{{model}}Input",
+            )
+            for name, schema in inner["$defs"].items():
+                closed = {"additionalProperties": False} if "properties" in schema else {}
+                self._components[f"{self._prefix}{name}Input"] = closed | schema
+            return {cls: schema for (cls, _), schema in found.items()}
+        return {}
+
+    def _of(self, kind: ValueKind, *, is_input: bool) -> Schema:
+        if isinstance(kind, ScalarKind):
+            return _of_scalar(kind, is_input=is_input)
+        if is_input and isinstance(kind, ValidatedKind):
+            return self._models.get(kind.cls, {})
+        if isinstance(kind, ObjectKind | TypedDictKind):
+            return self._named(kind, is_input=is_input)
+        parts = [self._of(each, is_input=is_input) for each in kind.parts]
+        match kind:
+            case ItemsKind():
+                return {"type": "array", "items": parts[0]}
+            case TupleKind():
+                return _row(parts, len(parts))
+            case DictKind():
+                text = f"Each key is {kind.key.name}, as text."
+                return {"type": "object", "additionalProperties": parts[1], "description": text}
+            case ClassUnionKind():
+                others = zip(kind.keys.values(), parts[1:], strict=True)
+                wrapped = (_object({key: it}, [key], is_closed=True) for key, it in others)
+                return {"anyOf": [parts[0], *wrapped]}
+            case _:
+                return {"anyOf": parts} if isinstance(kind, UnionKind) else {"type": "string"}
+
+    def _named(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
+        """A reference to the schema of a class. Each codec has a kind of its own for it."""
+        same = is_input, *((it.classes, repr(it.wire), _keys(it)) for it in kind.within())
+        if same not in self._names:
+            name = f"{self._prefix}{_plain(kind.name)}{'Input' * is_input}"
+            if name in self._components:
+                name += f"_{len(self._components)}"
+            self._names[same], self._components[name] = name, {}  # a field may hold the class
+            self._components[name] = {"title": kind.name} | self._fields(kind, is_input=is_input)
+        return {"$ref": _PLACE + self._names[same]}
+
+    def _fields(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
+        parts = [self._of(each, is_input=is_input) for each in kind.parts]
+        fields = dict(zip(_keys(kind), parts, strict=True))
+        if isinstance(kind, TypedDictKind):
+            return _object(fields, kind._required, is_closed=is_input)  # noqa: SLF001
+        if CONTENT in fields:
+            return fields[CONTENT]
+        # Below feature level 6, a command's result is written with this option of its struct.
+        is_short = getattr(getattr(kind.cls, "__struct_config__", None), "omit_defaults", False)
+        required = [
+            field.key
+            for field, part in zip(kind.fields, kind.parts, strict=True)
+            if not (field.default and (is_input or is_short or msgspec.UnsetType in part.classes))
+            and (field.argument or not is_input)
+        ]
+        if kind.tag is not None:
+            tag_field = kind.wire.__struct_config__.tag_field
+            fields, required = {tag_field: {"enum": [kind.tag]}} | fields, [tag_field, *required]
+        if kind.is_array and (kind.tag is None or not is_input):
+            return _row([{"title": key} | it for key, it in fields.items()], len(required))
+        return _object(fields, required, is_closed=is_input)
+
+
+def _plain(name: str) -> str:
+    return re.sub(r"[^A-Za-z0-9]+", "_", name)
+
+
+def _keys(kind: ValueKind) -> tuple[str, ...]:
+    if isinstance(kind, ObjectKind):
+        return tuple(field.key for field in kind.fields)
+    return kind.keys if isinstance(kind, TypedDictKind) else ()
+
+
+def _object(fields: dict[str, Schema], required: Iterable[str], *, is_closed: bool) -> Schema:
+    schema = {"type": "object", "properties": fields, "required": sorted(required)}
+    return schema | ({"additionalProperties": False} if is_closed else {})
+
+
+def _row(parts: list[Schema], least: int) -> Schema:
+    schema = {"type": "array", "minItems": least, "maxItems": len(parts)}
+    return schema | ({"prefixItems": parts} if parts else {})
+
+
+def _of_scalar(kind: ScalarKind, *, is_input: bool) -> Schema:
+    schema: Schema = {}
+    with suppress(TypeError):  # msgspec cannot describe it, so it may be anything
+        (schema,), enums = msgspec.json.schema_components([kind.wire], ref_template="{name}")
+        members = [enums.get(it.get("$ref"), it) for it in schema.get("anyOf", [schema])]
+        if float in kind.classes and not is_input:
+            members.append({"enum": ["NaN", "Infinity", "-Infinity"]})
+        if any(issubclass(cls, enum.Flag) for cls in kind.classes):
+            members.append({"type": "integer"})  # several members at once
+        schema = members[0] if len(members) == 1 else {"anyOf": members}
+    return schema
+
+
+class _MisfitError(ValueError):
+    """The JSON at ``path`` does not fit its schema."""
+
+    def __init__(self, path: tuple[object, ...], fault: str) -> None:
+        super().__init__(f"{'.'.join(str(it)[:100] for it in path) or 'the body'} {fault}")
+        self.depth: Final = len(path)
+
+
+class _JsonCheck:
+    """Checks the types and fields of one JSON value. Limits and formats are left to the classes."""
+
+    def __init__(self, components: dict[str, Schema]) -> None:
+        self._components = components
+        self._left = VALUES_MAX
+
+    def check(self, schema: Schema, value: Any, path: tuple[object, ...] = ()) -> None:  # noqa: ANN401
+        """Raise ``ValueError`` unless ``value`` fits."""
+        self._left -= 1
+        if self._left < 0 or len(path) > 2 * DEPTH_MAX:
+            raise ValueError(f"it has over {VALUES_MAX:,} values, or is nested too deep. Split it")
+        while "$ref" in schema:
+            schema = self._components.get(schema["$ref"].removeprefix(_PLACE), {})
+        if members := schema.get("anyOf") or schema.get("oneOf"):
+            self._check_any(members, value, path)
+            return
+        found = _TYPES[type(value)]
+        wanted = schema.get("type", found)  # a name, or a list of them
+        if found not in wanted and not (found == "integer" and "number" in wanted):
+            raise _MisfitError(path, f"must be of the type {wanted}, not {found}")
+        allowed = schema.get("enum") or ([schema["const"]] if "const" in schema else ())
+        if allowed and (type(value), value) not in ((type(it), it) for it in allowed):
+            raise _MisfitError(path, f"must be one of {shown(allowed)}")
+        if found == "array":
+            first = schema.get("prefixItems", ())
+            for at, item in enumerate(value):
+                inner = first[at] if at < len(first) else schema.get("items", {})
+                self.check(inner, item, (*path, at))
+        elif found == "object":
+            self._check_object(schema, value, path)
+
+    def _check_object(
+        self, schema: Schema, value: dict[str, Any], path: tuple[object, ...]
+    ) -> None:
+        fields, others = schema.get("properties", {}), schema.get("additionalProperties", True)
+        if others is False and (unknown := value.keys() - fields.keys()):
+            raise _MisfitError(path, f"has the unknown field {shown(min(unknown))}")
+        if lacking := set(schema.get("required", ())) - value.keys():
+            raise _MisfitError(path, f"lacks the field {min(lacking)!r}")
+        for key, item in value.items():
+            self.check(fields.get(key, {} if others is True else others), item, (*path, key))
+
+    def _check_any(self, members: list[Schema], value: object, path: tuple[object, ...]) -> None:
+        faults = []
+        for member in members:
+            try:
+                return self.check(member, value, path)
+            except _MisfitError as fault:
+                faults.append(fault)
+        raise max(faults, key=lambda each: each.depth)

@@ -1,0 +1,209 @@
+"""Arguments and results as JSON, and the schemas that describe them."""
+
+import datetime as dt
+import json
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Generic, NamedTuple, TypeVar
+
+import msgspec
+import pytest
+from jsonschema_rs import Draft202012Validator
+from pydantic import BaseModel, Field
+
+from tests.service.groups import BUCKET, KEY, LocalGroup
+from tests.service.local import Local
+from tests.service.programs import Program
+from trex_paxos.core.metadata import calls
+from trex_paxos.service import command, query
+from trex_paxos.service.schemas import VALUES_MAX
+from trex_paxos.service.values.results import json_of_result
+
+T = TypeVar("T")
+
+
+class Stay(BaseModel):
+    room: int = Field(ge=1, alias="roomNumber")
+    night: dt.date | None = None
+
+
+@dataclass
+class Cash:
+    cents: int
+
+
+@dataclass
+class Card:
+    cents: int
+
+
+@dataclass
+class Box(Generic[T]):
+    item: T
+
+
+@dataclass
+class Tree:
+    below: list["Tree"] = field(default_factory=list)
+
+
+class Point(NamedTuple):
+    x: int
+    y: int = 0
+
+
+class Tagged(msgspec.Struct, tag=True, array_like=True):
+    x: int
+
+
+class Desk:
+    @query
+    def echo(
+        self,
+        number: int = 0,
+        text: str | None = "",
+        price: Decimal = Decimal(0),
+        data: bytes = b"",
+        stay: Stay | None = None,
+        paid: Cash | Card | None = None,
+        boxes: tuple[Box[int], Box[str]] | None = None,
+        tree: Tree | None = None,
+        point: Point | None = None,
+        tagged: Tagged | None = None,
+        counts: dict[int, float] | None = None,
+    ) -> str:
+        """Show the arguments.
+
+        Only those that are given."""
+        return repr(*(it for name, it in locals().items() if name != "self" and it not in NONE))
+
+    @query
+    def second(self, first: int = 1, second: int = 2, /) -> int:
+        return second
+
+    @command(level=2)
+    def later(self) -> None: ...
+
+
+NONE = (0, "", b"", None)
+
+
+def value_of(local, request, kind):
+    result = calls.decode_call_result(local.machine.query(calls.encode_request(request)))
+    return msgspec.msgpack.decode(result.value, type=kind)
+
+
+def parsed(local, method, body):
+    body = body if isinstance(body, bytes) else json.dumps(body).encode()
+    return value_of(local, calls.ServiceParseJson(method, body), calls.ParsedCall)
+
+
+def fits(local, method, part, value):
+    report = value_of(local, calls.ServiceSchema(), calls.SchemaReport)
+    schema = getattr(report.methods[method], part) | {"components": {"schemas": report.components}}
+    return Draft202012Validator(schema).is_valid(value)
+
+
+@pytest.mark.parametrize(
+    ("given", "seen"),
+    [
+        ({"number": 10**30}, 10**30),
+        ({"text": "null"}, "null"),
+        ({"price": "1.10"}, Decimal("1.10")),
+        ({"data": "/wA="}, b"\xff\0"),
+        ({"stay": {"roomNumber": 5, "night": None}}, Stay(roomNumber=5)),
+        ({"paid": {"cents": 5}}, Cash(5)),
+        ({"paid": {"as_Card": {"cents": 5}}}, Card(5)),
+        ({"boxes": [{"item": 1}, {"item": "1"}]}, (Box(1), Box("1"))),
+        ({"tree": {"below": [{}]}}, Tree([Tree()])),
+        ({"point": [3]}, Point(3)),
+        ({"tagged": {"type": "Tagged", "x": 1}}, Tagged(1)),
+        ({"counts": {"7": 1}}, {7: 1.0}),
+    ],
+)
+def test_an_argument_arrives_as_its_json_says(given, seen):
+    desk = Local(Desk, 6)
+    call = parsed(desk, "echo", given)
+    assert not call.fault and fits(desk, "echo", "arguments", given), call.why
+    result = calls.decode_call_result(desk.machine.query(call.call))
+    assert json.loads(json_of_result(result.value)) == repr(seen)
+
+
+@pytest.mark.parametrize(
+    ("given", "why"),
+    [
+        ({"number": "5"}, "number must be of the type integer, not string"),
+        ({"number": True}, "not boolean"),
+        ({"number": None}, "not null"),
+        ({"text": 5}, "text must be of the type string"),
+        ({"price": 0.1}, "price must be of the type string"),
+        ({"stay": {"roomNumber": "5"}}, "stay.roomNumber must be of the type integer"),
+        ({"stay": {"roomNumber": 5, "nigth": None}}, "stay has the unknown field 'nigth'"),
+        ({"stay": {}}, "stay lacks the field 'roomNumber'"),
+        ({"stay": {"roomNumber": 0}}, "greater than or equal to 1"),
+        ({"boxes": [{"item": 1}, {"item": 1}]}, "boxes.1.item must be of the type string"),
+        ({"point": [1, 2, 3]}, "must be Point"),
+        ({"tagged": {"type": "Other", "x": 1}}, "tagged.type must be one of"),
+        ({"numbr": 1}, "the body has the unknown field 'numbr'"),
+        ([1], "the body must be of the type object"),
+    ],
+)
+def test_what_its_schema_refuses_is_refused(given, why):
+    desk = Local(Desk, 6)
+    call = parsed(desk, "echo", given)
+    assert (call.call, call.fault) == (b"", "invalid") and why in call.why
+    assert not fits(desk, "echo", "arguments", given)
+
+
+@pytest.mark.parametrize(
+    ("body", "why"),
+    [
+        (b'{"number": 1', "truncated"),
+        (b'{"text": "\xff"}', "Desk.echo("),
+        (b'{"tree": ' + b'{"below": [' * 40 + b"]}" * 40 + b"}", "too deep"),
+        (b"[" * 100_000, "recursion"),
+        ({"tree": {"below": [{}] * VALUES_MAX}}, "20,000 values"),
+        ({"counts": {str(n * ((1 << 61) - 1)): 1 for n in range(200)}}, "the same hash"),
+    ],
+    ids=lambda each: each if isinstance(each, str) else "",
+)
+def test_a_body_that_is_damaged_or_would_hold_up_the_leader_is_refused(body, why):
+    assert why in parsed(Local(Desk, 6), "echo", body).why
+
+
+def test_a_method_that_cannot_be_called_says_why():
+    desk = Local(Desk, 6)
+    assert parsed(desk, "second", b"").call and parsed(desk, "second", {"first": 5}).call
+    assert parsed(desk, "second", {"second": 5}).fault == "invalid", "it is not taken for `first`"
+    assert parsed(desk, "later", {}).fault == "level"
+    assert parsed(desk, "__init__", {}).why.endswith("It has echo, second, later")
+    assert desk.machine.why_no_call(calls.encode_request(calls.ServiceParseJson("later", b"")))
+
+
+def test_a_group_names_the_one_to_ask():
+    first, second = LocalGroup(name="a"), LocalGroup(name="b")
+    assert parsed(first, "names", {}).is_for_all
+    assert parsed(second, "read", {"name": KEY}).group == "a"
+    first.move_to(second)
+    assert calls.decode_request(parsed(second, "read", {"name": KEY}).call).bucket == BUCKET
+    moved = parsed(first, "write", {"name": KEY, "entry": ""})
+    assert (moved.fault, moved.group, moved.call) == ("wrong_group", "b", b"")
+    assert parsed(first, "names", {}).fault == "wrong_group"
+    assert "shards init" in parsed(LocalGroup(), "read", {"name": KEY}).why
+
+
+@pytest.mark.slow
+def test_for_random_types_each_result_fits_its_schema():
+    checked = 0
+    for seed in range(120):
+        program = Program(seed)
+        module = program.module()
+        local, shape = Local(module.Shop, 6), program.shapes[0]
+        for _ in range(0 if shape.first else 3):
+            result = local.result("put0", eval(shape.value(), vars(module)))
+            shown = json.loads(json_of_result(result.value))
+            assert fits(local, "put0", "result", shown), (program.source, shown)
+            call = parsed(local, "put0", {"value": shown})
+            assert call.fault in ("", "invalid")
+            checked += not call.fault
+    assert checked > 150, "most results can be sent back as arguments"
