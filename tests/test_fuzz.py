@@ -91,6 +91,7 @@ KNOWN = {
     },
     "voters/storage/results.py": None,  # entries of a fixed size, each with a checksum
     "src/trex_paxos/service/meaning.py": None,  # what its own voter wrote
+    "src/trex_paxos/service/schemas.py": "service.",
     "src/trex_paxos/service/state.py": "service.",
     "src/trex_paxos/service/sharded.py": "shards.",
     "src/trex_paxos/service/dumps/checking.py": "dumps.load",
@@ -136,6 +137,7 @@ KNOWN = {
     "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
     "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
     "voters/txnfile.py": "http.txn",
+    "listeners/writes/calls.py": None,  # the result of a request, from a voter by TLS
     "listeners/writes/parameters.py": "http.member",
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS

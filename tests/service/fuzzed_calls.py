@@ -52,7 +52,10 @@ def call_case(chance: Random) -> tuple[int, int, bytes]:
         loose = msgspec.msgpack.decode(data)
         if way == 0:
             text = spoilt(msgspec.json.encode(loose), chance, ()).decode(errors="replace")
-            return seed, level, calls.encode_request(calls.ServiceParse("put0", (text,), {}))
+            ask = calls.ServiceParse("put0", (text,), {})
+            if chance.random() < 0.5:
+                ask = calls.ServiceParseJson("put0", f'{{"value":{text}}}'.encode())
+            return seed, level, calls.encode_request(ask)
         if way == 1:
             data = msgspec.msgpack.encode(_with_other_part(loose, chance))
     except (msgspec.DecodeError, TypeError):  # it has keys or extensions that only TRex knows
@@ -68,7 +71,8 @@ def take_call(case: tuple[int, int, bytes]) -> None:
     leader = replicas[level]
     answer = calls.decode_call_result(leader.machine.query(data))
     if isinstance(answer, calls.Returned):  # the call for a command line
-        data = answer.value
+        is_json = isinstance(calls.decode_request(data), calls.ServiceParseJson)
+        data = msgspec.msgpack.decode(answer.value)["call"] if is_json else answer.value
     if why := leader.machine.why_no_call(data):
         raise CommandError(why)
     assert leader.machine.why_too_new(data, {2: frozenset()}) == ""
