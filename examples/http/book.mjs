@@ -13,17 +13,19 @@ async function call(method, args) {
   const request = { method: "POST", headers, body: JSON.stringify(args) };
   const signal = AbortSignal.timeout(PATIENCE_MS);
   for (; !signal.aborted; await sleep(100)) {
-    let status, answer;
+    let status = 503;
+    let answer;
     try {
-      const response = await fetch(`${url}/v1/service/${method}`, { ...request, signal });
+      const response = await fetch(`${url}/v1/service/${method}?wait=2s`, { ...request, signal });
       [status, answer] = [response.status, await response.json()];
-    } catch {
-      continue; // no answer
+    } catch (error) {
+      answer = { message: error.message };
     }
     if (status === 200) return answer;
     if (status < 500 && status !== 408 && status !== 429) {
       throw Object.assign(new Error(answer.message), { name: answer.exception ?? answer.error });
     }
+    console.error(`${answer.message}; asking again`);
   }
   throw new Error(`${method} has no result, and may have been done. Read the state to find out`);
 }

@@ -76,7 +76,7 @@ class ServiceCalls:
 
     def operation(self) -> Operation:
         """What all methods have in common."""
-        body = {"content": {JSON: {"schema": {"type": "object"}}}}
+        body: dict[str, object] = {"content": {JSON: {"schema": {"type": "object"}}}}
         text = self.answer.__doc__
         return Operation("POST", SERVICE_PATH, text, MethodCall, Any, JSON, body, OnceHeaders)
 

@@ -79,7 +79,7 @@ class Desk:
 
     @query
     def second(self, first: int = 1, second: int = 2, /) -> int:
-        return second
+        return second - first
 
     @command(level=2)
     def later(self) -> None: ...

@@ -165,6 +165,8 @@ async def test_a_caller_has_the_rights_that_a_voter_gives_it(cluster, web, tmp_p
             text = f"by {grant.name}"
             assert await statuses(holding(cluster, secure, grant), text) == expected, grant
             assert await count(web, text) == (expected[1] == 200)
+        voter = holding(cluster, secure, Grant("voter-1", "voter"))
+        assert "only reads at a listener" in (await add(voter, "by a voter")).json["message"]
 
 
 async def test_no_caller_has_more_rights_than_the_listener(cluster, tmp_path):

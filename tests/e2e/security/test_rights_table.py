@@ -25,8 +25,10 @@ from tests import company
 from tests.e2e.harness import config_of
 from tests.e2e.security import ways
 from tests.e2e.security.ways import Caller, Target, answer_of
+from tests.e2e.security.zones import Zones
 from tests.etcd.test_process import event, start, until
 from tests.runtime.test_users import trex_user
+from trex_paxos import connect_service_blocking
 from trex_paxos.core.access import Grant, uri_of
 from trex_paxos.core.metadata.commands import GRANTED, LEASE_TTL_MS_MAX, ClaimPut
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -85,6 +87,8 @@ cli members           aso    aso    aso      aso    aso    aso    aso    ~s~    
 cli locks             aso    aso    aso      aso    aso    aso    aso    ~s~         as~   ...
 cli compare           ...    aso    ...      aso    aso    aso    aso    ...         as.   ...
 cli delete            ...    aso    ...      aso    aso    a..    a..    ...         a..   ...
+cli query             aso    aso    aso      aso    aso    ...    ...    ...         ...   ...
+cli command           ...    aso    ...      aso    aso    ...    ...    ...         ...   ...
 
 http get              aso    aso    aso      aso    aso    aso    aso    .s.         as.   ...
 http member           aso    aso    aso      aso    aso    aso    aso    .s.         as.   ...
@@ -104,6 +108,8 @@ http put              ...    aso    ...      aso    ...    a..    a..    ...    
 http put member       ...    aso    ...      aso    ...    a..    a..    ...         a..   ...
 http txn              ...    aso    ...      aso    ...    a..    a..    ...         a..   ...
 http revoke lease     ...    aso    ...      aso    ...    a..    a..    ...         a..   ...
+http query            aso    aso    aso      aso    aso    ...    ...    ...         ...   ...
+http command          ...    aso    ...      aso    ...    ...    ...    ...         ...   ...
 
 grpc get              aso    aso    aso      aso    aso    aso    aso    .s.         as.   ...
 grpc watch            aso    aso    aso      aso    aso    aso    aso    .s.         as.   ...
@@ -134,8 +140,8 @@ backup                ...    ...    ...      aso    ...    ...    ...    ...    
 class Trial:
     """Fills in the cells. ``admin`` plants the data, and checks what has changed."""
 
-    def __init__(self, admin) -> None:
-        self._admin = admin
+    def __init__(self, admin, service) -> None:
+        self._admin, self._service = admin, service
         for zone in ZONES:
             admin.rings.create(zone, prefix=f"{zone}/", tokens_per_weight=1)
         self._planted = [self._plant(zone, "named") for zone in ZONES]
@@ -153,7 +159,8 @@ class Trial:
 
     def _state(self) -> list[object]:
         admin = self._admin
-        return [*admin.list(), *admin.members(), *admin.locks(), *admin.leases()]
+        rows = *admin.list(), *admin.members(), *admin.locks(), *admin.leases()
+        return [*rows, self._service.touched()]
 
     def cell(self, row: str, column: str, caller: Caller) -> str:
         """The three signs."""
@@ -208,7 +215,8 @@ def callers():
         trex_user(users, "add ann --role writer --prefix app/ --read-prefix shared/", "first")
         trex_user(users, "add bob --role writer --prefix app/", "second")
         trex_user(users, "add carol --role reader --read-prefix shared/")
-        cluster.start_voters()
+        run = ("trex_paxos.voters", "run", "--id", "1", "--service", "zones:Zones")
+        cluster.start("voter-1", *run, extra={"PYTHONPATH": str(Path(__file__).parent)})
         listener = start(
             cluster,
             *(f"--http=127.0.0.1:{ports[0]}", f"--http-certificate={own}", "--http-write"),
@@ -223,6 +231,9 @@ def callers():
         shown = "", stranger, foreign("carol", "company"), stranger, forged, ""
         for key, instead in zip(AT_PORTS, shown, strict=True):
             made[key] = Caller(stack, cluster, "a-reader", ports, instead)
+        made["admin"].service = stack.enter_context(
+            connect_service_blocking(Zones, cluster.config_path, deadline_s=ways.PATIENT_S)
+        )
         made["admin"].trex("cert", "revoke", GRANTS["revoked"].name)
         for name in ("listener.http.ready", "listener.etcd.ready"):
             event(listener, name)
@@ -249,7 +260,7 @@ def test_every_way_against_every_role_and_limit(callers):
     table = {" ".join(row[: -len(columns)]): row[-len(columns) :] for row in rows}
     assert columns == list(GRANTS)
     assert set(table) == {*ways.NAMED_READS, *ways.ZONE_READS, *ways.WHOLE_READS, *ways.WRITES}
-    trial = Trial(callers["admin"].client)
+    trial = Trial(callers["admin"].client, callers["admin"].service)
     until(callers["admin"].ports_are_current)
     until(lambda: _is_shut_out(callers["revoked"]))
     wrong = [

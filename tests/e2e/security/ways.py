@@ -101,7 +101,9 @@ class Caller:
         given = ("--config", self.cluster.config_path, "--credentials", self.folder, *words)
         patience = {"TREX_DEADLINE": str(PATIENT_S), "TREX_JSON": "1"}
         ran = CliRunner().invoke(app, list(map(str, given)), text, patience, catch_exceptions=False)
-        if ran.exit_code and any(w in ran.stderr for w in ("role", "may only", "revoked")):
+        if ran.exit_code and any(
+            w in ran.stderr for w in ("role", "may only", "may not", "revoked")
+        ):
             raise DeniedError(ran.output)
         assert ran.exit_code == 0 or (words[0], ran.exit_code) == ("txn", 1), ran.output
         return ran.output
@@ -319,6 +321,8 @@ WHOLE_READS: dict[str, Way] = {
     "grpc range": lambda c, _: c.grpc("Range", **ALL),
     "grpc txn range": lambda c, _: c.grpc("Txn", success=[{"request_range": ALL}]),
     "json range": lambda c, _: c.gateway("kv/range", **ALL),
+    "cli query": lambda c, _: c.trex("call", "secrets"),
+    "http query": lambda c, _: c.http("POST", "service/secrets"),
     "sql": lambda c, _: c.http("POST", "sql", json=SQL),
     "stream": lambda c, _: c.trex("watch", "--since=0", "--kind=claim", "--count=3"),
     "log": lambda c, _: c.log(),
@@ -332,6 +336,8 @@ WRITES: dict[str, Way] = {
     "client lock": lambda c, t: c.client.execute(ClaimPut("lock", t.name, t.lease)),
     "client revoke lease": lambda c, t: c.client.revoke(t.lease),
     "cli delete": lambda c, t: c.trex("config", "delete", t.name),
+    "cli command": lambda c, _: c.trex("call", "touch"),
+    "http command": lambda c, _: c.http("POST", "service/touch"),
     "http put": lambda c, t: c.http("PUT", f"config/{t.name}", content="new"),
     "http If-Match": lambda c, t: c.http(
         "DELETE", f"config/{t.name}", headers={"If-Match": f'"{t.lease}"'}

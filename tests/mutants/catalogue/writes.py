@@ -97,9 +97,9 @@ MUTANTS = (
     one(
         "write-key-of-everybody",
         "no caller gets the answer of another",
-        ROUTES,
-        "_digest(who, headers.once)",
-        "_digest(headers.once)",
+        ONCE,
+        "_digest(who, key)",
+        "_digest(key)",
         OF_ONCE + "each_caller_has_its_own_keys",
     ),
     one(
