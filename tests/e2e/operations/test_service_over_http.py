@@ -23,6 +23,22 @@ from trex_paxos.voters.driver.driver import open_driver
 __all__ = ["earlier", "shops"]
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
 ROOMS = 60
+COUNTED = """
+from hotel import Booking, Hotel, Stay, command, query
+
+class Counted(Hotel):
+    runs: int = 0
+
+    @command
+    def book(self, stay: Stay) -> Booking:
+        self.runs += 1
+        return super().book(stay)
+
+    @query
+    def times_run(self) -> int:
+        return self.runs
+"""
+"""A repeated `book` gives the same booking, so only a count can show one."""
 
 
 @asynccontextmanager
@@ -47,10 +63,11 @@ async def settled(web, path, body):
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
 async def test_javascript_books_while_the_leader_is_killed(tmp_path):
-    async with three_voters(tmp_path, BOOKING) as voters:
+    (tmp_path / "counted.py").write_text(COUNTED)
+    async with three_voters(tmp_path, f"{BOOKING}:{tmp_path}") as voters:
         cluster, nights = voters.cluster, [f"2030-05-0{day}" for day in range(1, 5)]
         cluster.authority.issue(Grant("etcd", "writer"), cluster.credentials("etcd"))
-        await voters.start("hotel:Hotel")
+        await voters.start("counted:Counted")
         async with listener_of(cluster, "--http-write") as web:
             with ExitStack() as stack:
                 leader, guests = (await voters.driver.find_leader()).voter, []
@@ -72,10 +89,7 @@ async def test_javascript_books_while_the_leader_is_killed(tmp_path):
                 told = re.findall(r"^room (\d+): booking (\d+)", guest.output, re.MULTILINE)
                 assert told == [(str(it["stay"]["room"]), str(it["number"])) for it in kept]
                 assert len(told) == ROOMS
-            # A repeated `book` would give the same booking, so only the log can show one.
-            sql = "SELECT count(DISTINCT (session, sequence)) FROM commits WHERE key = 'book'"
-            counted = await settled(web, "sql?read=linearizable", {"sql": sql})
-            assert counted.json()["rows"] == [[len(nights) * ROOMS]]
+            assert (await settled(web, "service/times_run", {})).json() == len(nights) * ROOMS
 
 
 async def test_calls_and_the_document_follow_upgrades_of_trex_and_of_the_class(
