@@ -11,12 +11,13 @@ const PATIENCE_MS = 120_000;
 async function call(method, args) {
   const headers = { "content-type": "application/json", "idempotency-key": randomUUID() };
   const request = { method: "POST", headers, body: JSON.stringify(args) };
+  const address = new URL(`/v1/service/${method}?wait=2s`, url);
   const signal = AbortSignal.timeout(PATIENCE_MS);
   for (; !signal.aborted; await sleep(100)) {
     let status = 503;
     let answer;
     try {
-      const response = await fetch(`${url}/v1/service/${method}?wait=2s`, { ...request, signal });
+      const response = await fetch(address, { ...request, signal });
       [status, answer] = [response.status, await response.json()];
     } catch (error) {
       answer = { message: error.message };
