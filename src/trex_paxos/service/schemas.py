@@ -129,7 +129,7 @@ class ServiceSchemas:
         parts = [self._of(each, is_input=is_input) for each in kind.parts]
         fields = dict(zip(_keys(kind), parts, strict=True))
         if isinstance(kind, TypedDictKind):
-            return _object(fields, kind._required, is_closed=is_input)  # noqa: SLF001
+            return _object(fields, kind.required, is_closed=is_input)
         if CONTENT in fields:
             return fields[CONTENT]
         # Below feature level 6, a command's result is written with this option of its struct.
