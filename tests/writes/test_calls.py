@@ -21,6 +21,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import BucketStep, encode_request
 from trex_paxos.listeners.writes import calls
 from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.service import bucket_of, command, query
 from trex_paxos.service.buckets import founded
 from trex_paxos.testing.cluster import open_cluster, open_shards
@@ -165,7 +166,9 @@ async def test_a_caller_has_the_rights_that_a_voter_gives_it(cluster, web, tmp_p
             text = f"by {grant.name}"
             assert await statuses(holding(cluster, secure, grant), text) == expected, grant
             assert await count(web, text) == (expected[1] == 200)
-        voter = holding(cluster, secure, Grant("voter-1", "voter"))
+        cluster_id = read_cluster(cluster.config_path)[0].cluster_id_bytes
+        own = Credentials(cluster.credentials("voter-1"), cluster_id)
+        voter = Caller(secure.address, own.client)
         assert "only reads at a listener" in (await add(voter, "by a voter")).json["message"]
 
 
