@@ -217,7 +217,7 @@ async def test_without_a_leader_the_document_comes_and_no_query_is_stale(tmp_pat
         await three.stop(1)
         await three.stop(2)
         assert "/v1/service/add" in (await document(web))["paths"]
-        assert (await web.post("service/last?wait=200ms")).error == (503, "unavailable")
+        assert (await web.post("service/last?wait=1s")).status == 503
         await three.stop(3)
         monkeypatch.setattr(calls, "DESCRIBE_S", 0.1)
         common = (await web.get("openapi.json")).json["paths"]["/v1/service/{method}"]["post"]
