@@ -298,7 +298,13 @@ def _refusal(connection: duckdb.DuckDBPyConnection, unlisted: Unlisted) -> SqlEr
 
 def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     """Raise :class:`HistoryError` if the answer depends on what is not filled yet."""
-    names = set(map(str.casefold, connection.get_table_names(sql)))  # through views and macros
+    import duckdb
+
+    try:
+        names = set(map(str.casefold, connection.get_table_names(sql)))  # through views and macros
+    except duckdb.BinderException:  # it guesses the columns, and fails at some valid joins
+        connection.execute(f"EXPLAIN {sql}")  # a real error need not wait
+        raise HistoryError(begin=False) from None
     if not _FILLED_LATER.isdisjoint(names):
         raise HistoryError(begin=False)
     if "cursor" in names:  # the view ``listener`` is made of it

@@ -474,10 +474,12 @@ _RING_VIEWS: Final = (
 )
 
 
-def _with_names(name: str) -> str:
-    return f"""CREATE OR REPLACE VIEW main.{name} AS
-    SELECT *, NULL::VARCHAR AS writer, NULL::VARCHAR AS caller FROM main.{name}_before_6
-    UNION ALL FROM internal.{name}"""  # noqa: S608
+def _with_names(table: _Table, earlier: _Table, named: _Table) -> str:
+    """The view that replaces ``table``. With ``*``, DuckDB could not list a query's tables."""
+    columns = ", ".join(f'"{column.name}"' for column in table.columns)
+    return f"""CREATE OR REPLACE VIEW {table.name} AS
+    SELECT {columns}, NULL::VARCHAR AS writer, NULL::VARCHAR AS caller FROM {earlier.name}
+    UNION ALL SELECT {columns}, writer, caller FROM {named.name}"""  # noqa: S608
 
 
 class LevelStep(NamedTuple):
@@ -523,7 +525,7 @@ LEVEL_STEPS: Final = {
             ),
             *(sql for table in _NAMED_LOG for sql in (table.create, table.prepare)),
         ),
-        (_with_names("commits"), _with_names("history")),
+        tuple(map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG)),
     ),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until

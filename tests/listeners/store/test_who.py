@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
+import duckdb
 import pytest
 
 from tests.core.test_replica import FIRST, OPEN, START, run_of
@@ -12,6 +13,9 @@ from tests.listeners.feed import CLUSTER_ID, GENESIS
 from tests.listeners.store.test_level_4 import opened, rows
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.replica import MachineReplica
+from trex_paxos.dashboard.tui.key_history import _PREVIEW, _VERSIONS
+from trex_paxos.listeners.http.history import _PAGE
+from trex_paxos.listeners.sql.queries import HistoryError, _check_filled
 from trex_paxos.listeners.store import database
 from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.schema import AppliedSlot
@@ -75,3 +79,22 @@ def test_the_raise_needs_no_memory_for_the_rows_that_are_there(tmp_path):
             return rows(store, used)[0][0] - before
 
     assert growth_bytes(200_000) - growth_bytes(1) < 1 << 20
+
+
+@pytest.mark.parametrize("level", [5, 6])
+def test_queries_of_the_past_wait_for_a_backfill(tmp_path, level):
+    queries = (
+        _PAGE.format(first=1, last=2, wanted="true"),
+        _VERSIONS.format(key="61", preview=_PREVIEW),
+        *("FROM commits", "FROM ballots", "FROM config_at(1)", "FROM diff(1, 2)"),
+        "SELECT writer, count(*) FROM history GROUP BY ALL",
+    )
+    with opened(tmp_path) as store:
+        store.write(batch(MachineReplica(MetadataMachine(), START), FIRST, raised(level)))
+        with store.connect() as connection:
+            connection.execute("BEGIN TRANSACTION READ ONLY")
+            for query in queries:
+                with pytest.raises(HistoryError):
+                    _check_filled(connection, query)
+            with pytest.raises(duckdb.BinderException, match="absent"):
+                _check_filled(connection, "FROM commits JOIN history USING (absent)")
