@@ -47,11 +47,12 @@ class Stay(BaseModel):
 
 
 class Booking(BaseModel):
-    """A stay that the hotel has accepted."""
+    """A stay that the hotel has accepted. With its `slot`, SQL can tell who made it."""
 
     number: int
     stay: Stay
     made: datetime
+    slot: int
     status: Status = Status.CONFIRMED
 
 
@@ -73,7 +74,7 @@ class Hotel:
         rooms = self.nights[stay.night]
         if stay.room not in rooms:
             number, now = len(self.bookings) + 1, datetime.fromtimestamp(current.time, UTC)
-            self.bookings[number] = Booking(number=number, stay=stay, made=now)
+            self.bookings[number] = Booking(number=number, stay=stay, made=now, slot=current.slot)
             rooms[stay.room] = number
         booking = self.bookings[rooms[stay.room]]
         if booking.stay.guest != stay.guest:

@@ -29,7 +29,7 @@ class Hotel:
                 return booking
         number = max((each.number for each in bookings), default=0) + 1
         now = datetime.fromtimestamp(current.time, UTC)
-        bookings.append(Booking(number=number, stay=stay, made=now))
+        bookings.append(Booking(number=number, stay=stay, made=now, slot=current.slot))
         return bookings[-1]
 
     @command(key="room")

@@ -11,7 +11,7 @@ GUIDE = SHARDS.with_name("repair.md")
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("jq", path=PATH), reason="needs jq")
-def test_a_booking_is_found_corrected_and_moved_into_two_groups(tmp_path):
+def test_an_operator_finds_a_booking_and_its_writer_corrects_it_and_moves_to_two_groups(tmp_path):
     shutil.copytree(ROOT / "examples" / "booking", tmp_path, dirs_exist_ok=True)
     typed = "\n".join(["trap 'kill $(jobs -p) 2>/dev/null || :' EXIT", *blocks("sh", GUIDE)])
     typed = typed.replace(
@@ -23,7 +23,7 @@ trex service dump --config a/cluster.toml --credentials a/credentials/w || :
 trex service dump --config a/cluster.toml || echo "one group: $?"
 trex service load rooms.json --service hotel_sharded:Hotel --out rooms.seed || echo "again: $?"
 kill $(jobs -p); wait"""
-    typed = typed.replace("kill $(jobs -p); wait", more)
+    typed = typed.removesuffix("kill $(jobs -p); wait") + more
     output = run_block(typed, tmp_path, PATH=PATH, TREX_DEADLINE=str(SOON_S))
     for expected in (*blocks("text", GUIDE), "Moved 128 buckets", "one group: 4", "again: 1"):
         assert expected.strip() in output, output
