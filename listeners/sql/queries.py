@@ -303,6 +303,8 @@ def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     try:
         names = set(map(str.casefold, connection.get_table_names(sql)))  # through views and macros
     except duckdb.BinderException:  # it guesses the columns, and fails at some valid joins
+        connection.rollback()  # DuckDB 2 has aborted the transaction
+        connection.execute("BEGIN TRANSACTION READ ONLY")
         connection.execute(f"EXPLAIN {sql}")  # a real error need not wait
         raise HistoryError(begin=False) from None
     if not _FILLED_LATER.isdisjoint(names):
