@@ -1,6 +1,6 @@
 """Thousands of simulated listeners: ``python -m tests.simulator.crowd``.
 
-docs/performance.md says what is shipped code, and what is modelled.
+benchmarks/README.md says what is shipped code, and what is modelled.
 """
 
 from __future__ import annotations
