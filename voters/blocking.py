@@ -166,7 +166,9 @@ def open_voter_blocking(
     and calls the instance of ``service``.
 
     Use it in a ``with`` statement, call ``close()``, or let it run until the program exits.
-    """
+
+    It does not keep the program alive. A SIGTERM that the program does not handle is a crash:
+    the others elect a leader. A ``machine`` must open SQLite with ``check_same_thread=False``."""
     return BlockingVoter(
         partial(
             open_voter,

@@ -144,7 +144,10 @@ class Client:
     applied, which takes load off the leader. With ``at_least``, the answer is as of that slot or a
     later one. Pass this client's :attr:`slot` to read your own writes and never go back in time, or
     a slot that you got from another client.
-    """
+
+    A value is a ``str``, or ``bytes`` from feature level 3 on. Bytes that are UTF-8 are kept as
+    text. A distant or busy cluster needs only a longer ``deadline_s``: a first write takes up to
+    eight round trips."""
 
     def __init__(self, driver: Driver, keeper: LeaseKeeper) -> None:
         self.driver = driver
@@ -160,7 +163,11 @@ class Client:
     @property
     def state(self) -> ConnectionState:
         """Whether the leader answers, and whether this client still has its session and leases.
-        Once this has been read, the client also watches the leader while it is idle."""
+        Once this has been read, the client also watches the leader while it is idle.
+
+        It then asks every 10 seconds. With the default ``[timing]`` it notices a silent leader
+        within 12 seconds, and a broken connection at once. A new client is SUSPENDED. Time alone
+        never makes a client LOST that keeps no lease."""
         self._keeper.drop_overdue()
         return self.driver.state
 

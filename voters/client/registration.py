@@ -54,7 +54,13 @@ class Registration:
 
     ``lease`` and ``slot`` are those of its latest join. ``losses`` counts how often it was lost.
     ``error`` is the reason why it is not a member now, or None.
-    """
+
+    - After a lost lease it joins again on a new one, with the last fields that it has seen. One
+      that began as ``joining`` and has left begins so again. Keys on the old lease go.
+    - If another process has taken the id meanwhile, it waits until the id is free.
+    - If the certificate is refused, it tries every 2 seconds.
+    - A loss cancels ``on_joined``, unless that runs in a thread. An exception in a callback is
+      only logged. Each loss and return is a warning of the logger ``trex.client.leases``."""
 
     def __init__(self, member: str) -> None:
         self.member: Final = member

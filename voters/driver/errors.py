@@ -50,7 +50,9 @@ class Rejected(TrexError):
     """The cluster definitely refused the request. ``reason`` is one word from a fixed vocabulary,
     ``detail`` explains it, and ``slot`` is the version at which it was refused (0: not applicable).
     Only for the subclass :class:`Failed` has a method run.
-    """
+
+    The reasons are ``not_found``, ``exists``, ``cas_failed``, ``lease_not_found``, ``invalid``,
+    ``quota``, ``malformed``, and ``level``: the command needs a higher feature level."""
 
     ran = False
 

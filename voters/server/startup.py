@@ -281,7 +281,9 @@ async def open_voter(
     cannot work), ``StartError`` (a port is in use, or results differ) or ``JournalError`` (the
     journal is missing, foreign, in use or damaged). If the voter has to stop itself, the body of
     the context is cancelled and ``VoterFailedError`` is raised.
-    """
+
+    The voter and its archive process log to ``trex.voter``. Each record has ``trex_event`` and
+    ``trex_fields``. Set the level before you open the voter: the archive takes it at its start."""
     if sys.flags.optimize:
         raise StartError("a voter does not run under python -O: its assertions are part of it")
     machine = _machine(machine, service)

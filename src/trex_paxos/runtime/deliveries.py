@@ -48,6 +48,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 Delivery: TypeAlias = SlotChanges | Reset | Lagged | Progress
+"""What a subscription or a watch yields."""
 
 
 class CompactedError(LookupError):

@@ -68,6 +68,7 @@ class Current:
 
 
 current: Final = Current()
+"""The slot, level, time and random numbers of the running command: see :class:`Current`."""
 
 
 def _moment(name: str) -> CommandMoment:

@@ -75,7 +75,12 @@ Options: TypeAlias = dict[str, Any]
 
 class NotRestorable(AssertionError):  # noqa: N818 - a finding, not an error of the program
     """A command has left a state that a snapshot cannot bring back. The message names the method
-    and the value."""
+    and the value.
+
+    The check runs after each command until the state, or a bucket, has about 16 kB (256 kB with
+    SQLite), or until it has read 200 times that much in all. A test cluster then checks once
+    more at its end, but cannot name the method. The check calls your own ``snapshot``, and
+    ``restore`` on a spare instance."""
 
 
 class InProcessCluster:

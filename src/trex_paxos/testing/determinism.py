@@ -46,7 +46,11 @@ def check_deterministic(service: type, calls: CallList, *, deadline_s: float = 6
     query has changed the state, or the state does not survive a snapshot. Raises ``ServiceError``
     if the class cannot work or be imported, ``TypeError`` for a bad call, and ``TimeoutError``
     after ``deadline_s`` seconds.
-    """
+
+    A last dict holds keyword arguments, unless the method takes it as an argument. In a
+    function, all calls return None. A class that uses a clock or chance runs in up to 16
+    processes, because two may toss a coin alike. A class with its own ``snapshot`` may keep
+    caches under names that begin with an underscore."""
     __tracebackhide__ = True  # pytest shows the caller's line
     if IN_CHILD in os.environ:
         raise StatementSkipped

@@ -93,7 +93,28 @@ class PrefixWatch:
     ``async with`` waits until it follows, and closes it afterwards. It is also closed with its
     client, and when nothing refers to it. ``slot`` advances with each read, and is the position to
     resume from.
-    """
+
+    An address is ``https://HOST:PORT``, ``http://127.0.0.1:PORT`` or ``unix:PATH``.
+    ``HOST:PORT`` alone means TLS, except on loopback. A port that is silent for 35 s (etcd: 20
+    s) is left. A watch sends no token, so it cannot use a port with ``--http-token``.
+
+    With ``since`` None or 0, the watch keeps a copy of its rows, and a gap becomes one exact
+    :class:`Reset`. From another slot it has no copy at first, and yields :class:`Lagged`: read
+    the prefix again. For a slot beyond the port's newest, it logs ``client.watch.ahead`` and
+    waits.
+
+    An etcd port shows only keys, without the cluster's own (``ring/``, ``trex/``), and with
+    etcd's ids of leases. A watch that began at an HTTP port goes on at an etcd port only with
+    ``kind="config"`` and a prefix that covers none of the cluster's keys.
+
+    The watch asks no voter, so it does not know whether the server's certificate was revoked. It
+    accepts:
+
+    - at any address, one of this cluster with the stream: a listener, voter, admin, or writer
+      with ``--follow``;
+    - for the hosts that it names, one of another writer, or your own if this machine trusts its
+      authority (``SSL_CERT_FILE`` names one);
+    - never that of a reader."""
 
     def __init__(
         self, follower: PortFollower, closed: Callable[[], Awaitable[None]] = anyio.sleep_forever
