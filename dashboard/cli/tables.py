@@ -2,6 +2,9 @@
 
 Data goes to stdout: a table for people, or with ``--json`` one array of objects for programs. Rich
 is slow to import, so it draws only tables that need colours or wrapping.
+
+A table fits the terminal, or ``COLUMNS``: long values wrap, and if that is not enough, it becomes a
+list of names and values. No value is cut. A pipe is not fitted to a screen: scripts read its lines.
 """
 
 from __future__ import annotations
@@ -38,8 +41,8 @@ it."""
 RICH_VARIABLES: Final = ("FORCE_COLOR", "TTY_COMPATIBLE")
 """Environment variables that change what Rich takes for a terminal."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", {}, [], ())
-STATUS_SPARED: Final = ("address", "journal", "applied", "accepted")
-"""Columns of the status that are dropped, in this order, if the terminal is too narrow."""
+STATUS_SPARED: Final = ("address", "journal", "applied", "accepted", "fsync p50/p99")
+"""Columns of the status that are only named, in this order, if the terminal is too narrow."""
 
 
 def show(
@@ -63,7 +66,7 @@ def show(
     if not verbatim and not _fits(shown, rows, console.width):
         filled = [name for name in shown if any(row[name] not in _EMPTY for row in rows)]
         shown = filled or shown
-    fits = _fits(shown, rows, console.width)
+    fits = _fits(shown, rows, console.width, verbatim=verbatim)
     if len(rows) > MANY_ROWS and fits:
         print("\n".join(_lines(shown, rows, console.width, verbatim=verbatim, wrap=True)))
     elif len(rows) > MANY_ROWS:
@@ -292,10 +295,14 @@ def status_table(
             break
         shown.remove(spared)
     styles = [{"leader": "bold green", "silent": "red"}.get(str(row["role"]), "") for row in rows]
-    table = _table(shown, rows, columns_max, styles=styles)
+    table: list[RenderableType] = [_table(shown, rows, columns_max, styles=styles)]
+    if not _fits(shown, rows, columns_max):
+        table = [Text.assemble(*_records(rows, verbatim=False), end="")]
+    elif missing := [name for name in rows[0] if name not in shown]:
+        table.append(Text(f"A wider terminal also shows: {', '.join(missing)}.", "dim"))
     first, *rest = (Text(visible(each)) for each in status_words(found, judged))
     first.stylize("green" if judged.serves else "bold red")
-    return Group(table, Text(), first, *rest)
+    return Group(*table, Text(), first, *rest)
 
 
 def show_status(

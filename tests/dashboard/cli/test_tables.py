@@ -1,4 +1,4 @@
-"""Tables that are printed without Rich look like those that Rich draws."""
+"""Tables fit a terminal, lose no value, and look the same with and without Rich."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from contextlib import redirect_stdout
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from rich.cells import cell_len
 
 from trex_paxos.dashboard.cli import tables
 from trex_paxos.dashboard.cli.commands import sql
@@ -53,7 +54,7 @@ def test_many_rows_are_wrapped_without_rich(letter, length, capsys, monkeypatch)
 VALUES = st.none() | st.booleans() | st.integers() | st.text("ab 語é\u0301\n\t", max_size=30)
 
 
-def shown(rows, columns: int, encoding: str, *, terminal: bool, with_rich: bool) -> str:
+def shown(rows, columns: int, encoding: str, *, terminal: bool, with_rich: bool, **more) -> str:
     stream = io.TextIOWrapper(io.BytesIO(), encoding, errors="replace")
     stream.isatty = lambda: terminal
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(stream):
@@ -61,7 +62,7 @@ def shown(rows, columns: int, encoding: str, *, terminal: bool, with_rich: bool)
         patch.setenv("TERM", "xterm")
         if with_rich:
             patch.setattr(tables, "_plain_width", lambda: 0)
-        tables.show(rows, as_json=False)
+        tables.show(rows, as_json=False, **more)
     stream.seek(0)
     return stream.read()
 
@@ -81,6 +82,45 @@ def test_a_table_is_the_same_with_and_without_rich(rows, columns, encoding):
     plain, rich = both(terminal=True)
     assert plain.startswith("\x1b[1m") and rich.startswith("\x1b[1m"), "headings are bold"
     assert re.sub(r"\x1b\[\d+m", "", plain) == re.sub(r"\x1b\[\d+m", "", rich)
+
+
+@pytest.mark.slow
+@given(
+    st.lists(st.tuples(st.integers(1, 30), st.text("#語 ", max_size=90)), min_size=1, max_size=6),
+    st.integers(20, 100),
+    st.booleans(),
+    st.sampled_from([0, tables.MANY_ROWS]),
+)
+def test_a_table_fits_or_is_a_list_and_nothing_is_cut(cells, columns, verbatim, many_rows):
+    row = {f"{n}{'_x' * length}": f"#{value}" for n, (length, value) in enumerate(cells)}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tables, "MANY_ROWS", many_rows)
+        text = shown([row], columns, "utf-8", terminal=True, with_rich=False, verbatim=verbatim)
+    text = re.sub(r"\x1b\[\d+m", "", text)
+    if text.startswith("── 1 ──"):
+        assert all(value.rstrip() in text for value in row.values()), "each on one line, to copy"
+    else:
+        assert max(map(cell_len, text.splitlines())) <= columns
+    for letter in "#語x":
+        assert text.count(letter) == "".join([*row, *row.values()]).count(letter)
+
+
+@pytest.mark.parametrize("many_rows", [0, tables.MANY_ROWS])
+def test_long_names_of_a_query_make_a_list(many_rows, monkeypatch):
+    monkeypatch.setattr(tables, "MANY_ROWS", many_rows)
+    row = {f"slot_of_the_last_change_{number}": number for number in range(4)}
+    text = shown([row], 80, "utf-8", terminal=True, with_rich=False, verbatim=True)
+    assert "── 1 ──" in text and all(name in text for name in row)
+
+
+def test_a_pipe_gets_every_column_and_one_line_for_each_row(capsys, monkeypatch):
+    for name in ("COLUMNS", *tables.RICH_VARIABLES):
+        monkeypatch.delenv(name, raising=False)
+    row = {"key": "k" * 60, "zone": None, "value": "v" * 200}
+    tables.show([row, row], as_json=False)
+    head, _, *lines = capsys.readouterr().out.splitlines()
+    assert head.split() == list(row)
+    assert [line.split() for line in lines] == [["k" * 60, "-", "v" * 200]] * 2
 
 
 def test_no_column_of_a_query_replaces_another():

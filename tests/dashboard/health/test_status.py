@@ -223,7 +223,23 @@ def test_the_status_fits_its_terminal_and_breaks_no_word(columns):
         assert max(len(line.rstrip()) for line in lines) <= columns
         assert sum("follower" in line for line in lines) == 4 - (4 in changes)
         assert any("promised" in line and "fixed" in line for line in lines)
-        assert ("address" in "".join(lines)) == (columns == 130)
+        said = " ".join(" ".join(lines).split())
+        assert ("A wider terminal also shows: address" in said) == (columns < 130)
+        assert "address" in said
+
+
+@pytest.mark.parametrize("columns", [30, 45, 60, 80])
+def test_the_status_names_every_column_and_cuts_no_value(columns):
+    cluster = Cluster(changes={1: FULL, 2: {"fixed": 9}, 4: None})
+    rows = status_report.status_rows(cluster.config, cluster.found, cluster.judged)
+    printed = cluster.printed(columns)
+    assert max(len(line.rstrip()) for line in printed.splitlines()) <= columns
+    is_list = printed.startswith("── 1 ──")
+    assert is_list == (columns < 60)
+    note = " ".join(printed.partition("also shows:")[2].partition(".")[0].split())
+    for name in rows[0].keys() - note.split(", "):
+        words = " ".join([name, *(str(row[name] or "-") for row in rows)]).split()
+        assert set(words) <= set(printed.split()), name
 
 
 @pytest.mark.parametrize(
