@@ -31,14 +31,13 @@ from typing import Annotated, Final
 
 import typer
 
-from trex_paxos.dashboard.cli.commands import Trex
+from trex_paxos.dashboard.cli.commands import Subcommand, Trex
 from trex_paxos.dashboard.cli.common import (
     CRASHED,
     Config,
     Credentials,
     GlobalOptions,
     exit_if_expected,
-    help_of,
     reports_errors,
 )
 from trex_paxos.version import VERSION
@@ -50,6 +49,9 @@ SETTINGS = {"help_option_names": ["-h", "--help"]}
 
 app = typer.Typer(
     cls=Trex,
+    epilog="`trex COMMAND --help` describes a command. --config and --credentials may come before "
+    "or after the command. Most flags can also be set by an environment variable, which the help "
+    "shows: TREX_DEADLINE=10 is --deadline 10.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     context_settings=SETTINGS,
@@ -72,13 +74,7 @@ def _trex(
     config: Config = None,
     credentials: Credentials = None,
 ) -> None:
-    """A strongly consistent metadata backbone: its client, administration and demo.
-
-    --config and --credentials may come before or after the subcommand. Most flags can also be set
-    by an environment variable, which the help shows: TREX_DEADLINE=10 is --deadline 10. If a flag
-    has different meanings in different commands, its variable includes the command:
-    TREX_MEMBERS_UPDATE_ZONE.
-    """
+    """A strongly consistent metadata store: its client and its administration."""
     del version
     if "TREX_LOG_LEVEL" in os.environ:
         import logging
@@ -89,16 +85,13 @@ def _trex(
     context.obj = GlobalOptions(config, credentials)
 
 
-_trex.__doc__ = help_of(_trex)
-
-
-@app.command("help", hidden=True)
+@app.command("help", cls=Subcommand, hidden=True)
 def _help(verb: Annotated[list[str] | None, typer.Argument(metavar="VERB")] = None) -> None:
     """Show the help of a subcommand."""
     app([*(verb or ()), "--help"], prog_name="trex")
 
 
-@app.command("version", hidden=True)
+@app.command("version", cls=Subcommand, hidden=True)
 @reports_errors
 def _version() -> None:
     """Show the version."""

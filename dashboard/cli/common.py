@@ -140,12 +140,6 @@ def reader_may_leave() -> Iterator[None]:
         drop_output()
 
 
-def help_of(function: Callable[..., object]) -> str:
-    """The docstring of a command as its help: one line a paragraph, for the terminal to wrap."""
-    paragraphs = (inspect.getdoc(function) or "").split("\n\n")
-    return "\n\n".join(" ".join(each.split()) for each in paragraphs)
-
-
 def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
     """Decorate a command so that an error ends it with one line and an exit code."""
 
@@ -165,7 +159,6 @@ def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
             exit_if_expected(error)
             raise
 
-    run.__doc__ = help_of(function)
     return run
 
 

@@ -7,6 +7,8 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
+from trex_paxos.runtime.help import PlainGroup
+
 MEANT: Final = {
     "get": ("config get",),
     "show": ("config get", "status"),
@@ -66,7 +68,7 @@ UsageError: Final[Any] = typer.BadParameter.__mro__[1]
 own classes take."""
 
 
-class Verbs(TyperGroup):
+class Verbs(PlainGroup):
     """A group of subcommands that adds advice to usage errors."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
@@ -112,7 +114,7 @@ def _is_no_option(error: Exception) -> bool:
 
 
 def _quotes_arguments(error: Exception) -> bool:
-    return type(error).__name__ != "NoArgsIsHelpError"  # its message is the help, in colours
+    return type(error).__name__ != "NoArgsIsHelpError"  # its message is the help
 
 
 def _advice(at: typer.Context, option: str) -> str:

@@ -24,6 +24,7 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.runtime import files
 from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+from trex_paxos.runtime.help import PlainCommand
 from trex_paxos.version import VERSION
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ def _print_version(asked: bool) -> None:
         raise typer.Exit
 
 
-@app.command()
+@app.command(cls=PlainCommand)
 def dash(
     config: Annotated[
         Path | None,

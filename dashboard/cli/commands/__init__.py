@@ -13,12 +13,12 @@ from importlib import import_module
 from typing import Any, Final
 
 import typer
-from typer.core import TyperCommand
 from typer.main import get_command, get_command_name, get_group
 from typer.models import CommandInfo
 
 from trex_paxos.dashboard.cli.conversion import convert_without_pydantic
 from trex_paxos.dashboard.cli.suggestions import Verbs
+from trex_paxos.runtime.help import PlainCommand
 
 COMMANDS: Final = {
     "init": "cluster",
@@ -35,7 +35,7 @@ COMMANDS: Final = {
     "demo": "demo",
     "dev": "demo",
 }
-"""Top-level commands in the order of the help, each with the module whose ``app`` has it."""
+"""Top-level commands, each with the module whose ``app`` has it."""
 GROUPS: Final = {
     "config": "config",
     "members": "members",
@@ -51,7 +51,17 @@ GROUPS: Final = {
     "keys": "certs",
     "user": "user",
 }
-"""Groups of commands in the order of the help, each with the module that has ``NAME_app``."""
+"""Groups of commands, each with the module that has ``NAME_app``."""
+SECTIONS: Final = {
+    "Start": ("dev", "init", "demo"),
+    "Read and write": ("config", "txn", "watch", "sql", "members", "ring"),
+    "Coordinate": ("lock", "elect", "locks", "lease"),
+    "Services": ("call", "service", "shards"),
+    "Operate": ("status", "doctor", "leader", "voters", "snapshot", "upgrade"),
+    "Access": ("cert", "keys", "user"),
+    "Research": ("import",),
+}
+"""The headings of ``trex --help``, each with its commands."""
 FOLDERS: Final = ("directory", "out", "credentials")
 """The parameters that name a folder."""
 
@@ -83,7 +93,7 @@ class LazyCommands(MutableMapping[str, Any]):
         return len(self._builders)
 
 
-class Subcommand(TyperCommand):
+class Subcommand(PlainCommand):
     """The class of every command, unless it names a subclass of this."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
@@ -104,6 +114,8 @@ class _LazyGroup(Verbs):
 
 class Trex(_LazyGroup):
     """The top-level group: its own commands, then COMMANDS and GROUPS."""
+
+    sections = SECTIONS
 
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's group
         super().__init__(**settings)

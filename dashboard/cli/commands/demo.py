@@ -53,13 +53,13 @@ def import_(
         ),
     ],
     format_: Annotated[
-        str,
+        str | None,
         typer.Option(
             "--format",
             envvar="TREX_FORMAT",
-            help="Format of the file: google-machine-events or conftool.",
+            help="Format of the file: google-machine-events or conftool. Required.",
         ),
-    ],
+    ] = None,
     in_flight: Annotated[
         int,
         typer.Option(
@@ -73,16 +73,20 @@ def import_(
     listener: ListenerName = None,
     directory: ListenerDirectory = None,
 ) -> None:
-    """Replay the changes of a recorded cluster: machine events, or commits of conftool.
+    """Replay a research trace; to load your own keys, use `trex config import`.
 
-    The whole file is checked before anything is sent. If the import is interrupted, the same
-    command continues without repeating or losing a row, even if the file was corrected or has
-    grown.
+    A trace has Google's machine events, or commits of Wikimedia's conftool. The whole file is
+    checked before anything is sent. If the import is interrupted, the same command continues
+    without repeating or losing a row, even if the file was corrected or has grown.
     """
     from trex_paxos.dashboard.importers import common, conftool, machine_events
 
     if format_ not in common.FORMATS:
-        end(USAGE, f"--format must be {' or '.join(common.FORMATS)}")
+        end(
+            USAGE,
+            f"--format must be {' or '.join(common.FORMATS)}. This command replays research "
+            "traces. To load your own keys, use `trex config import` or `trex config apply`",
+        )
     cluster, base = call.read_cluster()
     credentials = call.credentials_folder(base)
     unit = "commit" if format_ == "conftool" else "row"

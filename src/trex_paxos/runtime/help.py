@@ -1,0 +1,83 @@
+"""The layout of ``--help`` in all four programs.
+
+It is plain text. In 80 columns, typer's own boxes cut the names of flags and variables, and show
+the Python type of each parameter, such as ``<bool>`` for a flag that takes no value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from typer.core import TyperCommand, TyperGroup
+
+_VALUES: Final = {"str": "TEXT", "int": "INTEGER", "float": "NUMBER"}
+_TYPE: Final = r"<(?:list\[)?(\w+)(?: range)?\]?>"
+"""How typer shows the type of a value, unless it is a choice: ``<int range>``, ``<list[Path]>``."""
+
+
+class _PlainHelp:
+    """Overrides the methods with which a command or a group of typer writes its help."""
+
+    def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - those of typer's command
+        super().__init__(**settings | {"rich_markup_mode": None})
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401
+        if isinstance(self, TyperGroup):
+            return ["[OPTIONS]", "[COMMAND]" if self.invoke_without_command else "COMMAND", "..."]
+        return ["[OPTIONS]", *map(_argument, _parameters(ctx, "argument"))]
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401
+        sections = self.command_rows() if isinstance(self, PlainGroup) else {}
+        sections["Arguments"] = [
+            (_argument(each), each.help) for each in _parameters(ctx, "argument") if each.help
+        ]
+        options = filter(None, (each.get_help_record(ctx) for each in _parameters(ctx, "option")))
+        sections["Options"] = [(re.sub(_TYPE, _value, flags), text) for flags, text in options]
+        for title, rows in sections.items():
+            if rows:
+                with formatter.section(title):
+                    formatter.write_dl(rows, col_max=24)
+
+
+class PlainCommand(_PlainHelp, TyperCommand):
+    """A command with plain help."""
+
+
+class PlainGroup(_PlainHelp, TyperGroup):
+    """A group of commands with plain help."""
+
+    sections: Mapping[str, Sequence[str]] = {}
+    """The names of the commands under each heading. Empty: one heading for all."""
+
+    def command_rows(self) -> dict[str, list[tuple[str, str]]]:
+        """For each heading, its commands with the first sentence of their help."""
+        sections = self.sections or {
+            "Commands": [name for name, each in self.commands.items() if not each.hidden]
+        }
+        width = max(len(name) for names in sections.values() for name in names)
+        return {
+            title: [(name.ljust(width), _summary(self.commands[name].help)) for name in names]
+            for title, names in sections.items()
+        }
+
+
+def _parameters(ctx: Any, kind: str) -> list[Any]:  # noqa: ANN401
+    return [each for each in ctx.command.get_params(ctx) if each.param_type_name == kind]
+
+
+def _argument(argument: Any) -> str:  # noqa: ANN401
+    """``NAME``, in brackets if it may be left out, and with dots if it may be repeated."""
+    name: str = argument.metavar or argument.name.upper()
+    if "[" in name or name.endswith("..."):
+        return name
+    return (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
+
+
+def _value(kind: re.Match[str]) -> str:
+    return _VALUES.get(kind[1], kind[1].upper())
+
+
+def _summary(text: str | None) -> str:
+    return re.split(r"(?<=\.) ", " ".join((text or "").split()))[0]
