@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from typer.main import get_command
 
+from tests.reference import reference
 from trex_paxos.core.monitoring.metrics import tables
 from trex_paxos.dashboard.admin.cluster_init import KNOBS, TABLES, VOTER_KNOBS
 
@@ -93,7 +94,12 @@ def _line(text: str) -> str:
     return re.sub(r"\s*\n#?\s*", " ", text.strip()).replace("|", "\\|")
 
 
-PARTS = {"monitoring.md": tables, "configuration.md": settings, "cli.md": commands}
+PARTS = {
+    "monitoring.md": tables,
+    "configuration.md": settings,
+    "cli.md": commands,
+    "reference.md": reference,
+}
 """The generated text of each page, which stands between its two markers."""
 BEGIN, END = "<!-- made by `just docs` -->\n", "<!-- end -->\n"
 

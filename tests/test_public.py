@@ -5,11 +5,11 @@ from __future__ import annotations
 import ast
 import pkgutil
 import re
-from importlib import import_module
 
 import pytest
 
-from tests.readme import API, README, blocks
+from tests.readme import README, blocks
+from tests.reference import INTERNAL, members, public, titles, undocumented
 
 ROOT = README.parent
 PACKAGES = {"trex_paxos", "trex_core", "voters", "listeners", "dashboard"}
@@ -19,14 +19,8 @@ PROGRAMS = sorted(ROOT.glob("examples/**/*.py"))
 
 def listed() -> set[str]:
     """The dotted names of the modules in the table "What is public", and of their public names."""
-    section = API.read_text().split("## What is public\n")[1].split("\n## ")[0]
-    public = set()
-    for module, cell in re.findall(r"^\| `([\w.]+)` \| ([^|]+) \|", section, re.MULTILINE):
-        names = re.findall(r"`(\w+)`", cell)
-        if names == ["__all__"]:
-            names = import_module(module).__all__
-        public |= {module, *(f"{module}.{name}" for name in names)}
-    return public
+    modules = public()
+    return {*modules, *(f"{module}.{name}" for module in modules for name in modules[module])}
 
 
 def imported(program: str) -> set[str]:
@@ -46,10 +40,25 @@ def test_every_form_of_import_is_found():
 
 
 def test_every_public_name_exists():
-    public = listed()
-    assert {"trex_paxos.connect", "trex_paxos.dashboard.local.LocalCluster"} <= public
-    for name in public:
+    names = listed()
+    assert {"trex_paxos.connect", "trex_paxos.dashboard.local.LocalCluster"} <= names
+    for name in names:
         pkgutil.resolve_name(name)
+
+
+def test_every_public_name_has_a_docstring():
+    assert undocumented() == []
+
+
+def test_what_the_reference_leaves_out_exists():
+    classes = {entry.name: {each.name for each in members(entry)} for entry in titles()}
+    for name, left_out in INTERNAL.items():
+        assert set(left_out.split()) <= classes[name]
+
+
+def test_no_two_names_have_one_anchor():
+    anchors = [title.lower().replace(".", "") for title in titles().values()]
+    assert len(set(anchors)) == len(anchors)
 
 
 @pytest.mark.parametrize("path", PAGES + PROGRAMS, ids=lambda path: str(path.relative_to(ROOT)))

@@ -821,7 +821,7 @@ async def open_driver(
     ``ConfigError`` if they cannot be used.
 
     With ``session``, the driver is pinned to that open session, and its first command gets the
-    number ``next_sequence``: see rule 6 of ``pipeline``. Such a session is not closed at the end.
+    number ``next_sequence``. Such a session is not closed at the end.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     driver = Driver(cluster, folder, deadline_s, in_flight_max, session, next_sequence)

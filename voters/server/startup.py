@@ -261,7 +261,7 @@ async def open_voter(
 
     The voter replicates the metadata, and beside it the class ``service`` if one is given (see
     ``trex_paxos.service``). Or it replicates only ``machine``, a deterministic state machine on
-    bytes (see ``trex_core.machine``). It must be the cluster's, or ``StartError`` says which one is
+    bytes (see :class:`Machine`). It must be the cluster's, or ``StartError`` says which one is
     needed: on entry, or, for a new disk, as soon as the other voters have named theirs.
 
     ``credentials`` is the folder with this voter's certificate and keys; the default is the folder

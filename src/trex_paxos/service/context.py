@@ -68,7 +68,7 @@ class Current:
 
 
 current: Final = Current()
-"""The slot, level, time and random numbers of the running command: see :class:`Current`."""
+"""The running command's view of the log, equal at every replica. Only commands have it."""
 
 
 def _moment(name: str) -> CommandMoment:

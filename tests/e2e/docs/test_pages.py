@@ -1,8 +1,10 @@
-"""The pages of the manual link to headings that exist, and cite no source files or commits."""
+"""No page has a dead link. The index lists the whole manual, which cites no source or commit."""
 
 from __future__ import annotations
 
 import re
+from functools import cache
+from pathlib import Path
 
 import pytest
 
@@ -10,20 +12,62 @@ from tests.readme import README
 
 ROOT = README.parent
 MANUAL = sorted(ROOT.glob("docs/**/*.md"))
+FOLDERS = ("benchmarks", "deploy", "docs", "examples", "tests")
+PAGES = sorted([*ROOT.glob("*.md"), *(p for each in FOLDERS for p in ROOT.glob(f"{each}/**/*.md"))])
+INDEX = ROOT / "docs" / "README.md"
 
 
+def prose(text: str) -> str:
+    """``text`` without its blocks of code."""
+    return re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
+
+
+def links(page: Path) -> list[tuple[Path, str]]:
+    """The file and the anchor of each link of ``page`` within the repository."""
+    found = re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", prose(page.read_text()))
+    return [((page.parent / target).resolve() if target else page, at) for target, at in found]
+
+
+def dead(found: list[tuple[Path, str]]) -> list[str]:
+    """Those of the links whose file or heading does not exist."""
+    return [
+        f"{file.name}#{anchor}"
+        for file, anchor in found
+        if not file.exists() or (anchor and anchor not in anchors(file.read_text()))
+    ]
+
+
+@cache
 def anchors(text: str) -> set[str]:
     """The anchors that GitHub makes of the headings in ``text``."""
-    prose = re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
-    headings = re.findall(r"^#+ (.*)", prose, re.MULTILINE)
+    headings = re.findall(r"^#+ (.*)", prose(text), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
 
 
-@pytest.mark.parametrize("page", [*sorted(ROOT.glob("*.md")), *MANUAL], ids=lambda page: page.name)
-def test_links_lead_to_headings_that_exist(page):
-    for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", page.read_text()):
-        linked = page.parent / target if target else page
-        assert anchor in anchors(linked.read_text()), f"{target}#{anchor}"
+def test_a_missing_file_or_heading_is_noticed(tmp_path):
+    page = tmp_path / "a.md"
+    page.write_text("# A `b`\n[](#a-b) [](a.md#a-b) [](https://x/#y) [](#c) [](a.md#d) [](e.md)")
+    assert dead(links(page)) == ["a.md#c", "a.md#d", "e.md#"]
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_to_files_and_headings_that_exist(page):
+    assert dead(links(page)) == []
+
+
+def test_the_pages_that_the_product_cites_exist():
+    folders = ("dashboard", "deploy", "listeners", "src", "trex_core", "voters")
+    files = (file for each in folders for file in (ROOT / each).rglob("*"))
+    kinds = {".py", ".yml", ".yaml", ".service", ".timer"}
+    text = "".join(file.read_text() for file in files if file.suffix in kinds)
+    cited = re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", text)
+    assert cited and dead([(ROOT / page, anchor) for page, anchor in cited]) == []
+
+
+def test_the_index_lists_every_page():
+    listed = {file for file, _ in links(INDEX)}
+    missing = [page.name for page in MANUAL if page != INDEX and page.resolve() not in listed]
+    assert missing == [], "list them in docs/README.md"
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.name)

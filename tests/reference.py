@@ -1,0 +1,295 @@
+"""The reference of the Python API, made from the public names and their docstrings.
+
+The table "What is public" in docs/api.md says which names these are. The source is read, because
+the docstring of a variable or a field does not exist at run time.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+from collections.abc import Iterator
+from functools import cache
+from importlib import import_module
+from itertools import zip_longest
+from typing import Any, NamedTuple
+
+from tests.readme import API
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+RETURNED = {
+    "trex_paxos.voters.client.recipes": ["Barrier", "Counter"],
+    "trex_paxos.voters.client.plans": ["Plans"],
+    "trex_paxos.voters.client.rings": ["Rings"],
+    "trex_paxos.core.metadata.ring": ["Move", "Range"],
+}
+"""Classes that programs get from public names, but do not import."""
+INTERNAL = {
+    "BlockingClient": "client run",
+    "BlockingDriver": "client run",
+    "ClusterConfig": "cluster_id_bytes with_seats",
+    "Driver": "behind change_seats lose opened",
+    "HeldClaim": "release",
+    "HeldLease": "is_kept logs_loss revocations",
+    "Listener": "revoked running vitals",
+    "Plan": "effect last",
+    "ReadReplica": "apply_within",
+    "Ring": "add_around parts range_end range_ending rules",
+    "ServiceError": "of_all",
+    "Ticket": "call closed done since",
+    "Voter": "access aclose bind inject install start turn until",
+}
+"""Members without an underscore that only other modules of TRex use."""
+WIDTH = 100
+
+
+class Entry(NamedTuple):
+    """A name, with the module and the statement that define it."""
+
+    name: str
+    module: str
+    node: Any
+    doc: str
+
+
+def public() -> dict[str, list[str]]:
+    """The modules in the table "What is public", each with its public names."""
+    section = API.read_text().split("## What is public\n")[1].split("\n## ")[0]
+    modules = {}
+    for module, cell in re.findall(r"^\| `([\w.]+)` \| ([^|]+) \|", section, re.MULTILINE):
+        names = re.findall(r"`(\w+)`", cell)
+        if names == ["__all__"]:
+            names = import_module(module).__all__
+        modules[module] = names
+    return modules
+
+
+@cache
+def _tree(module: str) -> ast.Module:
+    return ast.parse(inspect.getsource(import_module(module)))
+
+
+def _defined(module: str, body: list[ast.stmt]) -> Iterator[Entry]:
+    """What ``body`` defines. The docstring of a variable is the text after it."""
+    for node, after in zip_longest(body, body[1:]):
+        match after:
+            case ast.Expr(value=ast.Constant(value=str(text))):
+                doc = inspect.cleandoc(text)
+            case _:
+                doc = ""
+        match node:
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                if not {"overload", f"{node.name}.setter"} & _decorators(node):
+                    yield Entry(node.name, module, node, ast.get_docstring(node) or "")
+            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+                yield Entry(name, module, node, doc)
+            case (
+                ast.Assign(targets=[ast.Attribute(attr=name)])
+                | ast.AnnAssign(target=ast.Attribute(attr=name))
+            ) if doc:
+                yield Entry(name, module, node, doc)
+
+
+def _decorators(node: Any) -> set[str]:
+    return set(map(ast.unparse, node.decorator_list))
+
+
+@cache
+def definition(module: str, name: str) -> Entry:
+    """``name`` of ``module``, followed through imports."""
+    for each in _defined(module, _tree(module).body):
+        if each.name == name:
+            return each
+    for node in ast.walk(_tree(module)):
+        if isinstance(node, ast.ImportFrom) and any(each.name == name for each in node.names):
+            return definition(str(node.module), name)
+    raise LookupError(f"{module} neither defines nor imports {name}")
+
+
+@cache
+def titles() -> dict[Entry, str]:
+    """Everything that the reference describes, with its heading."""
+    found: dict[Entry, str] = {}
+    for module, names in (*public().items(), *RETURNED.items()):
+        last = module.rpartition(".")[2]
+        for name in names:
+            title = f"{last}.{name}" if last in {"do", "when"} else name
+            found.setdefault(definition(module, name), title)
+    return found
+
+
+def members(entry: Entry) -> list[Entry]:
+    """The members of a class, and those of its bases that have no heading of their own."""
+    if entry.name == "current":
+        entry = definition(entry.module, "Current")
+    if not isinstance(entry.node, ast.ClassDef):
+        return []
+    found: dict[str, Entry] = {}
+    for base in getattr(import_module(entry.module), entry.name).__mro__:
+        if base.__module__.startswith("trex_paxos."):
+            owner = definition(base.__module__, base.__name__)
+            if owner != entry and owner in titles():
+                break
+            body = owner.node.body
+            starts = [each.body for each in body if getattr(each, "name", "") == "__init__"]
+            assigned = [each for start in starts for each in _defined(owner.module, start)]
+            for each in (*(one for one in assigned if one.doc), *_defined(owner.module, body)):
+                found.setdefault(each.name, each)
+    return [each for name, each in found.items() if not name.startswith("_")]
+
+
+def _shown(entry: Entry) -> list[Entry]:
+    return [
+        each for each in members(entry) if each.name not in INTERNAL.get(entry.name, "").split()
+    ]
+
+
+def undocumented() -> list[str]:
+    """The public names, methods and properties that have no docstring."""
+    names = [title for entry, title in titles().items() if not entry.doc]
+    for entry, title in titles().items():
+        methods = [each for each in _shown(entry) if isinstance(each.node, Function)]
+        names += [f"{title}.{each.name}" for each in methods if not each.doc]
+    return names
+
+
+def reference() -> str:
+    """All public names, by module."""
+    parts, described = [], set()
+    for module, names in public().items():
+        entries = [definition(module, name) for name in sorted(names, key=str.lower)]
+        if entries:
+            index = ", ".join(_link(titles()[each]) for each in entries)
+            parts += [f"## {module}", index]
+            parts += [_section(each) for each in entries if each not in described]
+            described |= set(entries)
+    parts += ["## Returned objects", "You get these from the names above, and do not import them."]
+    parts += [_section(each) for each in titles() if each not in described]
+    return "\n\n".join(parts) + "\n"
+
+
+def _section(entry: Entry) -> str:
+    parts = [f"### {titles()[entry]}"]
+    if signature := _heading_code(entry):
+        parts.append(f"```py\n{signature}\n```")
+    parts.append(_markdown(entry.doc))
+    same, plain, items = [], [], []
+    for each in _shown(entry):
+        if _only_refers(each):
+            same.append(f"`{each.name}`")
+        elif each.doc:
+            text = _markdown(each.doc).replace("\n", "\n  ").replace("\n  \n", "\n\n")
+            items.append(f"- `{_signature(each)}`\\\n  {text}")
+        else:
+            plain.append(f"`{_signature(each)}`")
+    if plain:
+        parts.append(f"Attributes: {', '.join(plain)}.")
+    if same:
+        parts.append(f"As in the async class: {', '.join(same)}.")
+    if items:
+        parts.append("\n".join(items))
+    return "\n\n".join(parts)
+
+
+def _only_refers(member: Entry) -> bool:
+    """Whether a member of a blocking class has nothing to add to its async form."""
+    if isinstance(member.node, ast.Assign):
+        return bool(re.match(r"_?blocking", ast.unparse(member.node.value)))
+    return bool(re.fullmatch(rf"As :\w+:`\w+\.{member.name}`\.", member.doc))
+
+
+def _heading_code(entry: Entry) -> str:
+    """The code below a heading: how the name is called, or what it is."""
+    node = entry.node
+    if isinstance(node, Function):
+        line = _signature(entry)
+        return line if len(line) <= WIDTH else _signature(entry, is_long=True)
+    if not isinstance(node, ast.ClassDef):
+        return (
+            "" if isinstance(node.value, ast.Call) else f"{entry.name} = {ast.unparse(node.value)}"
+        )
+    cls = getattr(import_module(entry.module), entry.name)
+    if entry.name in {
+        "BlockingListener",
+        "Child",
+        "LocalCluster",
+        "TokenGuard",
+    }:  # users make these
+        (start,) = (each for each in node.body if getattr(each, "name", "") == "__init__")
+        return _heading_code(entry._replace(node=start))
+    bases = [
+        base.__name__
+        for base in cls.__bases__
+        if issubclass(base, Exception) or base.__name__ in titles().values()
+    ]
+    return f"class {entry.name}({', '.join(bases)})" if bases else ""
+
+
+def _signature(entry: Entry, is_long: bool = False) -> str:
+    """A function as it is called, or an attribute with its type and default."""
+    node = entry.node
+    if not isinstance(node, Function):
+        kind = ast.unparse(node.annotation) if isinstance(node, ast.AnnAssign) else ""
+        kind = re.sub(r"^(?:Final|ClassVar)(?:\[(.*)\])?$", r"\1", kind)
+        is_field = isinstance(getattr(node, "target", None) or node.targets[0], ast.Name)
+        value = _default(entry.module, node.value) if is_field else ""
+        return entry.name + (f": {kind}" if kind else "") + value
+    result = ast.unparse(node.returns) if node.returns else "None"
+    if {"property", "cached_property"} & _decorators(node):
+        return f"{entry.name}: {result}"
+    use = "await " if isinstance(node, ast.AsyncFunctionDef) else ""
+    block = re.fullmatch(r"(\w+)\[(.*?)(?:, None)?\]", result)
+    if block and (
+        block[1] == "AbstractAsyncContextManager"
+        or {"asynccontextmanager", "in_own_task"} & _decorators(node)
+    ):
+        use, result = "async with ", block[2]
+    elif block and (block[1] == "AbstractContextManager" or "contextmanager" in _decorators(node)):
+        use, result = "with ", block[2]
+    elif block and block[1] in {"AsyncIterator", "AsyncGenerator"}:
+        use = ""
+    each = _parameters(entry.module, node.args)
+    inside = "".join(f"\n    {one}," for one in each) + "\n" if is_long else ", ".join(each)
+    return f"{use}{entry.name}({inside})" + ("" if result == "None" else f" -> {result}")
+
+
+def _parameters(module: str, args: ast.arguments) -> list[str]:
+    def shown(arg: ast.arg, default: ast.expr | None = None) -> str:
+        kind = f": {ast.unparse(arg.annotation)}" if arg.annotation else ""
+        return arg.arg + kind + _default(module, default)
+
+    first = [*args.posonlyargs, *args.args]
+    defaults = [None] * (len(first) - len(args.defaults)) + args.defaults
+    found = list(map(shown, first, defaults))
+    if args.vararg or args.kwonlyargs:
+        found.append("*" + (shown(args.vararg) if args.vararg else ""))
+    found += map(shown, args.kwonlyargs, args.kw_defaults)
+    if args.kwarg:
+        found.append("**" + shown(args.kwarg))
+    return [each for each in found if each not in {"self", "cls"} and not each.startswith("_")]
+
+
+def _default(module: str, node: ast.expr | None) -> str:
+    """`` = VALUE``, with the value of a named constant in place of its name."""
+    if node is None:
+        return ""
+    text = ast.unparse(node)
+    value = vars(import_module(module)).get(text)
+    return f" = {value!r}" if type(value) in {int, float, str} else f" = {text}"
+
+
+def _link(title: str, text: str = "") -> str:
+    return f"[`{text or title}`](#{title.lower().replace('.', '')})"
+
+
+def _markdown(doc: str) -> str:
+    """A docstring as Markdown, with links to the names that have a heading."""
+
+    def role(found: re.Match[str]) -> str:
+        text = re.sub(r"^(?:trex_paxos|trex_core|listeners)\.(?:[a-z_]+\.)*", "", found[2])
+        title = text.partition(".")[0]
+        is_member = found[1] in {"meth", "attr"} and "." not in text
+        return _link(title, text) if title in titles().values() and not is_member else f"`{text}`"
+
+    return re.sub(r":(\w+):`~?([\w.]+)`", role, doc.replace("``", "`"))
