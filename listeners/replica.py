@@ -19,7 +19,6 @@ import fcntl
 import heapq
 import logging
 import math
-import os
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
@@ -116,6 +115,7 @@ from trex_paxos.listeners.source.receiver import LED_MS, Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import command_id
+from trex_paxos.runtime.portable import sync_file
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store
@@ -959,7 +959,7 @@ def keep_evidence(directory: Path | None, error: ContradictionError) -> None:
         with draft.open("wb") as file:
             file.write(msgspec.json.encode(evidence) + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         draft.replace(directory / EVIDENCE_FILE)
     except OSError as full:  # it is in the log, and the next start finds the contradiction again
         log(logging.ERROR, "listener.evidence.failed", why=str(full))

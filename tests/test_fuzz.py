@@ -112,6 +112,7 @@ KNOWN = {
     "trex_core/access/grants.py": "access.",
     "trex_core/cluster.py": "cluster.",
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
+    "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "src/trex_paxos/service/sqlite_pages.py": None,  # what SQLite has just serialised
     "listeners/etcd/wire/mapping.py": "etcd.",

@@ -58,6 +58,7 @@ from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.files import read_regular
+from trex_paxos.runtime.portable import sync_file
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
@@ -92,7 +93,7 @@ def write_whole(path: Path, text: str | bytes) -> None:
         with os.fdopen(fd, "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         draft.replace(path)
     except BaseException:
         draft.unlink(missing_ok=True)

@@ -46,6 +46,7 @@ from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.cluster_file import ADMIN
+from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX
 from trex_paxos.voters.client import Client, OutcomeUnknown, TrexError, Unavailable, connect
 
 if TYPE_CHECKING:
@@ -74,8 +75,6 @@ REFRESH_S: Final = 0.1
 """Seconds between two updates of the status line."""
 OBSERVER: Final = "observer"
 """Name of the demo's listener."""
-SOCKET_PATH_BYTES_MAX: Final = 107
-"""Longest path of a unix socket that Linux accepts, in bytes."""
 LOG_FILE: Final = "demo.log"
 """The file in the demo's directory that gets its output while the dashboard uses the terminal."""
 TAIL_LINES: Final = 20

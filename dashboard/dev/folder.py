@@ -18,6 +18,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
 from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S
+from trex_paxos.runtime.portable import sync_file
 
 CLUSTER_FILE: Final = "cluster.toml"
 DRAFT_FILE: Final = ".trex-dev-starting.toml"
@@ -27,7 +28,7 @@ MARK_FILE: Final = ".trex-dev"
 LISTENER: Final = "listener"
 """The name of the listener, and of its folder."""
 PATH_BYTES_MAX: Final = 80
-"""The longest path of the folder. That of the listener's socket in it may have 107 bytes."""
+"""The longest path of the folder. That of the listener's socket in it may have 103 bytes."""
 
 _JANITOR: Final = """
 import shutil, signal, sys
@@ -104,7 +105,7 @@ def publish(file: Path) -> Path:
     file = file.rename(file.with_name(CLUSTER_FILE))
     folder = os.open(file.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(folder)
+        sync_file(folder)
     finally:
         os.close(folder)
     return file

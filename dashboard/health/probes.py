@@ -61,6 +61,7 @@ from trex_paxos.runtime.net.sockets import (
     socket_for,
     stream_address,
 )
+from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_file
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.driver import Driver
@@ -414,8 +415,8 @@ def _buffer_bytes() -> int:
     """The receive buffer that the kernel grants a listener without root privileges, even if the
     doctor runs as root."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        return probe.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
+        ask_buffer(probe, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+        return probe.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // (2 if IS_LINUX else 1)
 
 
 def _looped(cluster: ClusterConfig) -> bool | None:
@@ -524,12 +525,12 @@ def _sync_times_us(directory: Path) -> list[int]:
     took_us: list[int] = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         file.write(bytes(SYNCS * SYNC_BYTES))
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
         began_s = time.monotonic()
         for number in range(SYNCS):
             os.pwrite(file.fileno(), os.urandom(SYNC_BYTES), number * SYNC_BYTES)
             since_ns = time.perf_counter_ns()
-            os.fdatasync(file.fileno())
+            sync_data(file.fileno())
             took_us.append((time.perf_counter_ns() - since_ns) // 1000)
             if time.monotonic() - began_s > SYNCING_S:
                 break

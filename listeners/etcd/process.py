@@ -42,6 +42,7 @@ from trex_paxos.listeners.listener import DeadlineError, Listener, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
+from trex_paxos.runtime.portable import raise_limit
 from trex_paxos.runtime.supervisor import reporter
 from trex_paxos.voters.driver.driver import also_try, open_driver
 
@@ -112,8 +113,7 @@ async def serve(
     """Serve etcd's API from the state of ``listener``, until ``over`` is set."""
     # Each client needs a file, and the listener's limit on memory is meant for its SQL.
     for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):
-        _, hard = resource.getrlimit(kind)
-        resource.setrlimit(kind, (hard, hard))
+        raise_limit(kind)
     counts = CallCounts()
     sock = socket.socket(fileno=os.dup(setup.fd))  # the port closes it
     tls = etcd_tls(setup, sock)

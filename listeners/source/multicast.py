@@ -31,6 +31,7 @@ from trex_paxos.runtime.net.sockets import (
     stream_address,
     way_to_voters,
 )
+from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
 RECEIVE_BUFFER_BYTES: Final = 8 << 20
 """The requested socket receive buffer; the kernel may grant less (``net.core.rmem_max``)."""
@@ -51,7 +52,7 @@ def _group_socket(group: str, port: int) -> socket.socket:
         try:
             opened.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
         except OSError:
-            opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+            ask_buffer(opened, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         opened.bind((group, port))
     except OSError:
         opened.close()
@@ -129,7 +130,9 @@ class MulticastGroup:
         self._trouble = ""
         self._joining: asyncio.Future[None] | None = None
         self._timer: asyncio.Handle | None = None
-        if cluster.stream.mode != "unicast":
+        if cluster.stream.mode == "auto" and not IS_LINUX:
+            self.joined = False  # only Linux sends from a socket that is bound to a group
+        elif cluster.stream.mode != "unicast":
             self._join()
 
     def _join(self) -> None:

@@ -10,6 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.runtime.portable import IS_LINUX
+
 ADDRESS_SPACE_MARGIN_BYTES: Final = 1 << 30
 """The default margin of :func:`contain_memory`, in bytes."""
 _ALLOCATOR_SETTINGS: Final = "DUCKDB_JE_MALLOC_CONF"
@@ -43,12 +45,14 @@ def _mapped_bytes() -> int:
 def contain_memory(margin_bytes: int = ADDRESS_SPACE_MARGIN_BYTES) -> int:
     """Limit this process's address space to what is mapped now plus ``margin_bytes``, so that a
     query that needs gigabytes for one value fails without harming anything else. Returns the limit,
-    in bytes.
+    in bytes. Only Linux has such a limit; elsewhere this returns 0.
 
     This is for a dedicated listener process (``trex-listener``) that has called
     :func:`use_frugal_allocators`. An embedding program decides for itself. Without the limit, such
     a query may take all of the machine's memory, and cannot be interrupted meanwhile.
     """
+    if not IS_LINUX:
+        return 0
     _limit["base"] = _mapped_bytes() + margin_bytes
     return _set_limit()
 

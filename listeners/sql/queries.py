@@ -48,6 +48,7 @@ import msgspec
 
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.portable import IS_LINUX
 
 if TYPE_CHECKING:
     import duckdb
@@ -626,5 +627,9 @@ def _check_headroom() -> None:
     """Raise :class:`SqlMemoryError` if this process is near its address space limit: one more query
     could take the memory that the event loop needs."""
     bound, _ = resource.getrlimit(resource.RLIMIT_AS)
-    if bound != resource.RLIM_INFINITY and bound - _mapped_bytes() < HEADROOM_BYTES_MIN:
+    if (
+        IS_LINUX
+        and bound != resource.RLIM_INFINITY
+        and bound - _mapped_bytes() < HEADROOM_BYTES_MIN
+    ):
         raise SqlMemoryError(_TAKEN)

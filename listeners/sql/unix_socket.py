@@ -44,6 +44,7 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.unix import private_socket, remove_own
+from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX, peer_uid
 
 NESTING_MAX: Final = 64
 """Maximum nesting of lists, structs and maps in a value that is sent over the socket."""
@@ -63,8 +64,6 @@ REQUEST_S: Final = 5.0
 reply."""
 _REQUEST_MARGIN_BYTES: Final = 512
 _LENGTH: Final = struct.Struct(">I")
-_PEER: Final = struct.Struct("3i")
-_SOCKET_PATH_BYTES_MAX: Final = 107
 ERRORS: Final[dict[str, type[SqlError]]] = {
     error.__name__: error
     for error in (
@@ -345,9 +344,9 @@ def _check_place(path: Path) -> None:
             f"{directory} must belong to the user that runs the listener, with mode 0700; "
             f"do: chmod 700 {directory}"
         )
-    if len(os.fsencode(path)) > _SOCKET_PATH_BYTES_MAX:
+    if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
         raise SqlUnavailableError(
-            f"{path} is longer than the {_SOCKET_PATH_BYTES_MAX} bytes a socket's path may have; "
+            f"{path} is longer than the {SOCKET_PATH_BYTES_MAX} bytes a socket's path may have; "
             "use a shorter directory"
         )
 
@@ -358,10 +357,7 @@ def _is_there(path: Path) -> bool:
 
 def _peer_uid(writer: asyncio.StreamWriter) -> int:
     """The user id of the peer, as the kernel reports it."""
-    peer = writer.get_extra_info("socket")
-    credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
-    _, uid, _ = _PEER.unpack(credentials)
-    return int(uid)
+    return peer_uid(writer.get_extra_info("socket"))
 
 
 def _framed(message: Request | Response) -> bytes:

@@ -37,6 +37,7 @@ from trex_paxos.listeners.store.schema import (
     ring_json,
 )
 from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.portable import sync_file
 
 FIRST_FORMAT: Final = 1
 """The format number of a file that the first release can still use: at feature level 1, until the
@@ -516,7 +517,7 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
     beside.rename(path)
     directory = os.open(path.parent, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        sync_file(directory)
     finally:
         os.close(directory)
 

@@ -14,6 +14,10 @@ INTERRUPTED: Final = 130
 
 def _run(program: str) -> None:
     try:
+        try:
+            import_module("trex_paxos.runtime")
+        except ImportError as error:  # on Windows
+            sys.exit(str(error))
         gc.disable()  # imports create almost no garbage
         module = import_module(f"trex_paxos.{program}")
         gc.enable()

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
 RENEWAL: Final = b"+"
 """Sent by the archive while it has followers. Not a stream datagram."""
@@ -51,7 +52,10 @@ class ArchiveChannel:
         self.socket, self._other = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         for sock, size in ((self.socket, DOWN_BYTES), (self._other, UP_BYTES)):
             sock.setblocking(False)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size)
+            ask_buffer(sock, socket.SO_SNDBUF, size)
+        if not IS_LINUX:  # on BSD the receiver's buffer counts, and it has only 4 kB
+            ask_buffer(self._other, socket.SO_RCVBUF, DOWN_BYTES)
+            ask_buffer(self.socket, socket.SO_RCVBUF, UP_BYTES)
         self._followed_until_s = 0.0
 
     @property

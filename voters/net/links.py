@@ -23,6 +23,7 @@ from trex_paxos.runtime.aio.forks import keep_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError, resolved
+from trex_paxos.runtime.portable import IS_LINUX
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
@@ -419,7 +420,7 @@ class Links:
 def _unanswered(transport: asyncio.Transport) -> bool:
     """Whether the kernel keeps retransmitting on this connection without an acknowledgement."""
     sock = transport.get_extra_info("socket")
-    if sock is None:  # it is being closed
+    if sock is None or not IS_LINUX:  # it is being closed, or the kernel does not tell
         return False
     try:
         info: bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)

@@ -47,6 +47,7 @@ from trex_paxos.runtime.net.sockets import (
     socket_for,
     stream_address,
 )
+from trex_paxos.runtime.portable import ask_buffer
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import RENEWAL, ArchiveChannel, waiting
@@ -64,8 +65,8 @@ def udp_socket(address: str = ANY_INTERFACE) -> socket.socket:
     """A non-blocking UDP socket with large buffers, for binding or sending to ``address``."""
     sock = socket_for(address)
     sock.setblocking(False)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
+    ask_buffer(sock, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
+    ask_buffer(sock, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
     return sock
 
 
@@ -87,7 +88,7 @@ def multicast_receiver(
     sock = udp_socket(stream.group)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
+        ask_buffer(sock, socket.SO_RCVBUF, buffer_bytes)
         sock.bind((stream.group, port))
         join(sock, stream.group, address or stream.interface)
     except OSError:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -33,6 +32,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import HttpOptions, bound
+from trex_paxos.runtime.portable import sync_file
 from trex_paxos.service.sharded import machine_for
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
@@ -212,7 +212,7 @@ def fence(directory: Path, why: str) -> None:
         with (directory / FENCED_FILE).open("w") as file:
             file.write(why + "\n")
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
     except OSError as error:
         log(logging.ERROR, "voter.fence.failed", why=str(error))
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.portable import IS_LINUX, reserve, sync_data, sync_file
 
 
 class Disk:
@@ -43,14 +44,15 @@ class Disk:
 
     def reserve(self, fd: int, size_bytes: int) -> None:
         """Reserve disk blocks; ENOSPC if there are not enough."""
-        os.posix_fallocate(fd, 0, size_bytes)
+        reserve(fd, size_bytes)
 
     def cache_in_pages(self, fd: int, offset: int, size_bytes: int) -> None:
         """Make the kernel cache this part of a file in single pages. For a large write it would
         otherwise use one large unit (a folio), and scan all its blocks at every later write and
         sync."""
-        with suppress(OSError):  # only advice
-            os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_WILLNEED)
+        if IS_LINUX:
+            with suppress(OSError):  # only advice
+                os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_WILLNEED)
 
     def pwrite(self, fd: int, data: bytes, offset: int) -> int:
         """Write; returns how many bytes were written."""
@@ -58,17 +60,17 @@ class Disk:
 
     def fdatasync(self, fd: int) -> None:
         """Wait until the data (and the size) of the file is on the disk."""
-        os.fdatasync(fd)
+        sync_data(fd)
 
     def fsync(self, fd: int) -> None:
         """Wait until the file is on the disk with all its metadata."""
-        os.fsync(fd)
+        sync_file(fd)
 
     def sync_directory(self, directory: Path) -> None:
         """Wait until the names in the directory are on the disk."""
         fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
 
@@ -77,7 +79,7 @@ class Disk:
         fd = os.open(path, os.O_RDWR)
         try:
             os.ftruncate(fd, size_bytes)
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
 

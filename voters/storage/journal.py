@@ -15,7 +15,7 @@ directory. :mod:`voters.storage.snapshots` rewrites the snapshot that it reads i
 Threads
 =======
 One event loop calls ``append`` and ``submit``. The sync thread writes the batches, and wakes the
-loop through an eventfd. While that thread is idle and the disk is fast, a follower's loop writes
+loop through a Wakeup. While that thread is idle and the disk is fast, a follower's loop writes
 them itself. The keeper thread prepares the next segment and deletes old ones. A failed or short
 write or sync is never retried, because the content of the disk is unknown after it. The journal has
 then failed permanently, and the voter must stop.
@@ -51,6 +51,7 @@ from trex_paxos.core.wire.frames import (
     Identity,
 )
 from trex_paxos.core.wire.messages import NO_BALLOT
+from trex_paxos.runtime.portable import Wakeup
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 from trex_paxos.voters.storage.segments import (
     KEEP,
@@ -222,7 +223,8 @@ class Journal:
         """Use :meth:`open`."""
         self.directory = directory
         self.survey = found
-        self.wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._wakeup = Wakeup()
+        self.wakeup_fd = self._wakeup.fd
         self._disk = disk
         self._locks = locks
         self._segment_bytes = SEGMENT_BYTES
@@ -411,10 +413,7 @@ class Journal:
         """Consume the wakeup, pass the next batch to the sync thread, and return the newest durable
         batch. Call it whenever ``wakeup_fd`` is readable. After a failed write or sync, this and
         every later call raise :class:`JournalFailedError`, and the voter must stop."""
-        try:
-            os.eventfd_read(self.wakeup_fd)
-        except BlockingIOError:
-            pass
+        self._wakeup.clear()
         if self._failure is not None:
             raise self._failure
         done = self._done
@@ -501,7 +500,7 @@ class Journal:
         for fd in (self._fd, self._next_fd):
             if fd >= 0:
                 self._disk.close(fd)
-        os.close(self.wakeup_fd)
+        self._wakeup.close()
         self._locks.close()
         if self._failure is not None:
             raise self._failure
@@ -522,7 +521,7 @@ class Journal:
         try:
             while (job := self._jobs.get()) is not None:
                 self._write_batch(job)
-                os.eventfd_write(self.wakeup_fd, 1)
+                self._wakeup.set()
             if not self._stop_in_order or self._done < self._handed:
                 return
             tail = self._tail
@@ -582,7 +581,7 @@ class Journal:
             if self._next_error is None:
                 self._next_error = OSError(errno.EIO, "the journal failed")
             self._changed.notify_all()
-        os.eventfd_write(self.wakeup_fd, 1)
+        self._wakeup.set()
 
     # --- the keeper thread
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from trex_paxos.dashboard.cli.common import Call
+from trex_paxos.dashboard.cli.common import REFUSED, Call, end
 from trex_paxos.dashboard.cli.wrapper import processes
 from trex_paxos.dashboard.cli.wrapper.job import (
     LOST,
@@ -22,6 +22,7 @@ from trex_paxos.dashboard.cli.wrapper.job import (
     say,
 )
 from trex_paxos.dashboard.cli.wrapper.keeper import Hold, JobKeeper
+from trex_paxos.runtime.portable import IS_LINUX
 
 _ALL: Final = frozenset(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
 _UNDONE_BY: Final[dict[int, frozenset[int]]] = {
@@ -38,6 +39,12 @@ _MESSAGE_BYTES_MAX: Final = 1 << 16
 def run_job(call: Call, job: Job, hold: Hold) -> int:
     """Run ``job`` while holding its lock, and return the exit code. This takes over the signals and
     files of the process, which must have one thread and exit afterwards."""
+    if not IS_LINUX:
+        end(
+            REFUSED,
+            "`trex lock` and `trex elect` need Linux, to find all processes of the command. Here, "
+            "use client.lock() or client.election() in Python",
+        )
     ignored = frozenset(each for each in _ALL if signal.getsignal(each) == signal.SIG_IGN)
     # Until the command runs, Ctrl-Z stops the front and the keeper, so a stopped job gets no lock.
     signals = CallerSignals(
@@ -47,7 +54,7 @@ def run_job(call: Call, job: Job, hold: Hold) -> int:
     strangers = processes.descendants()  # such as the writer of `<(...)`
     processes.adopt_orphans()
     front = os.getpid()
-    keeper, channel = _fork(lambda end: JobKeeper(job, signals, end, front).run(call, hold))
+    keeper, channel = _fork(lambda own: JobKeeper(job, signals, own, front).run(call, hold))
     processes.drop_files(set(processes.inherited_files()) - {2})
     return _JobFront(job, keeper, channel, strangers).run()
 

@@ -19,17 +19,17 @@ _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _ARGUMENTS: Final = slice(45, 47)
 """Where :func:`_stat` has the first and the last address of the command line."""
-_prctl: Final = ctypes.CDLL(None).prctl
+_libc: Final = ctypes.CDLL(None)
 
 
 def adopt_orphans() -> None:
     """Become the parent of each descendant whose parent ends, so that none can leave the tree."""
-    _prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+    _libc.prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
 
 
 def end_with_parent() -> None:
     """Ask the kernel for SIGTERM when the parent of this process ends."""
-    _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM))
+    _libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM))
 
 
 def rename(title: bytes) -> None:

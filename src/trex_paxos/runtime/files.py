@@ -8,6 +8,7 @@ reason in ``strerror``.
 from __future__ import annotations
 
 import errno
+import fcntl
 import io
 import os
 import re
@@ -17,6 +18,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
+
+from trex_paxos.runtime.portable import IS_LINUX, sync_file
 
 STANDARD: Final = "-"
 SETTINGS_BYTES_MAX: Final = 4 << 20
@@ -109,13 +112,13 @@ def rereadable(path: Path) -> Iterator[Path]:
     if not is_stream(path):
         yield path
         return
-    with tempfile.TemporaryFile() as copy:
+    with tempfile.TemporaryFile() if IS_LINUX else tempfile.NamedTemporaryFile() as copy:
         for piece in _pieces(path, COPY_BYTES_MAX):
             if not copy.tell() and not piece.strip(b"\0"):
                 raise OSError(errno.EINVAL, "it holds only zero bytes")
             copy.write(piece)
         copy.flush()
-        yield Path("/proc/self").resolve() / "fd" / str(copy.fileno())
+        yield Path("/proc/self").resolve() / f"fd/{copy.fileno()}" if IS_LINUX else Path(copy.name)
 
 
 def _pieces(path: Path, bytes_max: int) -> Iterator[bytes]:
@@ -232,7 +235,7 @@ def write_file(
         file.writelines(pieces)
         file.flush()
         if stat.S_ISREG(os.fstat(stream).st_mode):
-            os.fsync(stream)
+            sync_file(stream)
 
 
 def _descriptor(path: Path) -> int | None:
@@ -249,8 +252,6 @@ def _descriptor(path: Path) -> int | None:
 
 
 def _is_read_only(descriptor: int) -> bool:
-    import fcntl
-
     return fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
 
 

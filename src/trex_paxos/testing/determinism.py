@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition import service_of
 from trex_paxos.testing import surroundings

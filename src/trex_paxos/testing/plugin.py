@@ -39,6 +39,10 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 def trex_cluster(request: pytest.FixtureRequest) -> Iterator[BlockingCluster]:
     """A new TRex cluster in this process, which TREX_CONFIG names during the test. It has one
     voter, unless the test is marked: @pytest.mark.trex(voters=3, service=Accounts)."""
+    try:
+        import trex_paxos.runtime  # noqa: F401
+    except ImportError as error:  # on Windows
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
     from trex_paxos.testing.blocking import open_cluster_blocking
 
     options: dict[str, Any] = {}

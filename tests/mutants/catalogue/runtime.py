@@ -11,10 +11,27 @@ ACCEPTOR = "src/trex_paxos/runtime/net/acceptor.py"
 CATCHUP_CLIENT = "src/trex_paxos/runtime/net/catchup_client.py"
 CATCHUP_SERVER = "src/trex_paxos/runtime/net/catchup_server.py"
 FANOUT = "src/trex_paxos/runtime/net/fanout.py"
+PORTABLE = "src/trex_paxos/runtime/portable.py"
 SOCKETS = "src/trex_paxos/runtime/net/sockets.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
 
 MUTANTS = (
+    one(
+        "portable-sync-stays-in-the-drive",
+        "where there is F_FULLFSYNC, a sync uses it",
+        PORTABLE,
+        "    if _FULL_SYNC is None:\n",
+        "    if True:\n",
+        "runtime/test_portable.py::test_a_failed_full_sync_is_not_replaced_by_a_weaker_one",
+    ),
+    one(
+        "portable-unknown-peer-is-root",
+        "an answer of an unknown version names no user",
+        PORTABLE,
+        " or any(found[:4]):",
+        ":",
+        "runtime/test_portable.py::test_a_peer_is_the_user_that_the_kernel_names_and_else_nobody",
+    ),
     one(
         "fork-disturbs-its-parent",
         "a forked process leaves the connection of its parent alone",

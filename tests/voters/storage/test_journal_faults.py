@@ -29,6 +29,7 @@ from tests.voters.storage.test_journal import (
 from tests.voters.storage.test_snapshots import pieces
 from trex_paxos.core.paxos.state import AcceptRecord, PromiseRecord, Record, State, first_state
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
+from trex_paxos.runtime import portable
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError, format_journal, verify
 from trex_paxos.voters.storage.segments import (
@@ -175,6 +176,11 @@ class _Os:
         return lambda *args: self._system.call(name, real, *args)
 
 
+def _use(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (trex_paxos.voters.storage.disk, portable):
+        monkeypatch.setattr(module, "os", _Os(system))
+
+
 class SystemDisk(Disk):
     """The disk's calls that are methods of a path."""
 
@@ -283,7 +289,7 @@ def _system(
     shutil.rmtree(place, ignore_errors=True)
     shutil.copytree(lived[0], place)
     system = System(place)
-    monkeypatch.setattr(trex_paxos.voters.storage.disk, "os", _Os(system))
+    _use(system, monkeypatch)
     return system, SystemDisk(system), Run(place, lived[1])
 
 
@@ -346,7 +352,7 @@ def test_each_call_fails_once_and_what_was_acknowledged_is_there(
             if outcome == "ended":
                 # It starts again, with all that the system kept in memory, and may vote; then the
                 # power fails.
-                monkeypatch.setattr(trex_paxos.voters.storage.disk, "os", _Os(system))
+                _use(system, monkeypatch)
                 acted_on = recovered(run.directory, run.snapshot, disk, starts=True)
                 monkeypatch.undo()
                 lost = system.after_power_loss(tmp_path / "lost", names_kept=False)
@@ -421,7 +427,7 @@ def test_each_call_of_a_snapshot_fails_once_and_the_one_before_is_there(
     before it."""
 
     def life(system: System) -> int:
-        monkeypatch.setattr(trex_paxos.voters.storage.disk, "os", _Os(system))
+        _use(system, monkeypatch)
         saved = 0
         try:
             snapshots = Snapshots(system.directory, SystemDisk(system))
@@ -434,7 +440,7 @@ def test_each_call_of_a_snapshot_fails_once_and_the_one_before_is_there(
         return saved
 
     def read_again(system: System) -> int:
-        monkeypatch.setattr(trex_paxos.voters.storage.disk, "os", _Os(system))
+        _use(system, monkeypatch)
         found, _ = Snapshots(system.directory, SystemDisk(system)).newest()
         monkeypatch.undo()
         assert found is not None

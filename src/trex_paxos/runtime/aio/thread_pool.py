@@ -18,6 +18,8 @@ from typing import Final, Generic, TypeVar, TypeVarTuple, cast
 
 import anyio
 
+from trex_paxos.runtime.portable import IS_LINUX
+
 TELL_ATTEMPTS: Final = 400
 TELL_AGAIN_S: Final = 0.05
 LOWEST_PRIORITY: Final = 19
@@ -80,8 +82,9 @@ class Workers:
         threading.Thread(target=self._work, name=thread.name, daemon=True).start()
         self._retired.add(thread)
         assert thread.native_id is not None
-        with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, thread.native_id, LOWEST_PRIORITY)
+        if IS_LINUX:  # elsewhere the id of a thread could be that of another process
+            with suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, thread.native_id, LOWEST_PRIORITY)
 
     def close(self) -> None:
         """Let the threads end once they have finished the jobs already submitted."""

@@ -21,6 +21,7 @@ from trex_paxos.core.addresses import is_address, is_ipv6, is_loopback, is_netwo
 from trex_paxos.core.cluster import AUTO, ClusterConfig, StreamConfig
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.forks import keep_from_children
+from trex_paxos.runtime.portable import IS_LINUX
 
 ANY_INTERFACE: Final = "0.0.0.0"
 """As ``stream.interface``: let the kernel choose."""
@@ -179,7 +180,9 @@ def server_socket(address: str, port: int, waiting_max: int) -> socket.socket:
 
 def interfaces() -> list[tuple[str, str]]:
     """The name and address of each interface of this machine, once per address. Link-local IPv6
-    addresses are left out."""
+    addresses are left out. Only Linux is asked; elsewhere this is the loopback interface."""
+    if not IS_LINUX:
+        return [("lo0", "127.0.0.1")]
     found = array("B", bytes(INTERFACES_MAX * _ENTRY_BYTES))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         asked = struct.pack("iP", len(found), found.buffer_info()[0])

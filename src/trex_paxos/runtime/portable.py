@@ -1,0 +1,125 @@
+"""Linux's own system calls, and what replaces them on another POSIX system, such as macOS.
+
+No replacement promises less about data on the disk, or lets in another user: it raises instead.
+Code that only does without something asks :data:`IS_LINUX`. docs/laptops.md lists what differs.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import resource
+import socket
+import struct
+import sys
+from contextlib import suppress
+from typing import Final
+
+IS_LINUX: Final = sys.platform == "linux"
+SOCKET_PATH_BYTES_MAX: Final = 107 if IS_LINUX else 103
+"""The longest path of a Unix socket."""
+
+_FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""On macOS, ``fsync`` leaves the data in the drive's cache, and only this call writes it."""
+_PIECE_BYTES: Final = 1 << 16
+_OPEN_MAX: Final = 10_240
+"""The limit of open files that macOS grants if the hard limit is "unlimited"."""
+_UCRED: Final = struct.Struct("3i")
+"""Linux: process, user and group."""
+_XUCRED: Final = struct.Struct("2Ih16I")
+"""BSD: version, user and groups."""
+_SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
+
+
+def sync_file(fd: int) -> None:
+    """Wait until a file or folder is on the disk, with all its metadata."""
+    if _FULL_SYNC is None:
+        os.fsync(fd)
+    else:
+        fcntl.fcntl(fd, _FULL_SYNC)  # if it fails, the success of an fsync would prove nothing
+
+
+def sync_data(fd: int) -> None:
+    """Wait until the data and the size of a file are on the disk."""
+    if IS_LINUX:
+        os.fdatasync(fd)
+    else:
+        sync_file(fd)
+
+
+def reserve(fd: int, size_bytes: int) -> None:
+    """Give an empty file this size, in zeros that have blocks; ENOSPC if there are not enough."""
+    if IS_LINUX:
+        os.posix_fallocate(fd, 0, size_bytes)
+        return
+    os.ftruncate(fd, size_bytes)
+    offset = 0
+    while offset < size_bytes:  # after a short write, the next one raises the reason
+        offset += os.pwrite(fd, bytes(min(_PIECE_BYTES, size_bytes - offset)), offset)
+
+
+class Wakeup:
+    """A descriptor ``fd`` that any thread can make readable: an eventfd, or else a pipe."""
+
+    def __init__(self) -> None:
+        if IS_LINUX:
+            self.fd = self._write_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        else:
+            self.fd, self._write_fd = os.pipe()
+            os.set_blocking(self.fd, False)
+            os.set_blocking(self._write_fd, False)
+
+    def set(self) -> None:
+        """Make ``fd`` readable. Never blocks."""
+        if IS_LINUX:
+            os.eventfd_write(self.fd, 1)
+        else:
+            with suppress(BlockingIOError):  # a full pipe is readable
+                os.write(self._write_fd, b"\0")
+
+    def clear(self) -> None:
+        """Undo all calls of :meth:`set`. Never blocks."""
+        try:
+            if IS_LINUX:
+                os.eventfd_read(self.fd)
+            else:
+                os.read(self.fd, _PIECE_BYTES)
+        except BlockingIOError:
+            pass
+
+    def close(self) -> None:
+        """Close the descriptors."""
+        for fd in {self.fd, self._write_fd}:
+            os.close(fd)
+
+
+def peer_uid(sock: socket.socket) -> int:
+    """The user at the other end of a Unix socket. Raises ``OSError`` if the kernel names none."""
+    if IS_LINUX:
+        found = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+        return int(_UCRED.unpack(found)[1])
+    found = sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size)
+    if len(found) != _XUCRED.size or any(found[:4]):  # only version 0 is known
+        raise OSError(errno.ENOPROTOOPT, "this system does not name the user of a socket")
+    return int(_XUCRED.unpack(found)[1])
+
+
+def ask_buffer(sock: socket.socket, option: int, size_bytes: int) -> None:
+    """Set ``SO_RCVBUF`` or ``SO_SNDBUF``, or get less: above its limit, Linux grants the limit,
+    and BSD refuses."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, option, size_bytes)
+    except OSError as error:
+        if error.errno != errno.ENOBUFS or size_bytes <= _PIECE_BYTES:
+            raise
+        ask_buffer(sock, option, size_bytes // 2)
+
+
+def raise_limit(kind: int) -> None:
+    """Raise a limit of this process, such as ``RLIMIT_NOFILE``, as far as it may."""
+    soft, hard = resource.getrlimit(kind)
+    if IS_LINUX:
+        resource.setrlimit(kind, (hard, hard))
+    elif kind == resource.RLIMIT_NOFILE and soft < _OPEN_MAX:
+        resource.setrlimit(kind, (min(hard, _OPEN_MAX), hard))
