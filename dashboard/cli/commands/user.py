@@ -158,6 +158,7 @@ def _edited(given: Path) -> Iterator[dict[str, User]]:
 
     from trex_paxos.runtime.files import SETTINGS_BYTES_MAX, is_stream
     from trex_paxos.runtime.http.users import encode_users, read_users
+    from trex_paxos.runtime.portable import sync_file
 
     file = Path(os.path.realpath(given))
     if is_stream(given) or not file.parent.is_dir():
@@ -178,8 +179,8 @@ def _edited(given: Path) -> Iterator[dict[str, User]]:
                 os.fchmod(out.fileno(), before.st_mode & 0o777 if before else 0o600)
                 out.write(data)
                 out.flush()
-                os.fsync(out.fileno())
+                sync_file(out.fileno())
             draft.replace(file)
-        os.fsync(folder)
+        sync_file(folder)
     finally:
         os.close(folder)

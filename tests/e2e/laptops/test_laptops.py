@@ -122,7 +122,11 @@ def test_macos_runs_the_fixtures(place):
 
 def test_macos_follows_a_cluster_on_linux_by_unicast(place):
     program = """
-import anyio, trex_paxos
+import anyio, sys, trex_paxos
+def show_groups(event, arguments):
+    if event == "socket.bind" and arguments[1][0].startswith("239."):
+        print("it could not send from", arguments[1])
+sys.addaudithook(show_groups)
 async def main():
     async with trex_paxos.connect() as client, trex_paxos.open_listener(name="mac") as listener:
         done = await client.put("colour", "red", deadline_s=60)
@@ -134,7 +138,6 @@ anyio.run(main)
         cluster.start_voters()
         ran = run("macos", place, "python", "-c", program, **cluster.environment)
     assert ran.stdout == "red\n", ran.stderr
-    assert "no source address" not in ran.stderr
 
 
 def test_macos_reads_a_pipe_twice_and_refuses_to_wrap_a_command(place):

@@ -79,8 +79,7 @@ def audit(event, arguments):
     if event == "socket.bind" and isinstance(arguments[1], str) and len(arguments[1]) > 103:
         raise OSError("AF_UNIX path too long")
     if event == "socket.sendto" and str(arguments[0].getsockname()).startswith("('239."):
-        sys.stderr.write("a group is no source address\n")
-        refuse(errno.EADDRNOTAVAIL)
+        refuse(errno.EADDRNOTAVAIL)  # a group is no source address
 
 
 for module, starts in LINUX_ONLY.items():
