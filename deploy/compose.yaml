@@ -1,0 +1,69 @@
+# Three voters and a listener on one machine. docs/production.md describes how to start them.
+# The data is in the folder `cluster` beside this file. No container sees the keys of another, or
+# cluster/authority. None formats a journal: a voter that has lost its own does not start.
+name: trex
+
+x-container: &container
+  image: trex:0.2.0
+  user: "${TREX_USER:?set it in .env to UID:GID of the owner of the folder cluster}"
+  environment: {TREX_CONFIG: /etc/trex/cluster.toml}
+  init: true
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-node: &node
+  <<: *container
+  restart: unless-stopped
+  # A leader hands leadership over before it stops.
+  stop_grace_period: 30s
+  healthcheck:
+    test:
+      - CMD
+      - python
+      - -c
+      - from urllib.request import urlopen; urlopen('http://127.0.0.1:9080/readyz')
+    interval: 5s
+    start_period: 60s
+
+services:
+  voter-1:
+    <<: *node
+    command: trex-voter run --id 1 --health 0.0.0.0:9080
+    volumes:
+      - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
+      - ./cluster/credentials/voter-1:/etc/trex/credentials/voter-1:ro
+      - ./cluster/voter-1:/etc/trex/voter-1
+  voter-2:
+    <<: *node
+    command: trex-voter run --id 2 --health 0.0.0.0:9080
+    volumes:
+      - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
+      - ./cluster/credentials/voter-2:/etc/trex/credentials/voter-2:ro
+      - ./cluster/voter-2:/etc/trex/voter-2
+  voter-3:
+    <<: *node
+    command: trex-voter run --id 3 --health 0.0.0.0:9080
+    volumes:
+      - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
+      - ./cluster/credentials/voter-3:/etc/trex/credentials/voter-3:ro
+      - ./cluster/voter-3:/etc/trex/voter-3
+  listener:
+    <<: *node
+    command: >-
+      trex-listener run --name listener --dir /etc/trex/listener --history 2GiB
+      --http 0.0.0.0:8270 --http-certificate /etc/trex/credentials/https --health 0.0.0.0:9080
+    ports: ["127.0.0.1:8270:8270"]
+    volumes:
+      - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
+      - ./cluster/credentials/listener:/etc/trex/credentials/listener:ro
+      - ./cluster/credentials/https:/etc/trex/credentials/https:ro
+      - ./cluster/listener:/etc/trex/listener
+  # `up` does not start this one: docker compose run --rm admin trex status
+  admin:
+    <<: *container
+    profiles: [tools]
+    volumes:
+      - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
+      - ./cluster/credentials/admin:/etc/trex/credentials/admin:ro

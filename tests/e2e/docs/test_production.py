@@ -1,0 +1,335 @@
+"""What docs/production.md says, and its files in ``deploy/``.
+
+There is no container engine. Each container is a process with the command, environment, user and
+volumes of its file, on a read-only root and in a network namespace of its own.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from tests import test_deploy
+from tests.company import certificate
+from tests.e2e.operations.test_kubernetes import KUBECTL, finished, give_to_group, project
+from tests.linear.hosts import Hosts, why_not
+from tests.network import own_network
+from tests.readme import README, blocks, run_block
+from trex_paxos import connect_blocking
+from trex_paxos.dashboard.local import Child, LocalCluster
+from trex_paxos.version import VERSION
+
+ROOT = README.parent
+PAGE = ROOT / "docs" / "production.md"
+COMPOSE, BACKUP = ROOT / "deploy" / "compose.yaml", ROOT / "deploy" / "backup"
+SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]
+CLAIM, CRONJOB = yaml.safe_load_all((BACKUP / "cronjob.yaml").read_text())
+POD = CRONJOB["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+NODES = [name for name, service in SERVICES.items() if "profiles" not in service]
+BIN = Path(sys.executable).parent
+PATH = f"{BIN}:{os.environ['PATH']}"
+USER = 1234
+DEADLINE_S = 120
+OLD = [f"trex-2020{number:04}T000000Z.backup" for number in range(168)]
+
+
+def block(language: str, word: str) -> str:
+    (found,) = (each for each in blocks(language, PAGE) if word in each)
+    return found
+
+
+def until(ask: Callable[[], subprocess.CompletedProcess[str]]) -> str:
+    """The output of the first run that succeeds."""
+    ends_s = time.monotonic() + DEADLINE_S
+    while (done := ask()).returncode:
+        assert time.monotonic() < ends_s, done.stdout + done.stderr
+        time.sleep(0.2)
+    return done.stdout
+
+
+def needs(program: str) -> None:
+    if not shutil.which(program):
+        pytest.skip(f"{program} is not installed")
+
+
+def test_the_images_have_the_version_of_the_source():
+    containers = [*SERVICES.values(), *POD["containers"]]
+    assert {each["image"] for each in containers} == {f"trex:{VERSION}"}
+
+
+@pytest.mark.slow
+def test_docker_compose_accepts_the_file_and_asks_for_the_user(tmp_path):
+    needs("docker-compose")
+    shutil.copy(COMPOSE, tmp_path)
+    command = ["docker-compose", "--profile", "tools", "config", "--format", "json"]
+    refused = finished(command, cwd=tmp_path)
+    assert refused.returncode and "set it in .env" in refused.stderr
+    (tmp_path / ".env").write_text("TREX_USER=1:2\n")
+    done = finished(command, cwd=tmp_path)
+    assert (done.returncode, done.stderr) == (0, "")
+    read = json.loads(done.stdout)
+    assert read["networks"]["default"]["name"] == "trex_default"
+    for name in NODES:
+        service = read["services"][name]
+        assert (service["user"], service["command"]) == ("1:2", SERVICES[name]["command"].split())
+
+
+@pytest.mark.slow
+def test_the_cronjob_fits_the_schemas():
+    for each in (CLAIM, CRONJOB):
+        kubernetes_validate.validate(each, "1.31", strict=True)
+
+
+@pytest.mark.slow
+def test_the_timer_and_its_unit_are_sound_and_protected(tmp_path):
+    needs("systemd-analyze")
+    test_deploy.test_units_are_sound_and_protected(BACKUP / "trex-backup.service", tmp_path)
+    done = finished(
+        ["systemd-analyze", "verify", shutil.copy(BACKUP / "trex-backup.timer", tmp_path)]
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("words", ["", ".", ". 0", ". 00", ". -1", ". week", ". ''", ". 1 2"])
+def test_the_script_refuses_a_bad_count(words, tmp_path):
+    done = finished([BACKUP / "trex-backup", *shlex.split(words)], cwd=tmp_path)
+    assert done.returncode == 2 and "at least 1" in done.stderr
+
+
+@pytest.mark.parametrize("verified", [True, False])
+def test_only_a_verified_backup_replaces_others_even_if_the_clock_was_set_back(verified, tmp_path):
+    trex, folder = tmp_path / "trex", tmp_path / "all backups"
+    trex.write_text(f'#!/bin/sh\n[ "$2" = save ] || exit {0 if verified else 3}\necho new > "$3"\n')
+    trex.chmod(0o755)
+    folder.mkdir()
+    kept = ["trex-99990101T000000Z.backup", "trex-mine.backup"]
+    for name in kept:
+        (folder / name).write_text("old\n")
+    environment = {"PATH": f"{tmp_path}:{PATH}"}
+    done = finished([BACKUP / "trex-backup", folder, "1"], env=environment)
+    assert done.returncode == (0 if verified else 3)
+    left = [path.read_text() for path in sorted(folder.glob("trex-*"))]
+    assert left == ["new\n" if verified else "old\n", "old\n"]
+
+
+class Project:
+    """The folder of the compose file, and its containers."""
+
+    def __init__(self, place: Path, hosts: Hosts) -> None:
+        self.place, self.hosts = place, hosts
+        self.nodes: dict[str, Child] = {}
+        (place / "root").mkdir()
+        lines = [f"{address} {name}\n" for name, address in hosts.address.items()]
+        (place / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+        (place / "hosts").chmod(0o644)
+
+    def container(self, command, user, variables, mounts) -> list[str]:
+        """What runs ``command``. A mount is a source, a target, and "ro" or "rw"."""
+        root = self.place / "root"
+        script = [f"mount -t tmpfs -o mode=755 root {root}; cd {root}; umask 022"]
+        script += ["mkdir -p etc tmp dev proc; mount -t tmpfs tmp tmp"]
+        script += ["cp /etc/ld.so.cache etc; mount --rbind /dev dev; mount --rbind /proc proc"]
+        image = {"/usr", "/bin", "/lib", "/lib64", str(ROOT), sys.prefix, sys.base_prefix}
+        shared = [(each, each, "ro") for each in sorted(image) if Path(each).exists()]
+        for source, target, mode in [*shared, (self.place / "hosts", "/etc/hosts", "ro"), *mounts]:
+            make = "mkdir -p" if Path(source).is_dir() else "touch"
+            script += [f"mkdir -p .{Path(target).parent}; {make} .{target}"]
+            script += [f"mount --bind -o {mode} {source} .{target}"]
+        variables = {"PATH": f"{BIN}:/usr/bin:/bin", "HOME": "/", **variables}
+        words = ["chroot", f"--userspec={user}:{user}", ".", "/usr/bin/env", "-i"]
+        words += [*map("=".join, variables.items()), *command]
+        script += [f"mount -o remount,ro {root}; exec {shlex.join(words)}"]
+        return [shutil.which("unshare"), "--mount", "sh", "-euc", "\n".join(script)]
+
+    def service(self, name: str, command: list[str]) -> list[str]:
+        volumes = [f"{each}:rw".split(":")[:3] for each in SERVICES[name]["volumes"]]
+        mounts = [(self.place / source, target, mode) for source, target, mode in volumes]
+        return self.container(command, USER, SERVICES[name]["environment"], mounts)
+
+    def on(self, host: str, command: list[str]) -> subprocess.CompletedProcess[str]:
+        with self.hosts.inside(host):
+            return finished(command, cwd=self.place)
+
+    def up(self) -> None:
+        """``docker compose up --detach --wait``."""
+        for name in NODES:
+            command = self.service(name, SERVICES[name]["command"].split())
+            with self.hosts.inside(name):
+                self.nodes[name] = Child(name, command, self.place / f"{name}.log", {})
+        for name in NODES:
+            until(lambda name=name: self.check_health(name))
+
+    def check_health(self, name: str) -> subprocess.CompletedProcess[str]:
+        assert self.nodes[name].running, self.nodes[name].output
+        return self.on(name, self.service(name, SERVICES[name]["healthcheck"]["test"][1:]))
+
+    def admin(self, command: str) -> subprocess.CompletedProcess[str]:
+        return self.on("admin", self.service("admin", command.split()))
+
+    def unit(self, backups: Path):
+        """The command, user, variables and mounts of trex-backup.service."""
+        text, programs = (BACKUP / "trex-backup.service").read_text(), self.place / "bin"
+        programs.mkdir()
+        programs.chmod(0o755)
+        (programs / "trex").symlink_to(BIN / "trex")
+        install = block("text", "systemctl").splitlines()[0]
+        run_block(install.replace("/opt/trex/bin", str(programs)), ROOT)
+        os.chown(backups, USER, USER)
+        state = re.findall(r"^StateDirectory=(.*)", text, re.MULTILINE)[0]
+        mounts = [(programs, "/opt/trex/bin", "ro"), (self.place / "cluster", "/etc/trex", "ro")]
+        return (
+            re.findall(r"^ExecStart=(.*)", text, re.MULTILINE)[0].split(),
+            USER,
+            dict(re.findall(r"^Environment=(\w+)=(.*)", text, re.MULTILINE)),
+            [*mounts, (backups, f"/var/lib/{state}", "rw")],
+        )
+
+    def job(self, backups: Path):
+        """The same of the CronJob."""
+        (self.place / "k8s").symlink_to("cluster")
+        (self.place / "deploy").symlink_to(ROOT / "deploy")
+        earlier = "kubectl -n trex create configmap trex-cluster --from-file=k8s/cluster.toml"
+        secret, script, _ = block("text", "kubectl").splitlines()
+        # A Secret and a ConfigMap may have the same name.
+        apart = "mv objects secret"
+        run_block(f"{KUBECTL}\n{secret}\n{apart}\n{script}\n{earlier}", self.place)
+        (container,), group, volumes = POD["containers"], POD["securityContext"]["fsGroup"], {}
+        for volume in POD["volumes"]:
+            if claim := volume.get("persistentVolumeClaim"):
+                assert claim["claimName"] == CLAIM["metadata"]["name"]
+                give_to_group(backups, group, 0o660)
+                volumes[volume["name"]] = backups, "rw"
+                continue
+            made = self.place / f"volume-{volume['name']}"
+            made.mkdir()
+            if source := volume.get("secret"):
+                project(self.place / "secret" / source["secretName"], made, source["defaultMode"])
+            else:
+                project(self.place / "objects" / volume["configMap"]["name"], made, 0o644)
+            give_to_group(made, group, 0o440)
+            volumes[volume["name"]] = made, "ro"
+        mounts = [(volumes[each["name"]], each["mountPath"]) for each in container["volumeMounts"]]
+        return (
+            container["command"],
+            POD["securityContext"]["runAsUser"],
+            {each["name"]: each["value"] for each in container["env"]},
+            [(source, target, mode) for (source, mode), target in mounts],
+        )
+
+
+@pytest.fixture
+def compose(tmp_path):
+    needs("curl")
+    if reason := why_not():
+        pytest.skip(reason)
+    issue = re.findall(r"`(trex cert issue [^`]*)`", PAGE.read_text())[0]
+    script = f"{block('sh', 'trex init')}\ncd cluster\n{issue}\nchown -R {USER}:{USER} ."
+    run_block(script, tmp_path, PATH=PATH)
+    with Hosts(SERVICES) as hosts:
+        made = Project(tmp_path, hosts)
+        try:
+            made.up()
+            yield made
+        finally:
+            for node in made.nodes.values():
+                node.kill()
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_containers_serve_and_are_backed_up_while_a_majority_is_reached(compose):
+    _, put, *curl = block("text", "docker compose up").splitlines()
+    put = put.removeprefix("docker compose run --rm admin ")
+    done = compose.admin(f"{put} --deadline 60")
+    assert done.returncode == 0, done.stderr
+    read = ["sh", "-euc", "\n".join(curl) + " --fail --noproxy '*'"]
+    assert json.loads(until(lambda: compose.on("listener", read)))["value"] == "green"
+
+    runs = {}
+    for way in (compose.unit, compose.job):
+        folder = compose.place / way.__name__
+        folder.mkdir()
+        for name in OLD:
+            (folder / name).touch()
+        runs[folder] = way(folder)
+
+    compose.hosts.split(["voter-1", "voter-2"])  # site A is lost
+    assert compose.admin("trex config put colour red --deadline 1").returncode == 4
+    assert json.loads(compose.on("listener", read).stdout)["value"] == "green"
+    for folder, (command, user, variables, mounts) in runs.items():
+        impatient = variables | {"TREX_DEADLINE": "1"}
+        done = compose.on("admin", compose.container(command, user, impatient, mounts))
+        assert done.returncode == 4, done.stderr
+        assert sorted(path.name for path in folder.iterdir()) == OLD
+
+    compose.hosts.split(["voter-3"])  # A is back, and site B is lost
+    assert compose.admin("trex config put size 1 --deadline 60").returncode == 0
+    for folder, run in runs.items():
+        done = compose.on("admin", compose.container(*run))
+        assert done.returncode == 0, done.stderr
+        *older, new = sorted(folder.iterdir())
+        assert [path.name for path in older] == OLD[1:]
+        assert b"green" in new.read_bytes()
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_company_s_certificates_are_accepted_and_a_deleted_secret_stays(tmp_path):
+    needs("curl")
+    certificate(tmp_path, "company")
+    certificate(tmp_path, "server", "company", "subjectAltName=IP:127.0.0.1")
+    for name in ("billing", "other"):
+        certificate(tmp_path, name, "company")
+    (tmp_path / "password.txt").write_text("a long password\n")
+    secret = "correct horse battery staple"
+
+    def get(name):
+        words = f"curl -sS --fail --noproxy * --cacert company.crt --cert {name}.pem"
+        return finished([*words.split(), "https://127.0.0.1:8270/v1/config/last"], cwd=tmp_path)
+
+    with own_network(), LocalCluster(tmp_path, 1) as cluster:
+        cluster.start_voters()
+        script = block("sh", "--client-ca").replace("trex-listener", "exec trex-listener")
+        variables = {**cluster.environment, "PATH": PATH, "ADDRESS": "127.0.0.1:8270"}
+        command = [shutil.which("sh"), "-euc", f"cd {tmp_path}\n{script}"]
+        cluster.children["web"] = Child("web", command, tmp_path / "web.log", variables)
+        with connect_blocking(cluster.config_path, deadline_s=DEADLINE_S) as client:
+            client.put("password", secret)
+            client.delete("password")
+            client.put("last", "seen")
+        assert json.loads(until(lambda: get("billing")))["value"] == "seen"
+        assert re.search("40[13]", get("other").stderr)
+        query = [BIN / "trex", "sql", "--dir", "web", "--json", "SELECT * FROM history"]
+        ends_s = time.monotonic() + DEADLINE_S
+        while secret not in (done := finished(query, cwd=tmp_path)).stdout:
+            assert time.monotonic() < ends_s, done.stdout + done.stderr
+        journals = (tmp_path / "voter-1").rglob("*.journal")
+        assert any(secret.encode() in path.read_bytes() for path in journals)
+
+
+@pytest.mark.e2e
+@pytest.mark.long
+def test_the_benchmark_of_sites_delays_commits_and_cuts_the_leader_off():
+    if reason := why_not() or ("" if Path("/dev/net/tun").exists() else "there is no tun device"):
+        pytest.skip(reason)
+    words = "-m benchmarks.voters.sites --near 10 --far 100 --puts 2 --minutes 0 --failovers 1"
+    done = finished([sys.executable, *words.split()], cwd=ROOT)
+    assert "Traceback" not in done.stderr, done.stderr
+    *commits, calm, failover = map(json.loads, done.stdout.splitlines())
+    assert done.returncode == calm["election"]
+    # A busy machine makes these longer, or moves the leader, so only the least time is checked.
+    assert [line["median_ms"] >= 10 for line in commits] == [True] * 6
+    assert commits[2]["median_ms"] >= 100
+    assert failover["min_ms"] >= 100, "without site 1, a commit needs site 3"
