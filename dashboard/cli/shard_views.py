@@ -102,6 +102,7 @@ class ShardSurvey:
         row: dict[str, object] = {"group": group.name, "buckets": None if error else len(served)}
         if as_json:
             return row | {
+                "id": None if error else group.id,
                 "ranges": None if error else ranges_of(served),
                 "bytes": bytes_,
                 "moving": [{"bucket": at, "to": to} for at, to in moves.items()],

@@ -156,7 +156,7 @@ class WriteAnswer(msgspec.Struct, frozen=True):
 
 class CallFailure(Failure, frozen=True, omit_defaults=True):
     """Why a call has no result. `exception` is the class of what the method raised, and `group` the
-    cluster id of the group to ask instead."""
+    id of the group to ask instead, as `trex shards --json` shows it."""
 
     exception: str = ""
     group: str = ""

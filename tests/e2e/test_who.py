@@ -67,6 +67,9 @@ def test_each_way_of_writing_is_named_and_a_backfill_finds_the_same(cluster, por
             Accounts, cluster.config_path, own, deadline_s=SOON_S
         ) as bank:
             bank.deposit("ann", 5)
+        paid = {"name": "bob", "amount": 1}
+        called = web.post(f"/v1/service/deposit?{WAIT}", json=paid, auth=("root", "secret"))
+        assert called.is_success, called.text
         last = anyio.run(snapshot, cluster)
         keys = [
             ("app/native", "ann", None),
@@ -80,6 +83,7 @@ def test_each_way_of_writing_is_named_and_a_backfill_finds_the_same(cluster, por
         assert sql(web, history, last) == keys
         logged = sql(web, commits, last)
         assert ("call", "deposit", "ann", None) in logged and logged[0][2:] == (None, None)
+        assert ("call", "deposit", "etcd", "root") in logged
         assert words.wait(SOON_S) == 0
         for end in ("native: - -> '1', by 'ann'$", "http: - -> '1', by 'etcd' for 'bob'$"):
             words.wait_for_line(end, SOON_S)

@@ -240,7 +240,7 @@ def why_unserved(groups: Sequence[ShardGroup], bucket: int) -> str:
     if owner is None:
         return (
             f"bucket {bucket} {'is moving' if place.status == 'frozen' else 'belongs'} to a group "
-            f"that you did not name, with the cluster id {to}. {ADD_ITS_FILE}"
+            f"that you did not name, with the id {to}. {ADD_ITS_FILE}"
         )
     if place.status == "frozen":
         return (

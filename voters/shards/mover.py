@@ -385,7 +385,7 @@ class Mover:
                 return group
         raise ConfigError(
             f"bucket {bucket} goes from {source.name} to a group that you did not name, with the "
-            f"cluster id {to}. {ADD_ITS_FILE}"
+            f"id {to}. {ADD_ITS_FILE}"
         )
 
     def _check_class(self, source: ShardGroup, target: ShardGroup) -> None:

@@ -35,7 +35,7 @@ ROUNDS_MAX: Final = 4
 
 
 @service_app.command()
-@on_cluster(deadline=30.0, groups=True)
+@on_cluster(deadline=30.0, groups=True, cluster_wins=True)
 def dump(
     call: Call,
     attribute: Annotated[
@@ -55,7 +55,8 @@ def dump(
 ) -> None:
     """Print the state of a service as JSON, with every write that was acknowledged before.
 
-    It needs the role admin, and no class. With --group, it shows all groups as one state.
+    It needs the role admin, and no class. With --group, or with TREX_GROUP and no other cluster
+    file, it shows all groups as one state.
     """
     from trex_paxos.core.metadata.state import StateError
     from trex_paxos.dashboard.admin.backup import read_seeds

@@ -142,7 +142,7 @@ def repair(
         typer.Option(
             envvar="TREX_SHARDS_REPAIR_LOST",
             metavar="ID",
-            help="The cluster id of a group that is gone for good, without a usable backup. Name a "
+            help="The id of a group that is gone for good, without a usable backup. Name a "
             "new, empty group instead of it: that takes its place.",
         ),
     ] = None,

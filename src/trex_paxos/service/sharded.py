@@ -379,10 +379,9 @@ class ShardedMachine(ServiceMachine):
             return parsed
         group = place.to or table.first_owner(call.bucket)
         group = "" if group == table.group else group  # a move back to it was cancelled
-        which = (
-            f"the group with the cluster id {group}" if group else "its group: see `trex shards`"
-        )
+        which = f"the group with the id {group}" if group else "its group"
         why = f"This group does not serve bucket {call.bucket}. Ask a listener of {which}"
+        why += ": see `trex shards --json`"
         return ParsedCall(fault="wrong_group", why=why, group=group)
 
     def _answer_of_shards(self, request: ShardRequest) -> CallResult:
