@@ -68,7 +68,7 @@ MUTANTS = (
         PROXIES,
         "        raise _lost(reply, method.title, why) from error\n",
         "        raise\n",
-        TEST_PROXIES + "test_a_result_that_cannot_arrive_is_lost_and_the_command_applied",
+        TEST_PROXIES + "test_a_result_that_the_callers_class_cannot_read_is_lost",
         dies_of="ValidationError",
     ),
     one(

@@ -169,6 +169,18 @@ async def test_a_result_that_cannot_arrive_is_lost_and_the_command_applied(here,
             await accounts.spoilt(how)
 
 
+async def test_a_result_that_the_callers_class_cannot_read_is_lost(here):
+    class Accounts:  # another version of the voters' class
+        @command
+        def deposit(self, name: str) -> str:
+            return name
+
+    async with proxy(here, service=Accounts) as other, proxy(here) as accounts:
+        with pytest.raises(ResultLost, match=r"deposit was applied.*is not str.*not repeat"):
+            await other.deposit("ann")
+        assert await accounts.balance("ann") == 1
+
+
 async def test_a_bad_argument_is_refused_before_anything_is_sent():
     with some_cluster(1) as cluster:  # no voter runs
         async with connect_service(Accounts, cluster, folder(cluster)) as accounts:
