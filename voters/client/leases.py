@@ -192,8 +192,8 @@ class LeaseKeeper:
         for lease in asked:
             if lease.id not in alive:
                 self.lose(lease)
-                continue
-            self._extend(lease, now_s)
+            elif not lease.lost.is_set():
+                self._extend(lease, now_s)
 
     def _extend(self, lease: HeldLease, asked_s: float) -> None:
         """Record a successful grant or renewal of ``lease`` that was requested at ``asked_s``."""

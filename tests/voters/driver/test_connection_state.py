@@ -169,6 +169,21 @@ async def test_a_renewal_counts_from_when_it_was_asked_for(fake, monkeypatch):
         assert held.sure_until_s == before_s + 10
 
 
+async def test_a_renewal_that_is_answered_too_late_extends_nothing(fake, monkeypatch):
+    now_s = 1000.0
+
+    async def renew(leases, _deadline_s):
+        nonlocal now_s
+        now_s = held.sure_until_s
+        return leases
+
+    monkeypatch.setattr("trex_paxos.voters.client.leases.clock_s", lambda: now_s)
+    keeper = LeaseKeeper(SimpleNamespace(cluster=fake.config, renew=renew, lose=lambda: None))
+    async with keeper.keep(7, 60_000, now_s - 10) as held:
+        await keeper._renew(now_s)
+        assert held.lost.is_set() and held.sure_until_s == now_s
+
+
 async def test_who_waited_long_for_a_grant_has_all_of_its_time(fake, monkeypatch):
     alive = (7,)
 
