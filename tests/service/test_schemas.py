@@ -171,6 +171,25 @@ def test_a_body_that_is_damaged_or_would_hold_up_the_leader_is_refused(body, why
     assert why in parsed(Local(Desk, 6), "echo", body).why
 
 
+class Undescribed(BaseModel):
+    count: int
+
+    @classmethod
+    def __get_pydantic_json_schema__(cls, *_):
+        raise NotImplementedError
+
+
+class Mixed:
+    @query
+    def both(self, odd: Undescribed, stay: Stay) -> None: ...
+
+
+def test_a_model_without_a_schema_leaves_the_others_checked():
+    mixed, odd = Local(Mixed, 6), {"odd": {"count": 1}}
+    assert parsed(mixed, "both", odd | {"stay": {"roomNumber": 5}}).call
+    assert "type integer" in parsed(mixed, "both", odd | {"stay": {"roomNumber": "5"}}).why
+
+
 def test_a_method_that_cannot_be_called_says_why():
     desk = Local(Desk, 6)
     assert parsed(desk, "second", b"").call and parsed(desk, "second", {"first": 5}).call

@@ -79,17 +79,22 @@ class ServiceSchemas:
     def _of_models(self, kinds: Iterable[ValueKind]) -> dict[type, Schema]:
         """Only pydantic knows what its classes take: they have aliases, limits and validators."""
         classes = {it.cls: 0 for k in kinds for it in k.within() if isinstance(it, ValidatedKind)}
-        with suppress(Exception):  # there is no model, or pydantic cannot describe one
-            adapter = sys.modules["pydantic"].TypeAdapter
-            found, inner = adapter.json_schemas(
-                [(cls, "validation", adapter(cls)) for cls in classes],
-                ref_template=f"{_PLACE}{self._prefix}{{model}}Input",
-            )
-            for name, schema in inner["$defs"].items():
-                closed = {"additionalProperties": False} if "properties" in schema else {}
-                self._components[f"{self._prefix}{name}Input"] = closed | schema
-            return {cls: schema for (cls, _), schema in found.items()}
-        return {}
+        models = []
+        for cls in classes:
+            with suppress(Exception):  # pydantic cannot describe it, so only pydantic checks it
+                adapter = sys.modules["pydantic"].TypeAdapter(cls)
+                adapter.json_schema()
+                models.append((cls, "validation", adapter))
+        if not models:
+            return {}
+        template = f"{_PLACE}{self._prefix}{{model}}Input"
+        found, inner = sys.modules["pydantic"].TypeAdapter.json_schemas(
+            models, ref_template=template
+        )
+        for name, schema in inner.get("$defs", {}).items():
+            closed = {"additionalProperties": False} if "properties" in schema else {}
+            self._components[f"{self._prefix}{name}Input"] = closed | schema
+        return {cls: schema for (cls, _), schema in found.items()}
 
     def _of(self, kind: ValueKind, *, is_input: bool) -> Schema:
         if isinstance(kind, ScalarKind):
