@@ -88,6 +88,10 @@ def found(here):
     return {voter: each.status().divergence for voter, each in here.running.items()}
 
 
+def least_applied(here):
+    return min(each.replica.applied for each in here.running.values())
+
+
 def outvoted(here):
     return [voter for voter, each in found(here).items() if each and each.outvoted]
 
@@ -217,13 +221,15 @@ async def test_a_restarted_majority_does_not_outvote_the_voter_that_kept_running
     tmp_path, caplog, by_snapshot
 ):
     async with running(tmp_path, Own) as (here, driver):
-        await submit(driver, b"x", 3)
+        for _ in range(3):  # the sync for a vote also records which earlier slots are fixed
+            slot = (await driver.submit(b"x", SOON_S)).slot
+            await here.until(lambda slot=slot: least_applied(here) >= slot)
         if by_snapshot:
             await snapshot_all(here, driver)
         for each in here.running.values():
             each.replica.machine.result = b"what a restart loses"
         for voter in (1, 2):
-            await here.stop(voter)
+            await here.crash(voter)  # a clean stop would write a snapshot
             await here.start(voter)
         await submit(driver, b"x", 2 * CHAIN_CHECK_SLOTS)
         await here.until(lambda: (d := found(here)[3]) and d.voters == (1, 2))

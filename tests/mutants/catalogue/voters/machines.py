@@ -80,6 +80,7 @@ MUTANTS = (
         '            self._count("peer.other_machine")\n            return False\n',
         '            self._count("peer.other_machine")\n',
         LIVE + "two_voters_with_different_machines_ignore_each_other",
+        dies_of="StartError",
     ),
     one(
         "machine-file-outlasts-format",
