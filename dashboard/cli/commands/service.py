@@ -193,3 +193,4 @@ def load(
     except OSError as error:
         end(BROKEN, f"{out} cannot be written: {error.strerror}")
     say(f"Wrote {out}. Make a new cluster from it: trex init DIR --seed {seed}")
+    say("It lacks all writes after the dump. If clients still wrote, stop them and dump again")
