@@ -139,7 +139,9 @@ class VoterCatchup:
                     raise FrameError("body")
         except (OSError, TimeoutError, FrameError, SnapshotError, ConfigError) as error:
             self._hang_up()
-            self._warn(voter, first, tls_trouble(error) or str(error) or type(error).__name__)
+            why = tls_trouble(error) or str(error) or type(error).__name__
+            may_be_starting = isinstance(error, ConnectionRefusedError) and first == 1
+            self._warn(voter, first, why, may_be_starting=may_be_starting)
             self._learn(CatchupFailed(voter))
 
     async def _check_machine(self, name: str, judge: Callable[[_T], str], data: _T) -> None:
@@ -154,13 +156,15 @@ class VoterCatchup:
         if not self._seats.machine.take_data(name, "the data of its cluster"):
             raise ConfigError("its data belongs to another state machine")
 
-    def _warn(self, voter: int, first: int, why: str) -> None:
-        """Log a failure; the same one at most once in WARN_AGAIN_S seconds."""
+    def _warn(self, voter: int, first: int, why: str, *, may_be_starting: bool) -> None:
+        """Log a failure; the same one at most once in WARN_AGAIN_S seconds. The first one is no
+        warning if the peer's archive may still be starting."""
         now_s = asyncio.get_running_loop().time()
         logged_why, logged_s = self._warned.get(voter, ("", 0.0))
         if why != logged_why or now_s - logged_s >= WARN_AGAIN_S:
             self._warned[voter] = (why, now_s)
-            log(logging.WARNING, "voter.catchup.failed", peer=voter, first=first, why=why)
+            level = logging.INFO if may_be_starting and not logged_why else logging.WARNING
+            log(level, "voter.catchup.failed", peer=voter, first=first, why=why)
 
     async def _connect(self, voter: int) -> CatchupLink:
         if self._link is None or self._linked_voter != voter:

@@ -158,3 +158,14 @@ async def test_a_log_of_another_machine_is_not_learned(named, kind):
     values = (encode_value(Value(kind, NO_BALLOT, command=b"42")),)
     tip = SignedTip(1, bytes(32), NO_BALLOT, 2, b"")
     await refused_catchup(CatchupEntries(1, bytes(32), values, tip, tip, named))
+
+
+@pytest.mark.anyio
+async def test_an_archive_that_is_still_starting_is_a_warning_only_if_it_lasts(caplog, monkeypatch):
+    monkeypatch.setattr("trex_paxos.voters.net.catchup.WARN_AGAIN_S", 0)
+    caplog.set_level("INFO", "trex.voter")
+    catchup = VoterCatchup(Mock(), Mock(), Mock(), Mock(), Mock(), Mock())
+    catchup._connect = AsyncMock(side_effect=ConnectionRefusedError)
+    for voter, first in ((2, 1), (2, 1), (3, 9)):
+        await catchup._request(voter, first)
+    assert [each.levelname for each in caplog.records] == ["INFO", "WARNING", "WARNING"]
