@@ -15,7 +15,7 @@ pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is 
 
 ROOT = Path(__file__).parent.parent
 COMPUTES_S = 1800
-"""Longest time of a test that is marked as ``computes``: on a machine with twenty busy processes it
+"""Longest time of a test that is marked as ``computes`` or ``long``. Beside 20 busy processes, it
 takes ten times as long as on an idle one."""
 GC_OBJECTS = 20_000
 """Number of new objects that starts a collection of the youngest generation."""
@@ -63,7 +63,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
     for item in items:
-        if item.get_closest_marker("computes"):
+        is_long = item.get_closest_marker("long") and not item.get_closest_marker("timeout")
+        if is_long or item.get_closest_marker("computes"):
             item.add_marker(pytest.mark.timeout(COMPUTES_S))
     if "PYTEST_XDIST_WORKER" not in os.environ:
         return

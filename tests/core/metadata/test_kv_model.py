@@ -275,7 +275,6 @@ def assert_same(state, store):
 
 @pytest.mark.parametrize("seeds", [12, pytest.param(600, marks=pytest.mark.long)])
 @pytest.mark.slow
-@pytest.mark.computes
 def test_any_history_is_what_etcd_would_do(seeds):
     """``apply``, a machine that buffers its puts, and one that is often restored all agree."""
     seen = Counter()

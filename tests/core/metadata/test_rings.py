@@ -282,7 +282,6 @@ def few_tokens(monkeypatch):
 @pytest.mark.parametrize(
     "length", [pytest.param(3, marks=pytest.mark.slow), pytest.param(5, marks=pytest.mark.long)]
 )
-@pytest.mark.computes
 def test_every_short_history_is_as_in_the_model(length):
     for steps in itertools.product(STEPS, repeat=length):
         play([(step,) for step in steps])
@@ -293,7 +292,6 @@ def test_every_short_history_is_as_in_the_model(length):
 @pytest.mark.parametrize(
     "seeds", [pytest.param(30, marks=pytest.mark.slow), pytest.param(3000, marks=pytest.mark.long)]
 )
-@pytest.mark.computes
 def test_any_history_is_as_in_the_model(seeds):
     for seed in range(seeds):
         chance = random.Random(seed)
@@ -331,7 +329,6 @@ def test_the_default_ring_ignores_the_keys_of_named_rings():
 @pytest.mark.parametrize(
     "sets", [pytest.param(100, marks=pytest.mark.slow), pytest.param(5000, marks=pytest.mark.long)]
 )
-@pytest.mark.computes
 def test_ten_equal_members_stay_within_one_and_a_half_to_one(sets):
     count = ring_specs(log_of(create("a", "a/")).state)["a"].settings.tokens_per_weight
     for number in range(sets):
