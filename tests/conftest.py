@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Generator, Iterator
@@ -133,3 +134,14 @@ def google_trace() -> Path:
 def conftool_events() -> Path:
     """Nine years of the declared nodes and config objects of a real site, 1,523 commits."""
     return recorded_data("wikimedia_conftool_events.jsonl.xz")
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
+    """Empty the folder of a test that has passed: voters reserve space, 20 GB in a whole run. The
+    folder itself stays, so that no later test gets the same path."""
+    failed = request.session.testsfailed
+    yield tmp_path
+    if request.session.testsfailed == failed:
+        shutil.rmtree(tmp_path, ignore_errors=True)
+        tmp_path.mkdir(exist_ok=True)
