@@ -416,7 +416,7 @@ def web_connections() -> int:
     import gc
 
     kept = [each for each in gc.get_objects() if isinstance(each, connection.Connection)]
-    return sum(not each.transport.is_closing() for each in kept)
+    return sum(each.transport is not None and not each.transport.is_closing() for each in kept)
 
 
 async def test_for_one_connection_too_many_the_longest_idle_one_goes(serving, monkeypatch):
