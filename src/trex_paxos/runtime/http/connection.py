@@ -7,6 +7,7 @@ time that a client may take to send a request, and the time that it may take to 
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -30,6 +31,8 @@ CONNECTION: Final = "trex_connection"
 """The key of the :class:`Connection` in the state of an ASGI scope."""
 _TLS_HELLO: Final = b"\x16\x03"
 _REFUSALS: Final = RefusalLog()
+_IDLE_NUMBERS: Final = itertools.count()
+"""Orders the idle connections. A clock would not: that of uvloop counts whole milliseconds."""
 
 
 class Connection(H11Protocol):
@@ -43,8 +46,8 @@ class Connection(H11Protocol):
         _loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         super().__init__(config, server_state, {**app_state, CONNECTION: self}, _loop)
-        self.idle_since_s: float | None = None
-        """When the connection became idle, on the loop's clock; None during a request."""
+        self.idle_number: int | None = None
+        """Lower for a connection that became idle earlier; None during a request."""
         self._requests: set[anyio.CancelScope] = set()  # the next may come before one has ended
         self._late: asyncio.TimerHandle | None = None
         self._stuck: asyncio.TimerHandle | None = None
@@ -61,9 +64,9 @@ class Connection(H11Protocol):
         self._wait()
         if len(self.connections) > self.connections_max:
             idle = {
-                each.idle_since_s: each
+                each.idle_number: each
                 for each in self.connections
-                if isinstance(each, Connection) and each.idle_since_s is not None
+                if isinstance(each, Connection) and each.idle_number is not None
             }
             idle[min(idle)].abort()
 
@@ -115,7 +118,7 @@ class Connection(H11Protocol):
         """Mark the connection as busy during the block. A disconnect cancels the block."""
         if self._late is not None:
             self._late.cancel()
-        self.idle_since_s = None
+        self.idle_number = None
         with anyio.CancelScope() as request:
             self._requests.add(request)
             try:
@@ -126,5 +129,5 @@ class Connection(H11Protocol):
                     self._wait()
 
     def _wait(self) -> None:
-        self.idle_since_s = self.loop.time()
+        self.idle_number = next(_IDLE_NUMBERS)
         self._late = self.loop.call_later(IDLE_S, self.abort)
