@@ -74,6 +74,8 @@ class Model:
         """``wish`` has exactly its events up to ``through``."""
         assert through >= wish.through, "it goes back"
         wish.through, fields = through, wish.fields
+        # A jump that changes no key has the revision of an event that may be delivered already.
+        wish.got = [(*e[:3], None) if e[0] in self.jumps else e for e in wish.got]
         assert wish.got == [
             (revision, key, new, old if fields["prev_kv"] and revision not in self.jumps else None)
             for revision, key, new, old in self.events
@@ -151,7 +153,6 @@ class Reader:
             old = each.prev_kv.value if each.HasField("prev_kv") else None
             new = None if each.type else each.kv.value
             wish.got.append((each.kv.mod_revision, each.kv.key, new, old))
-        wish.got = [(*e[:3], None) if e[0] in model.jumps else e for e in wish.got]
         model.check(wish, revision)
 
 
