@@ -104,7 +104,9 @@ class Session:
             name, values = chance.choice([(1, [0, 99, 9999]), *WINDOWS, (5, [2**20])])
             client.update_settings({name: chance.choice(values)})
         elif kind == 3:
-            client.encoder.header_table_size = chance.choice([0, 70, 4096])
+            size = chance.choice([0, 70, 4096])
+            if size != client.encoder.header_table_size:  # or hpack forgets to send the last change
+                client.encoder.header_table_size = size
         elif kind == 4 and self.live():
             stream = chance.choice(self.live())
             client.reset_stream(stream, 8)

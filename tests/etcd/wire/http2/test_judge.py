@@ -127,8 +127,13 @@ def difference(data, we, they, why):
         "6.8: h2 reads nothing after GOAWAY": they_end and "ConnectionState.CLOSED" in why,
         "8.3.1: h2 wants an authority, and an equal host": they_end and "Host header" in why,
         "10.5: h2 takes any number of sizes of the table": we_end and "resize" in why,
+        "10.5: h2 takes any number of settings": we_end and "SETTINGS_MAX" in why,
+        "6.5: h2 checks only the last value of a setting": we_end
+        and "cannot be" in why
+        and repeats_a_setting(data),
         "3.4: h2 does not need SETTINGS first": we_end and "is not SETTINGS" in why,
         "5.1.1, 6.10: h2 only resets a closed stream": we.error == 1 and their_resets == [5],
+        "6.10: h2 blames the closed stream": (kind, we.error, they.error) == (CONTINUATION, 1, 5),
         "6.4: h2 ignores the reset of an idle stream": we_end and kind == RESET and "never" in why,
         "8.4: h2 waits for the whole push": we_end and kind == PUSH and not data[4] & WHOLE,
         "8.1.1, 8.3.1: h2 checks no length at headers, and no form of a target": is_block
@@ -138,9 +143,17 @@ def difference(data, we, they, why):
     return next((reason for reason, holds in reasons.items() if holds), None)
 
 
+def settings_in(data):
+    places = range(9, len(data), 6) if data[3] == SETTINGS else ()
+    return [int.from_bytes(data[at : at + 2]) for at in places]
+
+
 def has_extension(data):
-    names = (int.from_bytes(data[at : at + 2]) for at in range(9, len(data), 6))
-    return data[3] == SETTINGS and any(name > 6 for name in names)
+    return any(name > 6 for name in settings_in(data))
+
+
+def repeats_a_setting(data):
+    return len(set(settings_in(data))) < len(settings_in(data))
 
 
 def is_beyond_h2(seen):
