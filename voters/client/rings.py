@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import (
+    NODES_LEVEL,
     Done,
     Reason,
     RingInfo,
@@ -50,7 +51,8 @@ class Rings:
         deadline_s: float | None = None,
     ) -> Done:
         """Create a ring of the members whose ids begin with ``prefix``. Rejected: level (below
-        feature level 5), exists, invalid (also while there are such members), quota."""
+        feature level 5, or 7 for the spread "balanced"), exists, invalid (also while there are such
+        members), quota."""
         _check_name(name)
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {prefix!r:.100}")
@@ -62,7 +64,7 @@ class Rings:
         }
         values = {key_of(name, part): str(each) for part, each in given.items() if each is not None}
         for key, value in values.items():
-            if fault := key_fault(key, value, RINGS_LEVEL):
+            if fault := key_fault(key, value, NODES_LEVEL):
                 raise Rejected(Reason.INVALID, f"{key}: {fault}")
         ends_s = self._ends_s(deadline_s)
         try:
@@ -72,12 +74,15 @@ class Rings:
                 deadline_s=deadline_s,
             )
         except Rejected as error:
-            if await self._lacks_level(ends_s):
+            level, subject = RINGS_LEVEL, "Named rings need"
+            if spread == "balanced":
+                level, subject = NODES_LEVEL, 'The spread "balanced" needs'
+            if await self._lacks_level(level, ends_s):
                 raise Rejected(
                     Reason.LEVEL,
-                    f"Named rings need feature level {RINGS_LEVEL}, because older nodes would name "
-                    "other owners. Upgrade all voters and listeners (`trex upgrade` lists them), "
-                    "then run `trex upgrade raise`",
+                    f"{subject} feature level {level}, because older nodes would name other "
+                    "owners. Upgrade all voters and listeners (`trex upgrade` lists them), then "
+                    "run `trex upgrade raise`",
                 ) from error
             raise _of_ring(error, f"The ring {name} was not created") from error
         if not result.held:
@@ -95,7 +100,7 @@ class Rings:
                 deadline_s=deadline_s,
             )
         except Rejected as error:
-            if await self._lacks_level(ends_s):
+            if await self._lacks_level(RINGS_LEVEL, ends_s):
                 raise unknown_ring(name) from error
             raise _of_ring(error, f"The ring {name} was not deleted") from error
         if not result.held:
@@ -105,14 +110,14 @@ class Rings:
     def _ends_s(self, deadline_s: float | None) -> float:
         return clock_s() + (self._client.driver.deadline_s if deadline_s is None else deadline_s)
 
-    async def _lacks_level(self, ends_s: float) -> bool:
-        """Whether the cluster is known to be below the level of named rings. The reason of a
+    async def _lacks_level(self, level: int, ends_s: float) -> bool:
+        """Whether the cluster is known to be below the feature ``level``. The reason of a
         rejection does not show that: it differs with the level and the leader's version."""
         try:
             leader = await self._client.driver.find_leader(ends_s - clock_s())
         except TrexError:
             return False
-        return leader.level < RINGS_LEVEL and machine_of(leader) != OWN_MACHINE
+        return leader.level < level and machine_of(leader) != OWN_MACHINE
 
     async def list(
         self, *, linearizable: bool = True, deadline_s: float | None = None

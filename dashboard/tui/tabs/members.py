@@ -343,7 +343,7 @@ selected. A click on the band selects its owner.
         ring = placement.ring
         zones = plural(sum(1 for zone in placement.zones if zone), "zone")
         copies = plural(ring.settings.replication_factor, "copy", "copies")
-        spread = "over zones" if ring.settings.spread == "zone" else "in any zone"
+        spread = "in any zone" if ring.settings.spread == "none" else "over zones"
         return f"{plural(ring.tokens, 'token')}, {zones}, {copies}, {spread}"
 
     @property

@@ -170,7 +170,75 @@ def test_settings_out_of_range_are_refused(bad):
         Ring.of([], **bad)
 
 
+@pytest.mark.parametrize("spread", ring.SPREADS)
+@pytest.mark.parametrize("factor", [1, 3, 5])
+def test_the_ranges_of_a_member_are_those_that_name_it(spread, factor):
+    members = [member(f"m{n}", "ab"[n % 2], weight=1 + n) for n in range(8)]
+    members += [
+        member("rare", "c", tokens=(5,)),
+        member("equal", "a", tokens=(5, TOKEN_MAX)),
+        member("joining", state="joining"),
+    ]
+    held = Ring.of(members, factor, spread)
+    rows = list(held.ranges())
+    for name in ("unknown", *(each.id for each in members)):
+        assert held.ranges_of(name) == [row for row in rows if name in row.replicas]
+
+
+@pytest.fixture
+def walks(monkeypatch):
+    """The starts of all walks."""
+    starts, walk = [], Ring._walk
+
+    def counted(self, *start):
+        starts.append(start)
+        return walk(self, *start)
+
+    monkeypatch.setattr(Ring, "_walk", counted)
+    return starts
+
+
+@pytest.mark.parametrize("spread", ring.SPREADS)
+def test_the_ranges_of_a_member_need_few_walks_in_a_large_ring(walks, spread):
+    held = Ring.of([member(f"m{n}", f"z{n % 3}") for n in range(1000)], 3, spread)
+    assert len(held.ranges_of("m0")) >= 8
+    assert len(walks) < 100
+
+
+@pytest.mark.parametrize("spread", ring.SPREADS)
+def test_the_ranges_of_a_heavy_member_are_not_walked_again_for_each_token(walks, spread):
+    held = Ring.of([member("heavy", weight=20), member("light", tokens=(5,))], 2, spread)
+    assert len(held.ranges_of("heavy")) == held.tokens + 1
+    assert len(walks) < 3 * held.tokens
+
+
 # --- changing
+
+
+@pytest.mark.parametrize(
+    ("fields", "same"),
+    [
+        ({"attributes": {"x": "y"}}, True),
+        ({"address": "host:1"}, True),
+        ({"lease": 7}, True),
+        ({"state": "down"}, True),
+        ({"state": "draining"}, False),
+        ({"zone": "z"}, False),
+        ({"weight": 2}, False),
+        ({"tokens": (1,)}, False),
+    ],
+)
+def test_a_ring_places_as_before_unless_tokens_or_zones_change(fields, same):
+    one = member("a")
+    held = Ring.of([one, member("b")])
+    after = held.with_changes([change(one, msgspec.structs.replace(one, **fields))])
+    assert after.places_as(held) == held.places_as(after) == same
+
+
+def test_only_a_setting_that_places_data_makes_a_ring_place_otherwise():
+    held = Ring.of([member("a"), member("b")])
+    assert not held.with_changes([setting("ring/replication_factor", "1")]).places_as(held)
+    assert held.with_changes([setting("ring/min_current", "1")]).places_as(held)
 
 
 def test_a_change_that_moves_nothing_writes_nothing():
@@ -308,6 +376,8 @@ def test_incremental_ring_equals_the_dumb_twin(monkeypatch, share, batches):
         assert found == moves(before, held)
         for row in expected:
             assert held.replicas_at(row.start) == held.replicas_at(row.end) == row.replicas
+        for name in live:
+            assert held.ranges_of(name) == [row for row in expected if name in row.replicas]
         assert held.members == sum(m.state in ("up", "down") for m in live.values())
 
 

@@ -148,6 +148,66 @@ def test_names_and_settings_have_limits(key, value, valid):
     assert isinstance(result, c.Done) == valid
 
 
+@pytest.mark.parametrize("stem", ["ring/", "ring/a/"])
+@pytest.mark.parametrize(
+    ("part", "value", "fault"),
+    [
+        ("min_current", "1", ""),
+        ("min_current", "16", ""),
+        ("min_current", "17", "must be a whole number, 1 to 16"),
+        ("remove_after_s", "1", ""),
+        ("remove_after_s", "31536000", ""),
+        *(
+            ("remove_after_s", value, "must be a whole number, 1 to 31536000")
+            for value in ("31536001", "0", "", "01", "1.5", "-1", "²")
+        ),
+        pytest.param(
+            "remove_after_s", "9" * 5000, "must be a whole number, 1 to 31536000", id="long"
+        ),
+        ("spread", "balanced", ""),
+        ("spread", "rack", 'must be "zone", "none" or "balanced"'),
+        ("replication_factor", "17", "must be a whole number, 1 to 16"),
+        ("tokens_per_weight", "64", ""),
+    ],
+)
+def test_the_settings_of_level_7_have_limits(stem, part, value, fault):
+    assert specs.key_fault(stem + part, value, 7) == fault
+
+
+def test_level_7_lists_all_settings():
+    assert specs.key_fault("ring/x", "1", 7) == (
+        "no such setting; there are ring/replication_factor, ring/spread, ring/tokens_per_weight, "
+        "ring/min_current, ring/remove_after_s"
+    )
+    assert specs.key_fault("ring/a/x", "1", 7) == (
+        "no such setting; a named ring has prefix, replication_factor, spread, tokens_per_weight, "
+        "min_current, remove_after_s"
+    )
+
+
+def test_below_level_7_its_settings_are_rejected_in_the_old_words():
+    for part in specs.NODE_SETTINGS:
+        assert specs.key_fault(f"ring/{part}", "1", 6) == (
+            "no such setting; there are ring/replication_factor, ring/spread, "
+            "ring/tokens_per_weight"
+        )
+        assert specs.key_fault(f"ring/a/{part}", "1", 6) == (
+            "no such setting; a named ring has prefix, replication_factor, spread, "
+            "tokens_per_weight"
+        )
+    for key in ("ring/spread", "ring/a/spread"):
+        assert specs.key_fault(key, "balanced", 6) == 'must be "zone" or "none"'
+
+
+@pytest.mark.parametrize("part", specs.NODE_SETTINGS)
+def test_a_setting_of_nodes_never_outlives_its_ring(part):
+    setting = c.ConfigPut(f"ring/a/{part}", "2")
+    assert log_of(level=7).reason(setting) == Reason.INVALID
+    log = log_of(together(setting, create("a", "a/")), level=7)
+    assert ring_specs(log.state)["a"] == RingSpec("a", "a/")
+    assert log.reason(c.ConfigDelete("ring/a/prefix")) == Reason.INVALID
+
+
 def test_the_number_of_rings_has_a_limit():
     log = log_of(together(*(create(f"r{n}", f"{n}/") for n in range(256))))
     assert log.reason(create("more", "more/")) == Reason.QUOTA

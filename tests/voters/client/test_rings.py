@@ -85,6 +85,22 @@ async def test_a_lower_level_says_how_to_raise_it(here):  # noqa: F811 - the fix
             assert caught.value.reason == "level"
 
 
+async def test_a_balanced_ring_needs_level_7(here):  # noqa: F811 - the fixture
+    async with client_of(here) as client:
+        await client.rings.create("store", prefix="store/", spread="balanced")
+        zones = {"store/1": "a", "store/2": "a", "store/3": "a", "store/4": "b"}
+        await client.txn(then=[do.join(name, zone=zone) for name, zone in zones.items()])
+        assert all("store/4" in replicas for replicas in await owners(client, "store"))
+        assert [each.spread for each in await client.rings.list()] == ["zone", "balanced"]
+        (voter,) = here.running.values()
+        machine = voter.replica.machine
+        for level in (6, 4):
+            machine.state = replace(machine.state, level=level)
+            with pytest.raises(Rejected, match='"balanced" needs feature level 7') as caught:
+                await client.rings.create("cache", prefix="cache/", spread="balanced")
+            assert caught.value.reason == "level"
+
+
 async def test_below_level_4_a_writer_with_prefixes_may_revoke_no_lease(here):  # noqa: F811
     async with connect(here.cluster, issue(here.cluster, CACHE), deadline_s=SOON_S) as client:
         lease = (await client.grant(60_000)).slot

@@ -13,8 +13,8 @@ import msgspec
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import Reason, Rejection
 from trex_paxos.core.metadata.rings.specs import (
+    ALL_SETTINGS,
     PREFIX,
-    SETTINGS,
     RingSpec,
     RingSpecs,
     key_of,
@@ -54,7 +54,9 @@ def check_settings(state: MetadataState, keys: Iterable[str]) -> None:
     """Reject a command that changed ``keys`` and leaves a setting without its ring. Only the state
     at its end counts, so a transaction may write or delete a ring's keys in any order."""
     for name in _names(keys):
-        if name not in state.rings and any(key_of(name, part) in state.config for part in SETTINGS):
+        if name in state.rings:
+            continue
+        if any(key_of(name, part) in state.config for part in ALL_SETTINGS):
             raise Rejection(
                 Reason.INVALID,
                 f"the settings in {key_of(name)} need the key {key_of(name, PREFIX)}; create the "

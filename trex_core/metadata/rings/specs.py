@@ -1,7 +1,8 @@
 """Which named rings there are, and which members and changes belong to each ring.
 
 A named ring is a few configuration keys: ``ring/NAME/prefix`` makes it exist, and
-``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are its settings.
+``ring/NAME/replication_factor``, ``spread`` and ``tokens_per_weight`` are its settings. From
+feature level 7, every ring also has the keys NODE_SETTINGS.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.ring import (
+    REPLICATION_FACTOR_MAX,
     SETTING_PREFIX,
+    SPREAD_FAULT,
+    SPREADS,
     Ring,
     RingSettings,
     built,
@@ -42,6 +46,12 @@ NAMED_SETTINGS: Final = RingSettings(tokens_per_weight=384)
 """The defaults of a named ring; a part of level 5. Of ten equal members, one owns over 1.5 times as
 much as another for 1 set of names in 100,000. With 256 tokens it would be 1 in 6,000."""
 SETTINGS: Final = RingSettings.__struct_fields__
+"""The settings that place data."""
+NODE_SETTINGS: Final = ("min_current", "remove_after_s")
+"""The settings that level 7 adds. They place no data, so they are not in ``RingSettings``."""
+ALL_SETTINGS: Final = (*SETTINGS, *NODE_SETTINGS)
+REMOVE_AFTER_S_MAX: Final = 365 * 24 * 3600
+"""The largest ``remove_after_s``; a part of level 7."""
 PREFIX: Final = "prefix"
 """The last part of the key that makes a ring exist."""
 
@@ -113,7 +123,7 @@ def key_fault(key: str, value: str, level: int) -> str:
     the state holds; empty if nothing is."""
     parts = parts_of(key)
     if parts is None or level < RINGS_LEVEL:
-        return setting_fault(key, value)
+        return _default_fault(key, value, level)
     name, part = parts
     if fault := name_fault(name):
         return fault
@@ -122,9 +132,28 @@ def key_fault(key: str, value: str, level: int) -> str:
         return "" if 0 < text_bytes(value) <= most else f"must have 1 to {most} bytes"
     if part == "tokens_per_weight":
         return integer_fault(value, limits.NAMED_TOKENS_PER_WEIGHT_MAX)
-    if part in SETTINGS:
-        return setting_fault(key_of("", part), value)
-    return f"no such setting; a named ring has {PREFIX}, {', '.join(SETTINGS)}"
+    known = ALL_SETTINGS if level >= limits.NODES_LEVEL else SETTINGS
+    if part in known:
+        return _default_fault(key_of("", part), value, level)
+    return f"no such setting; a named ring has {PREFIX}, {', '.join(known)}"
+
+
+def _default_fault(key: str, value: str, level: int) -> str:
+    """As :func:`key_fault`, for a key of the default ring."""
+    if level < limits.NODES_LEVEL:
+        return setting_fault(key, value)
+    match key.removeprefix(SETTING_PREFIX):
+        case "min_current":
+            return integer_fault(value, REPLICATION_FACTOR_MAX)
+        case "remove_after_s":
+            return integer_fault(value, REMOVE_AFTER_S_MAX)
+        case "spread":
+            return "" if value in SPREADS else SPREAD_FAULT
+        case "replication_factor" | "tokens_per_weight":
+            return setting_fault(key, value)
+        case _:
+            known = ", ".join(key_of("", part) for part in ALL_SETTINGS)
+            return f"no such setting; there are {known}"
 
 
 def spec_in(config: Mapping[str, ConfigEntry], name: str) -> RingSpec | None:
