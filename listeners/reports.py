@@ -9,11 +9,13 @@ from trex_paxos.core.metadata.commands import LEVEL
 from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport
 from trex_paxos.listeners.replica import ListenerReplica
+from trex_paxos.runtime.kept_leases import is_kept
 from trex_paxos.runtime.process import product_version
 
 
 class Reports:
-    """The sender of the reports of listener ``name``, whose replica is ``replica``."""
+    """The sender of the reports of listener ``name``, whose replica is ``replica``. Implements
+    ``ReplicaCallbacks``."""
 
     def __init__(self, name: str, replica: ListenerReplica) -> None:
         self._name = name
@@ -30,8 +32,12 @@ class Reports:
         """Whether the listener serves other machines without TLS."""
         self.etcd_place = "", 0
         """The address and the group of that endpoint."""
+        self._lease = 0
+        """The newest lease that this process has kept for the member ``name``. It stays when that
+        lease has ended, so that voters can tell this process from its successor."""
         self._timer: asyncio.TimerHandle | None = None
         if replica.reports:
+            replica.join(self, counts=False)
             self._schedule()
 
     @property
@@ -49,10 +55,37 @@ class Reports:
     def soon(self) -> None:
         """Send the next report early. The client that drives a plan of the ring waits until all
         listeners have applied each step."""
-        if self._timer is not None:
-            replica = self._replica
-            self._reporter.soon(replica.now_ms(), replica.listeners_known(), self._draw())
+        if self._timer is None:
+            return
+        replica, reporter = self._replica, self._reporter
+        scheduled_ms = reporter.next_ms
+        if self._is_node():
+            reporter.soon_as_node(replica.now_ms(), len(replica.state.members), self._draw())
+        else:
+            reporter.soon(replica.now_ms(), replica.listeners_known(), self._draw())
+        if reporter.next_ms != scheduled_ms:
             self._schedule()
+
+    def _is_node(self) -> bool:
+        """Whether this process runs the member of this listener's name as a node of a store."""
+        member = self._replica.state.members.get(self._name)
+        if member is None or member.node is None:
+            return False
+        return is_kept(self._replica.cluster_id, member.lease)
+
+    def moved(self, *, plans_changed: bool) -> None:  # noqa: ARG002 - the listener calls soon()
+        """Report early if the member is on a new lease of this process. This is checked after each
+        turn, because a client may begin to keep a lease after the slot that put the member on
+        it."""
+        member = self._replica.state.members.get(self._name)
+        if member is None or member.lease in (0, self._lease):
+            return
+        if is_kept(self._replica.cluster_id, member.lease):
+            self._lease = member.lease
+            self.soon()
+
+    def ended(self, failure: Exception | None) -> None:
+        """Do nothing: the listener calls :meth:`end`."""
 
     def _report_if_due(self) -> None:
         replica = self._replica
@@ -66,6 +99,7 @@ class Reports:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+            self._replica.leave(self)
         if self._reported and self._replica.failure is None:
             self._report(leaving=True)
 
@@ -100,6 +134,7 @@ class Reports:
                 is_plain=self.is_plain,
                 etcd_address=self.etcd_place[0],
                 etcd_group=self.etcd_place[1],
+                lease=self._lease,
             )
         )
         self._reported = True

@@ -14,19 +14,29 @@ bounded for any input, and the cost of a report does not depend on the number of
 from __future__ import annotations
 
 from collections import Counter, deque
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
 from trex_paxos.core.addresses import is_address, split_port
 from trex_paxos.core.wire.frames import encode_body
-from trex_paxos.core.wire.messages import VOTER_ID_MAX, ListenerDigest, ListenerReport, ListenerSeen
+from trex_paxos.core.wire.messages import (
+    VOTER_ID_MAX,
+    LeaseHolder,
+    ListenerDigest,
+    ListenerReport,
+    ListenerSeen,
+)
 
 REPORT_MS_MIN: Final = 2_000
 """Mean time between two reports of a listener when they are few, in milliseconds."""
 REPORTS_PER_S_MAX: Final = 50
 """Reports per second of all listeners together. The mean is about 0.8 of it. A single second may
 have 1.5 times as many, or twice as many when thousands start at once."""
+NODE_REPORTS_PER_S: Final = 500
+"""Early reports per second of all nodes of stores together. The rate is higher, because a node that
+returns or joins waits for all the others."""
 LISTENERS_MAX: Final = 16_384
 """Maximum number of listeners in the roster. A further one replaces the one with the oldest report
 if that one is silent, and is ignored otherwise. So a flood of names cannot evict known
@@ -133,6 +143,7 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
         report.level_known,
         report.service_level_known,
         report.etcd_group,
+        report.lease,
     )
 
 
@@ -150,8 +161,22 @@ class Reporter:
         """Schedule an early report, because a client waits until this listener has applied a slot.
         The ``known`` listeners spread these reports to stay within REPORTS_PER_S_MAX. ``draw`` is
         uniform in 0..1."""
-        if self._promised_ms is None:
-            self._promised_ms = now_ms + int(draw * known * 1000 / REPORTS_PER_S_MAX)
+        within_ms = known * 1000 // REPORTS_PER_S_MAX
+        self._promise(now_ms + int(draw * within_ms), now_ms + within_ms)
+
+    def soon_as_node(self, now_ms: int, members: int, draw: float) -> None:
+        """As :meth:`soon`, for a node of a store. All ``members`` together stay within
+        NODE_REPORTS_PER_S."""
+        within_ms = members * 1000 // NODE_REPORTS_PER_S
+        # Without this, changes that never pause would double the rate: the mean draw is a half.
+        earliest_ms = self._last_ms + within_ms
+        self._promise(max(earliest_ms, now_ms + int(draw * within_ms)), now_ms + within_ms)
+
+    def _promise(self, at_ms: int, latest_ms: int) -> None:
+        """Report at ``at_ms``, unless a report is already promised by ``latest_ms``. To take the
+        earliest of many draws would make all listeners report at once."""
+        if self._promised_ms is None or self._promised_ms > latest_ms:
+            self._promised_ms = at_ms
             self.next_ms = min(self.next_ms, self._promised_ms)
 
     def due(self, now_ms: int, known: int, draw: float) -> bool:
@@ -209,6 +234,72 @@ class _KnownListener:
 
     def seen(self, now_ms: int) -> ListenerSeen:
         return ListenerSeen(max(0, now_ms - self.heard_ms), self.report)
+
+
+class _Lowest:
+    """The lowest applied slots in the ``reports`` of one name. There must be at least one."""
+
+    __slots__ = ("by_lease", "newest_lease", "of_all")
+
+    def __init__(self, reports: Iterable[ListenerReport]) -> None:
+        self.by_lease: dict[int, int] = {}
+        for report in reports:
+            so_far = self.by_lease.get(report.lease, report.applied)
+            self.by_lease[report.lease] = min(so_far, report.applied)
+        self.newest_lease = max(self.by_lease)
+        self.of_all = min(self.by_lease.values())
+
+    def counted_for(self, holder: LeaseHolder) -> int:
+        by_lease = self.by_lease
+        if holder.lease and holder.lease in by_lease:
+            return by_lease[holder.lease]
+        if holder.is_required:
+            return -1
+        if not holder.lease:
+            return self.of_all
+        # The holder has no listener of its own, or an older version. A listener with an older lease
+        # belongs to a predecessor. A newer lease means that the member has just moved to it.
+        slots = [by_lease[0]] if 0 in by_lease else []
+        if self.newest_lease > holder.lease:
+            slots.append(by_lease[self.newest_lease])
+        return min(slots, default=-1)
+
+
+class AppliedSlots:
+    """The slots that members have applied, according to ``reports`` and those heard later. It
+    forgets nobody, so replace it about once a second (:meth:`Roster.applied`).
+
+    Several listeners may have a member's name. If some report its lease, only they count. Otherwise
+    any of them may be the member's, so all count, even silent ones: a paused process goes on later
+    with its old state."""
+
+    def __init__(self, reports: Iterable[ListenerReport]) -> None:
+        self._reports: dict[str, dict[int, ListenerReport]] = {}
+        """By name and instance."""
+        for report in reports:
+            self._reports.setdefault(report.name, {})[report.instance] = report
+        self._lowest: dict[str, _Lowest] = {}
+
+    def heard(self, report: ListenerReport) -> None:
+        """Record a :func:`sane` report. If very many listeners have its name, it may have no
+        effect, so that the cost of a report stays bounded."""
+        instances = self._reports.setdefault(report.name, {})
+        if report.leaving:
+            instances.pop(report.instance, None)
+        else:
+            instances[report.instance] = report
+        if len(instances) <= _FEW:
+            self._lowest.pop(report.name, None)
+
+    def of(self, name: str, holder: LeaseHolder) -> int:
+        """The slot that the member ``name`` has applied; -1 if no report counts for it."""
+        lowest = self._lowest.get(name)
+        if lowest is None:
+            instances = self._reports.get(name)
+            if not instances:
+                return -1
+            lowest = self._lowest[name] = _Lowest(instances.values())
+        return lowest.counted_for(holder)
 
 
 class Roster:
@@ -341,10 +432,9 @@ class Roster:
                 found[report.name] = report.differs_since
         return sorted((name, slot) for name, slot in found.items() if slot > 0)
 
-    def applied(self) -> dict[str, int]:
-        """The applied slot in each listener's latest report, by name. If two share a name, the
-        later report wins."""
-        return {name: entry.report.applied for (name, _), entry in self._entries.items()}
+    def applied(self) -> AppliedSlots:
+        """A copy of the progress of all known listeners, the silent ones included."""
+        return AppliedSlots(entry.report for entry in self._entries.values())
 
     def digest(self, now_ms: int, bytes_max: int) -> ListenerDigest:
         """A digest with the counts (at most a second old) and as many of the next rows as fit into

@@ -600,6 +600,8 @@ class ListenerReport(
     """The ``host:port`` at which clients reach that endpoint; "": unknown."""
     etcd_group: Number = 0
     """Equal for endpoints that a client can use for one another; 0: none, or not known yet."""
+    lease: Number = 0
+    """The newest lease that its process has kept for the member of the same name; 0: none."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -1031,15 +1033,27 @@ class AwaitEnd(msgspec.Struct, frozen=True, array_like=True, tag=91):
     id: int
 
 
+class LeaseHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The process that keeps a member's ``lease`` alive (0: the member has none). If it
+    ``is_required``, no other listener of the member's name can stand in for it."""
+
+    lease: Number = 0
+    is_required: bool = False
+
+
 class AppliedWait(msgspec.Struct, frozen=True, array_like=True, tag=92):
     """Wait until the listeners ``names`` have reported to this voter that they have applied
     ``slot``. Any voter replies, as soon as all have or after ``wait_ms`` (body: the encoded tuple
-    of the names that are behind)."""
+    of the names that are behind).
+
+    ``holders[i]`` decides whose reports count for ``names[i]`` (``roster.AppliedSlots``). A name
+    without one has no lease. Older voters ignore ``holders``."""
 
     id: int
     slot: int
     names: Annotated[tuple[str, ...], msgspec.Meta(max_length=APPLIED_NAMES_MAX)]
     wait_ms: int
+    holders: Annotated[tuple[LeaseHolder, ...], msgspec.Meta(max_length=APPLIED_NAMES_MAX)] = ()
 
 
 class RevokeRequest(msgspec.Struct, frozen=True, array_like=True, tag=93):

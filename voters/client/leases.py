@@ -18,6 +18,7 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.runtime.kept_leases import keeping
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import Driver
@@ -129,7 +130,8 @@ class LeaseKeeper:
         self._held.add(held)
         self._wake.set()
         try:
-            yield held
+            with keeping(self._driver.cluster.cluster_id_bytes, lease):
+                yield held
         finally:
             if held.lost.is_set():
                 self.lose(held)

@@ -1,22 +1,27 @@
 """Waiting until members have applied a slot.
 
 A member's progress is that of the listener of the same name, which periodically reports it to the
-voters.
+voters. ``roster.AppliedSlots`` decides whose reports count if several listeners have that name.
 """
 
 from __future__ import annotations
 
+import math
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import anyio
 import msgspec
 
+from trex_paxos.core.metadata.awaited import Awaited, awaited, is_awaited
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.stream.roster import FORGET_INTERVALS, FORGET_MS_MIN, REPORTS_PER_S_MAX
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX, VOTERS_MAX
 from trex_paxos.voters.driver.connection import ROUND_TRIPS
-from trex_paxos.voters.driver.errors import Behind, Rejected, Unavailable
+from trex_paxos.voters.driver.errors import Behind, Rejected, TrexError, Unavailable
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.api import Client
@@ -33,6 +38,11 @@ ANSWER_S_MIN: Final = 0.2
 """The same when the deadline is reached."""
 PAUSE_S: Final = 0.2
 """Pause after an answer that came too early."""
+WATCHED_MAX: Final = 4
+"""Maximum number of members that are behind and are watched for a change, such as going down."""
+REREAD_S: Final = 1.0
+"""Minimum time that a request waits before such a change ends it. When many members go down one
+after another, each waiting client would otherwise read all members for each of them."""
 NAMES_SHOWN: Final = 5
 """Maximum number of members that a message names. It counts the others."""
 
@@ -47,19 +57,21 @@ async def wait_applied(
     deadline_s: float | None = None,
     waits: Callable[[str], None] = lambda _: None,
     ring: str | None = None,
+    only: Collection[str] | None = None,
 ) -> None:
     """As :meth:`Client.wait_applied`. ``waits`` is called with a message that names the members
-    that are behind."""
+    that are behind. With ``only``, no other members are waited for."""
     if not isinstance(slot, int):
         raise TypeError(f"slot must be a whole number, not {slot!r:.100}")
     ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
     applied: set[str] = set()
+    was_behind: set[str] = set()
     patience_s = ASK_S
     turn = _random.randrange(VOTERS_MAX)  # many wait at once, and should not all ask the same
     while True:
         left_s = max(ANSWER_S, ends - anyio.current_time())
         members = await client.members(ring=ring, deadline_s=min(left_s, client.driver.deadline_s))
-        wanted = [each.id for each in _matching(members, where or {}) if each.id not in applied]
+        wanted = [each for each in _matching(members, where or {}, only) if each.id not in applied]
         if not wanted:
             return
         if len(wanted) > APPLIED_NAMES_MAX:
@@ -70,27 +82,70 @@ async def wait_applied(
             )
         since = anyio.current_time()
         wait_s = patience_s * _random.uniform(0.7, 1.0)
-        behind = await _behind(client, slot, tuple(wanted), wait_s, ends, turn)
+        # Near the deadline nothing is watched: a member that keeps changing must not put it off.
+        watched = [each for each in wanted if each.id in was_behind and since + REREAD_S < ends]
+        asked = awaited(wanted)
+        ask = partial(_behind, client, slot, asked, wait_s, ends, turn)
+        behind = await _unless_changed(client, watched[:WATCHED_MAX], ask)
         patience_s = min(2 * patience_s, ASK_S_MAX)
         turn += 1
-        applied.update({*wanted}.difference(behind))
+        if behind is None:
+            continue
+        was_behind = set(behind)
+        applied.update(set(asked.names) - was_behind)
         now = anyio.current_time()
         if behind and now >= ends:
-            have, it = ("have", "their names") if behind[1:] else ("has", "its name")
-            raise Behind(
-                f"{named(behind)} {have} not applied slot {slot}. Check that a listener with {it} "
-                "runs; a member that is gone should leave, or be set to down",
-                behind,
-            )
+            raise Behind(why_behind(behind, slot), behind)
         if behind:
             waits(f"Waiting for {named(behind)} to apply slot {slot}")
             await anyio.sleep(max(0.0, since + PAUSE_S - now))
 
 
+def why_behind(behind: Sequence[str], slot: int) -> str:
+    """The message for the members ``behind``, which have not applied ``slot`` in time."""
+    have, it = ("have", "their names") if behind[1:] else ("has", "its name")
+    forget_s = FORGET_MS_MIN // 1000
+    listeners = forget_s * REPORTS_PER_S_MAX // FORGET_INTERVALS
+    return (
+        f"{named(behind)} {have} not applied slot {slot}. Check that a listener with {it} runs; a "
+        "member that is gone should leave, or be set to down. Unless the process that holds a "
+        "member's lease has the listener, a paused or killed listener of the same name is waited "
+        f"for too, until the voters forget it. That takes {forget_s} s, and longer with more than "
+        f"{listeners} listeners"
+    )
+
+
+async def _unless_changed(
+    client: Client, watched: Sequence[Member], ask: Callable[[], Awaitable[tuple[str, ...]]]
+) -> tuple[str, ...] | None:
+    """The result of ``ask``; None if one of the ``watched`` members changes first."""
+    earliest = anyio.current_time() + REREAD_S
+    behind: tuple[str, ...] | None = None
+    error: TrexError | None = None
+
+    async def watch(member: Member) -> None:
+        with suppress(TrexError):  # then the change is seen when the members are next read
+            await client.driver.changed("member", member.id, member.updated_slot, math.inf)
+            await anyio.sleep_until(earliest)
+            group.cancel_scope.cancel()
+
+    async with anyio.create_task_group() as group:
+        for member in watched:
+            group.start_soon(watch, member)
+        try:
+            behind = await ask()
+        except TrexError as failure:  # raised below, not in a group
+            error = failure
+        group.cancel_scope.cancel()
+    if error is not None:
+        raise error
+    return behind
+
+
 async def _behind(
-    client: Client, slot: int, names: tuple[str, ...], wait_s: float, ends: float, turn: int
+    client: Client, slot: int, asked: Awaited, wait_s: float, ends: float, turn: int
 ) -> tuple[str, ...]:
-    """Those of ``names`` that are behind ``slot``, according to one voter. Each ``turn`` asks
+    """Those of ``asked`` that are behind ``slot``, according to one voter. Each ``turn`` asks
     another voter, since one may miss reports that others receive."""
     voters = client.driver.cluster.voter_ids
     error: Unavailable | Rejected | None = None
@@ -101,7 +156,9 @@ async def _behind(
         answer_s = ANSWER_S + ROUND_TRIPS * client.driver.round_trip_s
         answer_s = min(answer_s, max(left_s, ANSWER_S_MIN))
         try:
-            return await client.driver.behind(voter, slot, names, wait_s, wait_s + answer_s)
+            return await client.driver.behind(
+                voter, slot, asked.names, wait_s, wait_s + answer_s, asked.holders
+            )
         except Unavailable as failure:
             error = error or failure
         except Rejected:
@@ -113,16 +170,22 @@ async def _behind(
     raise error or Unavailable("the cluster file names no voter")
 
 
-def _matching(members: Iterable[Member], where: Mapping[str, object]) -> list[Member]:
-    """The live members that match ``where``. Raises Rejected for a name that no member has."""
+def _matching(
+    members: Iterable[Member], where: Mapping[str, object], only: Collection[str] | None
+) -> list[Member]:
+    """The live members that match ``where`` and ``only``. Raises Rejected for a name in ``where``
+    that no member has."""
     rows = [(member, _values(member)) for member in members]
     for name in where:
         if rows and not any(name in values for _, values in rows):
             raise Rejected("invalid", f"No member has an attribute {name!r}")
+    if only is not None:
+        chosen = set(only)
+        rows = [(member, values) for member, values in rows if member.id in chosen]
     return [
         member
         for member, values in rows
-        if member.state != "down"
+        if is_awaited(member)
         and all(values.get(name) == str(value) for name, value in where.items())
     ]
 

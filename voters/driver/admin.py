@@ -24,6 +24,7 @@ from trex_paxos.core.wire.messages import (
     Eras,
     HandOverRequest,
     Kind,
+    LeaseHolder,
     LevelQuery,
     LevelRequest,
     Levels,
@@ -220,10 +221,16 @@ class Admin:
         return msgspec.msgpack.decode(answer_of(reply).body, type=Levels)
 
     async def behind(
-        self, voter: int, slot: int, names: tuple[str, ...], wait_s: float, deadline_s: float
+        self,
+        voter: int,
+        slot: int,
+        names: tuple[str, ...],
+        wait_s: float,
+        deadline_s: float,
+        holders: tuple[LeaseHolder, ...],
     ) -> tuple[str, ...]:
         """The listeners among ``names`` that have not applied ``slot``, according to ``voter``."""
-        request = AppliedWait(1, slot, names, round(wait_s * 1000))
+        request = AppliedWait(1, slot, names, round(wait_s * 1000), holders)
         reply = await self._ask_voter(voter, request, deadline_s)
         return msgspec.msgpack.decode(answer_of(reply).body, type=tuple[str, ...])
 

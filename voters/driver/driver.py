@@ -40,6 +40,7 @@ from trex_paxos.core.wire.messages import (
     ClientRequest,
     Eras,
     Kind,
+    LeaseHolder,
     LeaseQuery,
     Levels,
     Outcome,
@@ -666,12 +667,19 @@ class Driver:
         return await self._admin.levels(voter, self._left_s(deadline_s))
 
     async def behind(
-        self, voter: int, slot: int, names: tuple[str, ...], wait_s: float, deadline_s: float
+        self,
+        voter: int,
+        slot: int,
+        names: tuple[str, ...],
+        wait_s: float,
+        deadline_s: float,
+        holders: tuple[LeaseHolder, ...] = (),
     ) -> tuple[str, ...]:
         """The listeners among ``names`` that have not reported to ``voter`` that they have applied
-        ``slot``. Returns as soon as there are none, or after ``wait_s``. Raises Unavailable, and
-        Rejected if the voter's version is too old."""
-        return await self._admin.behind(voter, slot, names, wait_s, deadline_s)
+        ``slot``. Returns as soon as there are none, or after ``wait_s``. ``holders[i]`` decides
+        whose reports count for ``names[i]``; without it, all listeners of that name do. Raises
+        Unavailable, and Rejected if the voter's version is too old."""
+        return await self._admin.behind(voter, slot, names, wait_s, deadline_s, holders)
 
     async def raise_level(self, level: int = 0, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that the leader

@@ -11,11 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import chain, repeat
 from typing import Final, TypeAlias
 
-from trex_paxos.core.stream.roster import Roster
+from trex_paxos.core.stream.roster import AppliedSlots, Roster
 from trex_paxos.core.wire.frames import encode_body
-from trex_paxos.core.wire.messages import Answer, AppliedWait, ListenerReport
+from trex_paxos.core.wire.messages import Answer, AppliedWait, LeaseHolder, ListenerReport
 from trex_paxos.voters.server.callers import Caller
 
 WAITS_MAX: Final = 1024
@@ -25,8 +26,8 @@ WAIT_MS_MAX: Final = 10_000
 KNOWN_S: Final = 1.0
 """How long the listeners' applied slots are cached outside the roster, in seconds."""
 
-_Asked: TypeAlias = tuple[int, tuple[str, ...]]
-"""A slot, and the names of listeners."""
+_Asked: TypeAlias = tuple[int, tuple[str, ...], tuple[LeaseHolder, ...]]
+"""A slot, the names of listeners, and the holders of their members' leases."""
 
 
 @dataclass(slots=True, eq=False)
@@ -34,7 +35,7 @@ class _Group:
     """The requests that wait for the same slot and the same listeners."""
 
     asked: _Asked
-    behind: list[str]
+    behind: list[tuple[str, LeaseHolder]]
     """The listeners that may still be behind."""
     last: str = ""
     """One of them that is known to be behind."""
@@ -53,7 +54,7 @@ class ListenerWaits:
         self._waited_for: dict[str, set[_Group]] = {}
         """Groups by the name of their ``last``."""
         self._count = 0
-        self._applied: dict[str, int] | None = None
+        self._applied: AppliedSlots | None = None
         """Applied slots by listener: a copy of the roster at most KNOWN_S old, plus later
         reports."""
         self._bodies: dict[_Group, bytes] = {}
@@ -64,10 +65,11 @@ class ListenerWaits:
 
     def take(self, caller: Caller, request: AppliedWait) -> None:
         """Answer a request now, or queue it."""
-        asked = (request.slot, request.names)
+        asked = (request.slot, request.names, request.holders)
         group = self._groups.get(asked)
         if group is None:
-            group = _Group(asked, list(request.names))
+            holders = chain(request.holders, repeat(LeaseHolder()))  # older clients send none
+            group = _Group(asked, list(zip(request.names, holders, strict=False)))
             self._drop_caught_up(group)
         if not group.behind or request.wait_ms <= 0 or self._count >= WAITS_MAX:
             self._answer(group, caller, request.id)
@@ -85,7 +87,7 @@ class ListenerWaits:
         """Process a listener's report, and answer the requests that it completes."""
         if not self._groups and self._applied is None:
             return
-        self._known()[report.name] = report.applied
+        self._known().heard(report)
         self._bodies.clear()
         for group in tuple(self._waited_for.get(report.name, ())):
             self._leave(group)
@@ -110,7 +112,7 @@ class ListenerWaits:
             self._leave(group)
             del self._groups[group.asked]
 
-    def _known(self) -> dict[str, int]:
+    def _known(self) -> AppliedSlots:
         if self._applied is None:
             self._applied = self._roster.applied()
             self._loop.call_later(KNOWN_S, self._forget)
@@ -123,11 +125,11 @@ class ListenerWaits:
     def _drop_caught_up(self, group: _Group) -> None:
         """Remove listeners from the end of ``behind`` until one has not applied the slot yet."""
         applied, slot, behind = self._known(), group.asked[0], group.behind
-        while behind and applied.get(behind[-1], -1) >= slot:
+        while behind and applied.of(*behind[-1]) >= slot:
             behind.pop()
 
     def _wait_for_last(self, group: _Group) -> None:
-        group.last = group.behind[-1]
+        group.last, _ = group.behind[-1]
         self._waited_for.setdefault(group.last, set()).add(group)
 
     def _leave(self, group: _Group) -> None:
@@ -138,6 +140,6 @@ class ListenerWaits:
     def _answer(self, group: _Group, caller: Caller, number: int) -> None:
         applied, slot = self._known(), group.asked[0]
         if group not in self._bodies:
-            behind = tuple(name for name in group.behind if applied.get(name, -1) < slot)
+            behind = tuple(name for name, holder in group.behind if applied.of(name, holder) < slot)
             self._bodies[group] = encode_body(behind)
         caller.reply(Answer(number, slot, self._bodies[group]))

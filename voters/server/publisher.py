@@ -26,7 +26,12 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
 from trex_paxos.core.stream.parts import held_parts
 from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, PartPiece, Piece, RepairCache
-from trex_paxos.core.stream.roster import DIGEST_BYTES, REPORTS_PER_S_MAX, Roster
+from trex_paxos.core.stream.roster import (
+    DIGEST_BYTES,
+    NODE_REPORTS_PER_S,
+    REPORTS_PER_S_MAX,
+    Roster,
+)
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.address_marks import marked
 from trex_paxos.core.wire.crypto import SIGNATURE_BYTES, Signer
@@ -66,9 +71,9 @@ SIGNATURES_MAX: Final = 8
 """Maximum number of cached signatures of one tip. The ballot can change while no slot is fixed."""
 REPAIRS_PER_TURN: Final = 16
 """Maximum number of datagrams from listeners that are read in one turn."""
-REPORTS_PER_TURN: Final = 4
+REPORTS_PER_TURN: Final = 8
 """Maximum number of reports among them. Repair requests have priority."""
-REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX
+REPORTS_HEARD_PER_S: Final = 4 * REPORTS_PER_S_MAX + NODE_REPORTS_PER_S
 """Maximum number of listeners' reports processed in one second. Further ones are dropped."""
 DIFFERING_MAX: Final = 16
 """Maximum number of listeners that a status names as differing from the voters."""

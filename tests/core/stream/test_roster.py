@@ -150,14 +150,6 @@ def test_who_waits_hears_it_soon_and_all_together_keep_their_rate():
     assert reporter.next_ms == 2_700, "and not at 3,600"
 
 
-def test_of_a_listener_that_restarted_the_newest_report_counts():
-    roster = Roster()
-    roster.heard(report("a", 1, applied=90), 0)
-    roster.heard(report("b", 1, applied=50), 1)
-    roster.heard(report("a", 2, applied=3), 2)
-    assert roster.applied() == {"a": 3, "b": 50}
-
-
 def test_who_is_heard_no_more_is_silent_and_then_forgotten():
     roster = Roster()
     roster.heard(report("a"), 0)
@@ -297,6 +289,7 @@ def bad(**changes):
         bad(stored=-2),
         bad(etcd_address="a" * 97),
         bad(etcd_group=-1),
+        bad(lease=-1),
         *[
             bad(**{field: value})
             for value in (-1, 1 << 63)
@@ -357,7 +350,7 @@ def test_a_helper_has_a_name_that_no_voter_has():
 def test_ten_thousand_are_all_listed_and_set_the_pace():
     roster = Roster()
     assert all(roster.heard(report(str(index)), 0) for index in range(10_000))
-    assert len(roster.applied()) == roster.expected(2_000) == 10_000
+    assert len(roster.entries(0)) == roster.expected(2_000) == 10_000
 
 
 def test_a_digest_tells_listeners_without_multicast_how_many_to_expect():

@@ -350,7 +350,7 @@ async def test_a_voter_of_an_older_version_is_named(here, monkeypatch):
 async def test_a_silent_voter_does_not_put_off_the_deadline(here, monkeypatch):
     given = []
 
-    async def silent(_voter, _slot, _names, wait_s, deadline_s):
+    async def silent(_voter, _slot, _names, wait_s, deadline_s, _holders):
         given.append((wait_s, deadline_s))
         raise Unavailable("it does not answer")
 

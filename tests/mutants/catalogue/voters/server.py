@@ -232,8 +232,8 @@ MUTANTS = (
         "who-is-behind-counts-as-there",
         "a member has applied a slot only if its report says so",
         LISTENER_WAITS,
-        "        while behind and applied.get(behind[-1], -1) >= slot:\n",
-        "        while behind and behind[-1] in applied:\n",
+        "        while behind and applied.of(*behind[-1]) >= slot:\n",
+        "        while behind and applied.of(*behind[-1]) >= 0:\n",
         "voters/client/test_plans.py::test_a_voter_answers_once_all_have_reported_or_time_is_over",
     ),
     one(
