@@ -1,100 +1,132 @@
-"""One node of a key-value store in memory: ``python ring_store.py NAME PORT``."""
+"""One node of a key-value store: ``python ring_store.py NAME PORT [--zone ZONE] [--file PATH]``."""
 
+import argparse
 import json
+import signal
+import sqlite3
 import sys
 import threading
-from contextlib import suppress
+from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 
-from trex_paxos import connect_blocking
-from trex_paxos.core.metadata.ring import key_token
-from trex_paxos.listeners import BlockingListener
+from trex_paxos import open_node_blocking
+from trex_paxos.node import Member, NotAcknowledged, NotCurrent, TokenRanges
 
-NAME, PORT = sys.argv[1], int(sys.argv[2])
-data: dict[str, str] = {}
-client = connect_blocking(deadline_s=30)  # changes the ring
-listener = BlockingListener(name=NAME)  # has a copy of the ring in memory
+parser = argparse.ArgumentParser(description="One node of a key-value store.")
+parser.add_argument("name")
+parser.add_argument("port", type=int)
+parser.add_argument("--zone")
+parser.add_argument("--file", default=":memory:", help="keep the data in this SQLite file")
+parser.add_argument("--ttl-ms", type=int, default=10_000, help="it is down after this much silence")
+args = parser.parse_args()
+
+database = sqlite3.connect(args.file, check_same_thread=False)
+database_lock = threading.Lock()
 
 
-def ask(node: str, method: str, key: str, value: str = "") -> dict[str, str]:
-    """Read or write the data of one node. Raises OSError if it does not answer."""
-    if (member := listener.state.members.get(node)) is None:
-        raise ConnectionError(f"{node} has left")
-    connection = HTTPConnection(member.address or "", timeout=10)
-    connection.request(method, f"/{key}", value.encode(), {"Local": "yes", "Connection": "close"})
-    return dict(json.load(connection.getresponse()))
+def sql(statement: str, *values: object) -> list[Any]:
+    """Run one statement. When it returns, its changes are synced to the disk."""
+    with database_lock, database:
+        return database.execute(statement, values).fetchall()
+
+
+def store(rows: list[Any]) -> None:
+    """Keep the newer version of each key, in whatever order writes and copies arrive."""
+    with database_lock, database:
+        database.executemany(
+            """INSERT INTO data VALUES (?, ?, ?) ON CONFLICT (key) DO UPDATE
+            SET version = excluded.version, value = excluded.value
+            WHERE (excluded.version, excluded.value) > (version, value)""",
+            rows,
+        )
+
+
+def call(member: Member, what: str, body: object) -> list[Any]:
+    """Send a request to another node, or to this one. Raises if it fails or is refused."""
+    with closing(HTTPConnection(member.address or "", timeout=5)) as connection:
+        connection.request("POST", f"/{what}", json.dumps(body).encode(), {"Node": member.id})
+        response = connection.getresponse()
+        if response.status != 200:
+            raise ConnectionError(f"{member.id}: {response.read().decode()}")
+        return json.load(response)
+
+
+def copy(source: Member, ranges: TokenRanges) -> None:
+    """TRex calls this when this node joins, returns, or gains ranges."""
+    store(call(source, "copy", list(ranges)))
+
+
+def delete(ranges: TokenRanges) -> None:
+    """TRex calls this when these ranges belong to other nodes."""
+    gone = [key for (key,) in sql("SELECT key FROM data") if key in ranges]
+    sql("DELETE FROM data WHERE key IN (SELECT value FROM json_each(?))", json.dumps(gone))
+
+
+def get(key: str) -> tuple[int, str | None]:
+    """The version and the value of a key, from one of its current owners."""
+    rows = node.read(key, lambda owner: call(owner, "read", key))
+    return rows[0] if rows else (0, None)
 
 
 def put(key: str, value: str) -> list[str]:
-    """Write to the key's owners, and to the nodes that it is moving to."""
-    written: set[str] = set()
-    while nodes := set(listener.writers(key)) - written:  # the ring may change meanwhile
-        for node in nodes:
-            ask(node, "PUT", key, value)
-        written |= nodes
-    return sorted(written)
+    """Write the next version of a key. Returns the nodes that have it."""
+    row = key, get(key)[0] + 1, value
+    return sorted(each.id for each in node.write(key, lambda owner: call(owner, "write", [row])))
 
 
-def get(key: str) -> str | None:
-    """Read from the first owner that has the key."""
-    for node in listener.ring.replicas(key):
-        with suppress(OSError, KeyError):
-            return ask(node, "GET", key)[key]
-    return None
-
-
-def fetch() -> None:
-    """Copy the ranges that a plan gives to this node, and report when it has them."""
-    for plan in listener.fetches():
-        moves = plan.fetches(NAME)
-        for node in {move.before[0] for move in moves if move.before}:
-            for key, value in ask(node, "GET", "").items():
-                if any(move.start <= key_token(key) <= move.end for move in moves):
-                    data.setdefault(key, value)  # a write that came meanwhile is newer
-        client.plans.fetched(plan, NAME)
-
-
-def take_share(_: object) -> None:
-    """Get ranges by a plan: at the start, and whenever this node has been out of the ring."""
-    if (member := client.member(NAME)) and member.state == "joining":
-        data.clear()  # it has missed writes
-        client.plans.join(NAME, wait_s=60)
-        client.plans.run(NAME)
-    print(NAME, "serves on port", server.server_port, "with", sorted(data), flush=True)
+def answer_node(what: str, body: Any) -> object:  # noqa: ANN401 - any JSON
+    """Answer :func:`call`."""
+    if what == "write":
+        store(body)
+        return []
+    if what == "read":
+        with node.reading(body):  # raises if the value here could be out of date
+            return sql("SELECT version, value FROM data WHERE key = ?", body)
+    ranges = TokenRanges(body)
+    return [row for row in sql("SELECT * FROM data") if row[0] in ranges]
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Requests of users, and with the header Local, of other nodes."""
+    """GET and PUT for users, and POST for other nodes."""
 
-    def do_PUT(self) -> None:
-        """Write a key."""
-        key, value = self.path[1:], self.rfile.read(int(self.headers["Content-Length"])).decode()
-        if "Local" in self.headers:
-            data[key] = value
-        self._answer({} if "Local" in self.headers else put(key, value))
-
-    def do_GET(self) -> None:
-        """Read a key. Another node may also read all."""
-        key = self.path[1:]
-        if "Local" not in self.headers:
-            self._answer(get(key))
-        elif key:
-            self._answer({key: data[key]} if key in data else {})
-        else:
-            self._answer(data.copy())
-
-    def _answer(self, result: object) -> None:
-        self.send_response_only(200)
+    def _handle(self) -> None:
+        path, body = self.path[1:], self.rfile.read(int(self.headers["Content-Length"] or 0))
+        try:
+            if self.command == "GET":
+                status, result = 200, get(path)[1]
+            elif self.command == "PUT":
+                status, result = 200, put(path, body.decode())
+            elif self.headers["Node"] == args.name:
+                status, result = 200, answer_node(path, json.loads(body))
+            else:  # the node that was meant has had this address before
+                status, result = 421, f"This is {args.name}"
+        except (NotAcknowledged, NotCurrent) as error:
+            status, result = 503, str(error)
+        self.send_response_only(status)
         self.end_headers()
         self.wfile.write(json.dumps(result).encode() + b"\n")
 
+    do_GET = do_PUT = do_POST = _handle  # noqa: N815 - http.server looks for these names
 
-server = ThreadingHTTPServer(("127.0.0.1", PORT), Handler)
-threading.Thread(target=server.serve_forever, daemon=True).start()
-threading.Thread(target=fetch, daemon=True).start()
-listener.wait_ready(30)
-address = f"127.0.0.1:{server.server_port}"
-# If this process dies or stalls, it leaves the ring after 10 seconds. If it goes on, it comes back.
-with client.registered(NAME, ttl_ms=10_000, address=address, state="joining", on_joined=take_share):
-    threading.Event().wait()
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so the node goes down at once
+sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version INTEGER, value TEXT)")
+ThreadingHTTPServer.request_queue_size = 128
+server = ThreadingHTTPServer(("127.0.0.1", args.port), Handler)
+with open_node_blocking(
+    args.name,
+    address=f"127.0.0.1:{server.server_port}",
+    zone=args.zone,
+    ttl_ms=args.ttl_ms,
+    has_data=sql("PRAGMA user_version") == [(1,)],
+    copy=copy,
+    delete=delete,
+) as node:
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    node.wait_current()
+    sql("PRAGMA user_version = 1")  # only from now on is this file the node's data
+    keys = sorted(key for (key,) in sql("SELECT key FROM data LIMIT 20"))
+    print(args.name, "serves on port", server.server_port, "with", keys, flush=True)
+    node.wait_removed()

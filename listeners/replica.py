@@ -44,8 +44,10 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.plans import PLAN_PREFIX, KeptPlans, Plan
-from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.nodes.status import changes_node
+from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan
+from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import HEARD_MS, NO_METADATA
 from trex_paxos.core.replica import MachineReplica
@@ -135,6 +137,7 @@ EVIDENCE_FILE: Final = "contradiction.json"
 """The file that a listener writes to its directory when it stops because voters contradicted each
 other."""
 STORE_FILE: Final = "store.duckdb"
+_OF_RINGS: Final = (FETCHED_PREFIX, SETTING_PREFIX)
 
 LOG: Final = logging.getLogger("trex.listener")
 
@@ -143,6 +146,13 @@ def log(level: int, event: str, **fields: object) -> None:
     """Log ``event`` (part.noun.verb) with its fields."""
     if LOG.isEnabledFor(level):
         LOG.log(level, event, extra={"trex_fields": fields})
+
+
+def _of_nodes(change: Change, machine: MetadataMachine) -> bool:
+    """Whether the nodes of a store act on ``change``, which ``machine`` has just made."""
+    if change.kind == "member":
+        return changes_node(change)
+    return change.key.startswith(_OF_RINGS) and bool(machine.state.nodes)
 
 
 class _Jump(msgspec.Struct, frozen=True):
@@ -232,7 +242,8 @@ class ReplicaCallbacks(Protocol):
     """Callbacks from a replica to the listeners that share it."""
 
     def moved(self, *, plans_changed: bool) -> None:
-        """Called after each turn, in which slots may have been applied."""
+        """Called after each turn, in which slots may have been applied. With
+        ``plans_changed``, one of them concerns a plan, or the nodes of a store."""
         ...
 
     def ended(self, failure: Exception | None) -> None:
@@ -313,6 +324,7 @@ class ListenerReplica:
         )
         self.differences: Final = Differences(name, replica, states=service is not None)
         self._plans = KeptPlans()
+        self._views = KeptViews()
         self._plans_changed = False
         self.ready_slot: int | None = None
         """A slot that includes every write acknowledged before the start. Only a leader or a
@@ -372,6 +384,10 @@ class ListenerReplica:
     def plans(self) -> tuple[Plan, ...]:
         """The changes of all rings that are under way."""
         return self._plans.of(self.state)
+
+    def node_ring(self, name: str) -> NodeRing:
+        """A ring of :attr:`state` with its nodes and their plans. Raises ``KeyError``."""
+        return self._views.of(self.state, name, self.ring(name), self.plans)
 
     @property
     def seats(self) -> tuple[Seat, ...]:
@@ -599,7 +615,7 @@ class ListenerReplica:
                 if changes:
                     self.kept.add(SlotChanges(slot, changes, *replica.who_wrote(data)), len(data))
                     for change in changes:
-                        if change.key.startswith(PLAN_PREFIX):
+                        if change.key.startswith(PLAN_PREFIX) or _of_nodes(change, machine):
                             self._plans_changed = True
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
@@ -670,6 +686,7 @@ class ListenerReplica:
             self._use_eras()
             self.source.begin(slot, chain)
             self.kept.add(Reset(before, slot, changes), 0)
+            self._plans_changed = self._plans_changed or bool(self.state.nodes)
             self.kept.applied = slot
             self.counters["resets"] += 1
             log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
@@ -48,7 +48,9 @@ from trex_paxos.core.metadata.commands import (
     MemberRange,
     MemberRangeCompare,
     NamedOwner,
+    NodesCompare,
     Operation,
+    PlacesCompare,
     RingList,
     RingMembers,
     RingOwner,
@@ -83,6 +85,9 @@ from trex_paxos.core.wire.messages import (
 )
 
 _Part = TypeVar("_Part", bound=Compare | Operation)
+_Ranged: TypeAlias = (
+    ConfigRange | MemberRange | ConfigRangeCompare | MemberRangeCompare | PlacesCompare
+)
 _Name = TypeVar("_Name", str, tuple[str, str])
 _TOO_LONG: Final = (
     f"a transaction has at most {TXN_COMPARES_MAX} comparisons, and {TXN_OPERATIONS_MAX} "
@@ -182,7 +187,10 @@ def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
         _check(grant, "key", part.key)
     elif isinstance(part, MemberCompare | MemberGet):
         _check(grant, "member", part.id)
-    elif isinstance(part, ConfigRange | MemberRange | ConfigRangeCompare | MemberRangeCompare):
+    elif isinstance(part, NodesCompare):
+        for name in part.ids:
+            _check(grant, "member", name)
+    elif isinstance(part, _Ranged):
         found = list(islice(parts_within(readable, part.start, part.end), 2))
         if len(found) > 1:  # one operation has one range, and one result
             raise OutsideLimitError(

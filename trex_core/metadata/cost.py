@@ -20,6 +20,8 @@ from trex_paxos.core.metadata.commands import (
     LeaseRevoke,
     MemberRange,
     MemberRangeCompare,
+    NodesCompare,
+    PlacesCompare,
     Txn,
     decode_command,
 )
@@ -76,8 +78,10 @@ def _further_rows(state: MetadataState, part: object) -> int:
             return state.keys.count(part.start, part.end or None, QUICK_ROWS)
         case ConfigPut() | BytesPut() | ConfigDelete() if part.key.startswith(SETTING_PREFIX):
             return RING_KEY_ROWS
-        case MemberRangeCompare() | MemberRange():
+        case MemberRangeCompare() | MemberRange() | PlacesCompare():
             return state.ids.count(part.start, part.end or None, QUICK_ROWS)
+        case NodesCompare(ids=ids):
+            return len(ids)
         case LeaseRevoke(lease=lease) | LeaseExpire(lease=lease):
             claims = state.claims.on_lease.get(lease, ())
             rows = len(state.held.get(lease, ())) + len(state.leased.get(lease, ())) + len(claims)

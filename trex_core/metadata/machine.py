@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.cost import may_take_long
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
+from trex_paxos.core.metadata.nodes.transitions import timed
 from trex_paxos.core.metadata.queries import KeptRings, answer
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, Ring
 from trex_paxos.core.metadata.state import EMPTY, MetadataState, used_by
@@ -62,8 +63,8 @@ class MetadataMachine:
         its changes that may concern a ring."""
         self._decoded: tuple[bytes, MetadataState] | None = None
         self.slot_time_ms: Callable[[], int] = int
-        """The time in the slot that is being applied. The replica sets this and ``on_error``, for
-        a subclass that runs a service."""
+        """The time in the slot that is being applied. The replica sets this, and
+        ``on_error`` for a subclass that runs a service."""
         self.on_error: OnError = lambda *_: None
 
     @property
@@ -138,6 +139,8 @@ class MetadataMachine:
         else:
             self.state, result, self.changes = apply(state, slot, command)
             self.kept_rings.note(self._state, self.changes)
+        if self._state.nodes:
+            self.state, self.changes = timed(self._state, self.changes, self.slot_time_ms())
         return result
 
     def why_no_call(self, command: bytes) -> str:  # noqa: ARG002 - a subclass looks at it

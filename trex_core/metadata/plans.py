@@ -17,6 +17,9 @@ the ring would still change in exactly the recorded way.
 
 A plan of a named ring moves thousands of ranges, so its key holds them packed: ``holders`` lists
 the members once, and each of ``packed`` is (start, end, before, after) with positions in that list.
+
+The nodes of a store carry out their plans themselves (``nodes.steps``). Nothing else can change
+their ring, so such a plan records only the new places of its members, and no moves.
 """
 
 from __future__ import annotations
@@ -38,7 +41,9 @@ from trex_paxos.core.metadata.commands import (
     RejectedResult,
     decode_result,
     encode_command,
+    with_node,
 )
+from trex_paxos.core.metadata.places import RingPlace
 from trex_paxos.core.metadata.ring import Effect, Move, Ring, key_token
 from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.metadata.transitions import apply
@@ -50,7 +55,7 @@ FETCHED_PREFIX: Final = "ring-fetched/"
 PLAN_BYTES_MAX: Final = 512 << 10
 """Maximum size of a plan's value, in bytes. Enough for a few thousand ranges."""
 
-ChangeKind: TypeAlias = Literal["join", "leave", "move"]
+ChangeKind: TypeAlias = Literal["join", "leave", "move", "replace"]
 Step: TypeAlias = Literal["prepared", "started"]
 _Position: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -79,6 +84,23 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     member: str = ""
     slot: int = 0
     ring: str = ""
+    time_ms: int = 0
+    """When it took its last step, in milliseconds since 1970 by the client's clock; 0: unknown."""
+    accepts_loss: bool = False
+    """Whether an operator has let it go on although ranges have no source."""
+    of_nodes: bool = False
+    """Whether its members are nodes of a store. Only such a plan has the fields below."""
+    places: tuple[RingPlace, ...] = ()
+    """Once it is started: the places that members get."""
+    successor: str = ""
+    """The node that replaces ``member``."""
+    is_automatic: bool = False
+    """Whether the ring has begun it, because ``member`` was down for long."""
+
+    @property
+    def leavers(self) -> tuple[str, ...]:
+        """The members that it removes."""
+        return (self.member,) if self.change in ("leave", "replace") else ()
 
     @property
     def key(self) -> str:
@@ -100,7 +122,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         match self.change:
             case "join":
                 return MemberUpdate(self.member, state="up")
-            case "leave":
+            case "leave" | "replace":
                 return MemberLeave(self.member)
             case "move":  # pragma: no branch - there is no other
                 return MemberUpdate(
@@ -128,7 +150,7 @@ def member_after(
 ) -> Member | None:
     """The member after ``command``, ignoring its lease. Raises :class:`PlanError` if the command is
     rejected."""
-    rows = [] if member is None else [msgspec.structs.replace(member, lease=0)]
+    rows = [] if member is None else [with_node(msgspec.structs.replace(member, lease=0), None)]
     _, result, changes = apply(state_of(0, rows), 1, encode_command(command))
     outcome = decode_result(result)
     if isinstance(outcome, RejectedResult):
@@ -153,6 +175,8 @@ def plan_of(entry: ConfigEntry) -> Plan:
 
 def _decoded(text: bytes) -> Plan:
     fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+    if "of_nodes" in fields:
+        return msgspec.json.decode(msgspec.json.encode({**fields, "moves": ()}), type=Plan)
     if "packed" not in fields:
         return msgspec.json.decode(text, type=Plan)
     given = msgspec.json.decode(text, type=_Packed)
@@ -168,12 +192,14 @@ def _decoded(text: bytes) -> Plan:
 def plan_text(plan: Plan) -> str:
     """The plan as JSON, to be stored in its key."""
     stored = msgspec.structs.replace(plan, member="", slot=0)
-    if not plan.ring:
+    if not plan.ring and not plan.of_nodes:
         return msgspec.json.encode(stored).decode()
+    fields = msgspec.to_builtins(msgspec.structs.replace(stored, moves=()))
+    del fields["moves"]  # so a version that does not know such a plan cannot misread it
+    if plan.of_nodes:
+        return msgspec.json.encode(fields).decode()
     holders = sorted({member for move in plan.moves for member in (*move.before, *move.after)})
     at = {member: position for position, member in enumerate(holders)}.__getitem__
-    fields = msgspec.to_builtins(msgspec.structs.replace(stored, moves=()))
-    del fields["moves"]  # so a version that does not know named rings cannot misread the plan
     packed = [
         (move.start, move.end, [*map(at, move.before)], [*map(at, move.after)])
         for move in plan.moves
@@ -191,6 +217,17 @@ def fetched_prefix(plan: Plan) -> str:
 def fetched_key(plan: Plan, member: str) -> str:
     """The key with which ``member`` reports that it has fetched its ranges."""
     return fetched_prefix(plan) + member
+
+
+def failure_key(member: str) -> str:
+    """The key that says why ``member`` fails to get its ranges. It is on the member's lease."""
+    return f"{FETCHED_PREFIX}{member}@failure"
+
+
+def probe_key(member: str) -> str:
+    """A key that is written for ``member`` to learn which nodes are running now. Each node reports
+    its slot early, and only a running one can have applied that write."""
+    return f"{FETCHED_PREFIX}{member}@probe"
 
 
 def writers(key: str | bytes, ring: Ring, plans: Iterable[Plan]) -> tuple[str, ...]:

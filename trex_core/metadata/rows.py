@@ -28,6 +28,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import SPARE_IDS
 from trex_paxos.core.metadata.kv.keys import etcd_key
+from trex_paxos.core.metadata.nodes.status import gone_down
 from trex_paxos.core.metadata.ordered import grouped, ungrouped
 from trex_paxos.core.metadata.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.rules import with_rings
@@ -149,6 +150,7 @@ def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataS
         member_weights, member_given = token_counts(member)
         weights -= member_weights
         given -= member_given
+    nodes = [member.id for member in gone if member.node]
     return msgspec.structs.replace(
         state,
         members=members,
@@ -157,24 +159,27 @@ def without_members(state: MetadataState, gone: tuple[Member, ...]) -> MetadataS
         weights=weights,
         given_tokens=given,
         ring_weights=reweighed(state.rings, state.ring_weights, gone, ()),
+        nodes=state.nodes.edited(nodes, ()) if nodes else state.nodes,
     )
 
 
 def without_lease(state: MetadataState, lease: int) -> Applied:
-    """End a lease, with its members, keys and claims."""
+    """End a lease, with its members, keys and claims. A node of a store goes down instead."""
     old = state.leases.get(lease)
     if old is None:
         raise Rejection(Reason.LEASE_NOT_FOUND, "no such lease")
-    gone = tuple(state.members[name] for name in state.held.get(lease, ()))
-    after = without_members(state, gone)
+    on_it = [state.members[name] for name in state.held.get(lease, ())]
+    down = {each.id: row for each in on_it if (row := gone_down(each, state.slot))}
+    after = without_members(state, tuple(each for each in on_it if each.id not in down))
     after = msgspec.structs.replace(
         after,
+        members=after.members.update(down) if down else after.members,
         leases=state.leases.delete(lease),
         aliases=state.aliases.delete(old.alias) if old.alias else state.aliases,
-        held=state.held.delete(lease) if gone else state.held,
+        held=state.held.delete(lease) if on_it else state.held,
         row_bytes=after.row_bytes - row_bytes(old),
     )
-    changes = [Change("member", member.id, member, None) for member in gone]
+    changes = [Change("member", each.id, each, down.get(each.id)) for each in on_it]
     if lease in state.leased:
         names = list(state.leased[lease])
         if state.level >= 4 and any(name.startswith(limits.BYTES_PREFIX) for name in names):

@@ -44,8 +44,12 @@ from trex_paxos.core.metadata.commands import (
     MemberRange,
     MemberRangeCompare,
     MemberUpdate,
+    NodeHold,
+    NodesCompare,
+    NodeUpdate,
     Operation,
     OperationResult,
+    PlacesCompare,
     Reason,
     Rejection,
     Txn,
@@ -53,7 +57,9 @@ from trex_paxos.core.metadata.commands import (
     Write,
     encode_row,
 )
+from trex_paxos.core.metadata.nodes.transitions import has_changed
 from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.places import digest_of
 from trex_paxos.core.metadata.rows import merge_changes
 from trex_paxos.core.metadata.state import MetadataState
 
@@ -131,6 +137,12 @@ class _Work:
             case ConfigRangeCompare(start=start, end=end):
                 keys = between(state.keys, start, end)
                 return self._range_holds(compare, (state.config[key].slot for key in keys))
+            case PlacesCompare(start=start, end=end, digest=digest):
+                ids = self._touched(between(state.ids, start, end))
+                return digest_of(state.members[id_] for id_ in ids) == digest
+            case NodesCompare(ids=names, slot_max=slot_max):
+                self._count_rows(len(names))
+                return not any(has_changed(state.members.get(id_), slot_max) for id_ in names)
             case MemberRangeCompare(start=start, end=end):  # pragma: no branch - no other
                 ids = between(state.ids, start, end)
                 return self._range_holds(compare, (state.members[id_].updated_slot for id_ in ids))
@@ -179,10 +191,11 @@ class _Work:
                 | LeaseRevoke(lease=lease)
                 | KeyPut(lease=lease)
                 | BytesPut(lease=lease)
+                | NodeHold(lease=lease)
             ):
                 if lease == GRANTED:
                     operation = msgspec.structs.replace(operation, lease=state.slot)
-            case ConfigPut() | ConfigDelete() | MemberLeave():  # pragma: no branch - no other
+            case ConfigPut() | ConfigDelete() | MemberLeave() | NodeUpdate():  # pragma: no branch
                 pass
         self._count_rows(self._write(operation))
         return Done(state.slot)

@@ -36,6 +36,8 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberLeave,
     MemberUpdate,
+    NodeHold,
+    NodeUpdate,
     Reason,
     RejectedResult,
     Rejection,
@@ -48,10 +50,12 @@ from trex_paxos.core.metadata.commands import (
     row_bytes,
     text_bytes,
     text_or_bytes,
+    with_node,
 )
 from trex_paxos.core.metadata.kv.commands import KvDone, Level4
 from trex_paxos.core.metadata.kv.keys import strays_in
 from trex_paxos.core.metadata.kv.transitions import apply_kv
+from trex_paxos.core.metadata.nodes import transitions as nodes
 from trex_paxos.core.metadata.ring import SETTING_PREFIX, TOKEN_MAX
 from trex_paxos.core.metadata.rings.rules import check_settings
 from trex_paxos.core.metadata.rings.specs import key_fault
@@ -94,6 +98,8 @@ def apply(
         keys = [each for each in changes if each.kind == "config"]
         if keys:
             check_settings(after, [each.key for each in keys])
+        if before.nodes or after.nodes:
+            nodes.check_changes(before, after, decoded, changes)
     except Rejection as rejection:
         return before, encode_result(rejection.result), ()
     if after.level >= 4 and keys:
@@ -149,14 +155,23 @@ def _apply_write(state: MetadataState, command: Write) -> Applied:
         case ConfigCas() | BytesCas():
             return _config_cas(state, command)
         case MemberJoin():
-            return _member_join(state, command)
+            return _member_written(state, None, _new_member(state, command))
+        case NodeHold():
+            return _node_hold(state, command)
+        case NodeUpdate():
+            return _node_update(state, command)
         case MemberUpdate():
             return _member_update(state, command)
         case MemberLeave(id=name):
-            return _member_leave(state, name)
+            leaving = _member(state, name)
+            nodes.check_leave(leaving)
+            return _member_leave(state, leaving)
         case LeaseGrant(ttl_ms=ttl_ms):
             return _lease_grant(state, ttl_ms)
-        case LeaseRevoke(lease=lease) | LeaseExpire(lease=lease):
+        case LeaseRevoke(lease=lease):
+            nodes.check_revocable(state, lease)
+            return without_lease(state, lease)
+        case LeaseExpire(lease=lease):
             return without_lease(state, lease)
         case BytesPut(key=key, value=data, lease=0):
             return _config_put(state, key, data)
@@ -218,7 +233,14 @@ def _config_cas(state: MetadataState, command: ConfigCas | BytesCas) -> Applied:
 # --- members -----------------------------------------------------------------------------------
 
 
-def _member_join(state: MetadataState, command: MemberJoin) -> Applied:
+def _member(state: MetadataState, name: str) -> Member:
+    member = state.members.get(name)
+    if member is None:
+        raise Rejection(Reason.NOT_FOUND, "no such member")
+    return member
+
+
+def _new_member(state: MetadataState, command: MemberJoin) -> Member:
     _check_text("id", command.id, limits.NAME_BYTES_MAX)
     old = state.members.get(command.id)
     if old is not None:
@@ -229,7 +251,7 @@ def _member_join(state: MetadataState, command: MemberJoin) -> Applied:
         _check_text("address", command.address, limits.NAME_BYTES_MAX)
     if command.zone is not None:
         _check_text("zone", command.zone, limits.NAME_BYTES_MAX)
-    new = Member(
+    return Member(
         id=command.id,
         address=command.address,
         zone=command.zone,
@@ -241,13 +263,15 @@ def _member_join(state: MetadataState, command: MemberJoin) -> Applied:
         joined_slot=state.slot,
         updated_slot=state.slot,
     )
-    return _member_written(state, None, new)
 
 
 def _member_update(state: MetadataState, command: MemberUpdate) -> Applied:
-    old = state.members.get(command.id)
-    if old is None:
-        raise Rejection(Reason.NOT_FOUND, "no such member")
+    old = _member(state, command.id)
+    nodes.check_update(old, command)
+    return _member_written(state, old, _updated(state, old, command))
+
+
+def _updated(state: MetadataState, old: Member, command: MemberUpdate) -> Member:
     address, zone, tokens = old.address, old.zone, old.tokens
     if command.address is not None:
         address = command.address or None
@@ -273,7 +297,26 @@ def _member_update(state: MetadataState, command: MemberUpdate) -> Applied:
         joined_slot=old.joined_slot,
         updated_slot=state.slot,
     )
-    return _member_written(state, old, new)
+    return with_node(new, old.node) if old.node else new
+
+
+def _node_hold(state: MetadataState, hold: NodeHold) -> Applied:
+    _check_lease(state, hold.lease)
+    old = state.members.get(hold.id)
+    if old is not None:
+        new = nodes.returned(old, hold, state.slot)
+        update = MemberUpdate(hold.id, hold.address or "", attributes=hold.attributes)
+        return _member_written(state, old, _updated(state, new, update))
+    fields = hold.address, hold.zone, hold.weight, "joining", hold.attributes or {}
+    new = _new_member(state, MemberJoin(hold.id, *fields, lease=hold.lease))
+    after, changes = _member_written(state, None, nodes.joined(state, new, hold))
+    return msgspec.structs.replace(after, nodes=state.nodes.edited((), (hold.id,))), changes
+
+
+def _node_update(state: MetadataState, update: NodeUpdate) -> Applied:
+    old = _member(state, update.id)
+    new = nodes.after_event(old, update.event, state.slot)
+    return _member_leave(state, old) if new is None else _member_written(state, old, new)
 
 
 def _member_written(state: MetadataState, old: Member | None, new: Member) -> Applied:
@@ -309,13 +352,10 @@ def _member_written(state: MetadataState, old: Member | None, new: Member) -> Ap
     return after, (Change("member", new.id, old, new),)
 
 
-def _member_leave(state: MetadataState, name: str) -> Applied:
-    old = state.members.get(name)
-    if old is None:
-        raise Rejection(Reason.NOT_FOUND, "no such member")
+def _member_leave(state: MetadataState, old: Member) -> Applied:
     after = without_members(state, (old,))
-    after = msgspec.structs.replace(after, held=_detached(state.held, old.lease, name))
-    return after, (Change("member", name, old, None),)
+    after = msgspec.structs.replace(after, held=_detached(state.held, old.lease, old.id))
+    return after, (Change("member", old.id, old, None),)
 
 
 def _detached(held: Map[int, tuple[str, ...]], lease: int, name: str) -> Map[int, tuple[str, ...]]:

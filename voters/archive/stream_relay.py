@@ -35,8 +35,9 @@ from trex_paxos.voters.net.archive_channel import RENEWAL, RENEWED_S, Places, wa
 FOLLOWERS_MAX: Final = 64
 """Maximum number of followers, not counting other archives. Each costs about 20 µs of CPU time per
 datagram. Relaying listeners serve the rest."""
-UP_PER_S_MAX: Final = 200
-"""Maximum datagrams per second from all followers to the voter; each one wakes its loop."""
+UP_PER_S_MAX: Final = 700
+"""Maximum datagrams per second from all followers to the voter; each one wakes its loop. The
+nodes of a store report up to 500 times a second."""
 BURST_MAX: Final = 256
 """Maximum number of the voter's datagrams forwarded at once."""
 LINGER_S: Final = 10.0

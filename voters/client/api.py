@@ -707,6 +707,11 @@ class Client:
             question = msgspec.structs.replace(question, after=cursor_of(rows_of(page)[-1]))
 
 
+def keeper_of(client: Client) -> LeaseKeeper:
+    """What renews the leases of ``client``, for a node of a store."""
+    return client._keeper  # noqa: SLF001 - not part of the public class
+
+
 def _unknown_ring(name: str) -> Rejected:
     from trex_paxos.voters.client.rings import unknown_ring
 

@@ -13,6 +13,7 @@ import msgspec
 
 from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.core.metadata.commands import (
+    NODES_LEVEL,
     TXN_COMPARES_MAX,
     TXN_ROWS_MAX,
     Change,
@@ -23,7 +24,14 @@ from trex_paxos.core.metadata.commands import (
     MemberUpdate,
     Operation,
     RingInfo,
+    Txn,
 )
+from trex_paxos.core.metadata.nodes.health import plan_waits
+from trex_paxos.core.metadata.nodes.layout import RingLayout
+from trex_paxos.core.metadata.nodes.steps import waiting
+from trex_paxos.core.metadata.nodes.view import NodeRing, named, plans_of_nodes
+from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.places import RingPlace, place_of, places_unchanged
 from trex_paxos.core.metadata.plans import (
     FETCHED_PREFIX,
     PLAN_BYTES_MAX,
@@ -45,6 +53,7 @@ from trex_paxos.core.metadata.ring import (
     built,
 )
 from trex_paxos.core.metadata.rings.specs import (
+    NODE_SETTINGS,
     PREFIX,
     SETTINGS,
     RingSpec,
@@ -55,12 +64,11 @@ from trex_paxos.core.metadata.rings.specs import (
 )
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.rings import unknown_ring
-from trex_paxos.voters.client.wait_applied import named
 from trex_paxos.voters.driver.driver import grant_held_by
 from trex_paxos.voters.driver.errors import Rejected, Unauthorized
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.api import Client
+    from trex_paxos.voters.client.api import Client, Rows
 
 NEAR_MAX: Final = TXN_COMPARES_MAX - 8
 """Maximum number of members whose existence is checked when a plan is finished."""
@@ -115,6 +123,15 @@ class RingView(msgspec.Struct, frozen=True):
     plans: Mapping[str, Plan]
     fetched: frozenset[str]
     """The keys that record which members have fetched their ranges."""
+    nodes: NodeRing
+    """The same ring for the rules of nodes, and for its health."""
+    level: int = 0
+    """The cluster's feature level, where a step needs it; else 0."""
+
+    @property
+    def has_nodes(self) -> bool:
+        """Whether its members are nodes of a store, which carry out their plans themselves."""
+        return bool(self.nodes.nodes)
 
     def unchanged(self, *parts: str) -> list[Compare]:
         """The comparisons that these keys of the ring are as they were read."""
@@ -154,7 +171,24 @@ class RingView(msgspec.Struct, frozen=True):
 
     def waits_for(self, plan: Plan) -> tuple[str, ...]:
         """The members that still have to fetch ranges of ``plan``."""
+        if plan.of_nodes:
+            return next(
+                each.members for each in plan_waits(self.nodes) if each.plan.key == plan.key
+            )
         return _waits_for(plan, self.fetched)
+
+    def with_moves(self, plan: Plan) -> Plan:
+        """``plan`` with its moves. Those of a plan of nodes are not recorded."""
+        if not plan.of_nodes:
+            return plan
+        placed = next((each for each in waiting(self.nodes) if each.key == plan.key), plan)
+        return msgspec.structs.replace(plan, moves=self.nodes.layout.outcome(placed).moves)
+
+    def without_source(self, plan: Plan) -> tuple[str, ...]:
+        """The owners of those ranges of ``plan`` that nobody could fetch, because all are down."""
+        down = {name for name, member in self.members.items() if member.state == "down"}
+        lacking = (move for move in plan.moves if move.gained and down.issuperset(move.before))
+        return tuple(sorted({name for move in lacking for name in move.before}))
 
     def effect(self, plan: Plan) -> Effect:
         """How the ring would change if ``plan`` were finished now. Raises Rejected."""
@@ -217,7 +251,17 @@ async def read_plans(
     fetched = {entry.key for entry in await client.list(FETCHED_PREFIX, deadline_s=deadline_s)}
     if name is not None:
         entries = _of_ring(entries, specs_of(infos), name)
-    return [(plan, _waits_for(plan, fetched)) for plan in _plans(entries)]
+    found = []
+    view: RingView | None = None
+    for plan in _plans(entries):
+        if not plan.of_nodes:
+            found.append((plan, _waits_for(plan, fetched)))
+            continue
+        if view is None or view.name != plan.ring:
+            view = await look(client, plan.member, deadline_s)
+        if now := view.plans.get(plan.member):  # else it has ended meanwhile
+            found.append((view.with_moves(now), view.waits_for(now)))
+    return found
 
 
 def _need_plans(client: Client, prefix: str) -> None:
@@ -246,9 +290,9 @@ def _waits_for(plan: Plan, fetched: Container[str]) -> tuple[str, ...]:
     return tuple(each for each in plan.gainers if fetched_key(plan, each) not in fetched)
 
 
-def _places(members: Iterable[Member]) -> list[tuple[object, ...]]:
-    """The fields of the members that the ring depends on."""
-    return [(each.id, each.state, each.weight, each.zone, each.tokens) for each in members]
+def _places(members: Iterable[Member]) -> list[RingPlace]:
+    """All that the ring depends on."""
+    return list(filter(None, map(place_of, members)))
 
 
 async def look(
@@ -257,8 +301,27 @@ async def look(
     """Read the ring that ``member`` belongs to, and its plans. The ring of ``before``, an earlier
     view, is reused if it is unchanged. Raises Rejected if a plan cannot be read."""
     infos = await client.rings.list(deadline_s=deadline_s)
+    name = ring_name_of(specs_of(infos), member)
+    return await _view(client, infos, name, deadline_s, before)
+
+
+async def look_at_ring(
+    client: Client, name: str, deadline_s: float | None = None, before: RingView | None = None
+) -> RingView:
+    """As :func:`look`, for the ring ``name``. Raises Rejected if there is none."""
+    infos = await client.rings.list(deadline_s=deadline_s)
+    ring_among(client, infos, name)
+    return await _view(client, infos, name, deadline_s, before)
+
+
+async def _view(
+    client: Client,
+    infos: Rows[RingInfo],
+    name: str,
+    deadline_s: float | None,
+    before: RingView | None,
+) -> RingView:
     specs = specs_of(infos)
-    name = ring_name_of(specs, member)
     prefix = specs[name].prefix if name else ""
     _need_plans(client, prefix)
     plans = await client.list(PLAN_PREFIX + prefix, deadline_s=deadline_s)
@@ -275,19 +338,27 @@ async def look(
         and before.settings == versions
         and _places(before.members.values()) == _places(members)
     ):
-        ring = before.ring
+        layout = before.nodes.layout
     else:
-        ring = _ring(info, members)
+        layout = RingLayout(_ring(info, members))
+    by_id = {member.id: member for member in members}
+    config = {entry.key: entry for entry in (*plans, *fetched)}
+    if any(member.node for member in members):
+        for part in NODE_SETTINGS:
+            if entry := await client.get(key_of(name, part), deadline_s=deadline_s):
+                config[entry.key] = entry
+    own = plans_of_nodes(found, specs, name)
     return RingView(
         name,
         specs,
         infos.slot,
-        ring,
+        layout.ring,
         versions,
-        {member.id: member for member in members},
+        by_id,
         fetched.slot,
         {plan.member: plan for plan in found},
         frozenset(entry.key for entry in fetched),
+        NodeRing(name, specs, infos.slot, layout, by_id, Ordered.of(by_id), config, own),
     )
 
 
@@ -314,7 +385,9 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
     else:
         lease = _checked(row, asked, given, known).lease
     effect = view.effect(asked)
-    if known is not None and (known.ring, known.moves) == (view.name, effect.moves) and not edits:
+    may_lose = asked.accepts_loss or (known is not None and known.accepts_loss)
+    wanted = view.name, effect.moves, may_lose
+    if known is not None and (known.ring, known.moves, known.accepts_loss) == wanted and not edits:
         return known
     _check_others(view, member, effect)
     if asked.change == "leave":
@@ -327,6 +400,7 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
         made_member=made_member,
         lease=lease,
         ring=view.name,
+        accepts_loss=may_lose,
     )
     text = plan_text(plan)
     _check_size(view, plan, text)
@@ -359,11 +433,12 @@ def started(view: RingView, given: Plan | str) -> Plan | Edit:
 
 
 def finished(view: RingView, member: str) -> Edit:
-    """The step that changes the ring, if the plan still moves the same ranges. (The comparison of
-    all members does not notice members that have left.)"""
+    """The step that changes the ring, if the plan still moves the same ranges."""
     plan = _current(view, member)
     if plan.step != "started":
         raise NotYetError(f"Start the plan for {member} first: `trex ring start {member}`")
+    if not plan.accepts_loss and (down := view.without_source(plan)):
+        raise NotYetError(no_source_text(member, down))
     if missing := view.waits_for(plan):
         raise NotYetError(
             f"By the plan for {member}, these still have to fetch ranges: {named(missing)}. If "
@@ -374,10 +449,29 @@ def finished(view: RingView, member: str) -> Edit:
         _same(member, view.members[member]),
         *view.unchanged(*SETTINGS),
         *view.same_ids(),
-        *view.no_other_member(),
-        *(when.member(each, exists=True) for each in _near(view, plan)),
     ]
+    if view.level >= NODES_LEVEL:
+        compare += places_unchanged(view.nodes.own_members, view.specs, view.name)
+    else:  # any write of a member counts as a change here, and one that has left does not
+        compare += view.no_other_member()
+        compare += (when.member(each, exists=True) for each in _near(view, plan))
     return plan, compare, [plan.last, *_deletions(plan)]
+
+
+def no_source_text(member: str, down: Iterable[str]) -> str:
+    """Why the plan for ``member`` waits for the members that are ``down``."""
+    return (
+        f"The plan for {member} has no source for some ranges: all their owners are down "
+        f"({named(down)}). Bring one back. To go on without that data: `trex ring run {member} "
+        "--accept-loss`"
+    )
+
+
+def accepting_loss(plan: Plan) -> Txn:
+    """The step that lets ``plan`` finish without a source. Its gainers are asked again."""
+    text = plan_text(msgspec.structs.replace(plan, accepts_loss=True))
+    then = do.put(plan.key, text, lease=plan.lease), do.delete_all(fetched_prefix(plan))
+    return Txn((when.config(plan.key, slot=plan.slot),), then)
 
 
 def cancelled(view: RingView, member: str) -> Edit:
@@ -390,7 +484,13 @@ def cancelled(view: RingView, member: str) -> Edit:
 
 
 def _same(member: str, row: Member | None) -> Compare:
-    return when.member(member, slot=row.updated_slot if row is not None else 0)
+    """The comparison that a member has the place, the state and the lease of ``row``."""
+    if row is None:
+        return when.member(member, exists=False)
+    zone, tokens = row.zone or "", row.tokens or ()
+    return when.member(
+        member, zone=zone, weight=row.weight, state=row.state, tokens=tokens, lease=row.lease
+    )
 
 
 def _near(view: RingView, plan: Plan) -> list[str]:

@@ -2,37 +2,44 @@
 
 A step reads the ring and the plans, computes what to write (``plan_steps``), and writes it only if
 nothing that it depends on has changed meanwhile. Otherwise it reads again. So any client may run a
-step, and several may do so at once.
+step, and several may do so at once. In a ring of nodes the calls go to ``node_plans``.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import anyio
 import msgspec
 
-from trex_paxos.core.metadata.commands import MemberUpdate
+from trex_paxos.core.metadata.commands import MemberUpdate, Txn
+from trex_paxos.core.metadata.nodes.steps import cancellation
+from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
+from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client import node_plans
 from trex_paxos.voters.client.blocking import BlockingClient, blocking
 from trex_paxos.voters.client.plan_steps import (
     Edit,
     InTheWayError,
     NotYetError,
     RingView,
+    accepting_loss,
     cancelled,
     finished,
     look,
+    look_at_ring,
+    no_source_text,
     prepared,
     read_plans,
     refused,
     started,
 )
-from trex_paxos.voters.client.wait_applied import named, wait_applied
+from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 if TYPE_CHECKING:
@@ -50,6 +57,10 @@ class Plans:
 
     Each step returns the plan, whose ``slot`` is that of the step. A step that is already done is
     not repeated. A step that is not possible yet raises Rejected, with what has to come first.
+
+    The nodes of a store (:func:`trex_paxos.open_node`) join, copy and take all steps by themselves.
+    In their ring a client only asks for :meth:`leave`, :meth:`move` or :meth:`replace`. Such a plan
+    waits for its turn without a deadline, and :meth:`run` waits for its end.
     """
 
     def __init__(self, client: Client) -> None:
@@ -91,12 +102,41 @@ class Plans:
         return await self._prepare(asked, given, wait_s, deadline_s)
 
     async def leave(
-        self, member: str, *, wait_s: float = 0.0, deadline_s: float | None = None
+        self,
+        member: str,
+        *,
+        wait_s: float = 0.0,
+        accept_loss: bool = False,
+        deadline_s: float | None = None,
     ) -> Plan:
-        """Prepare a plan that removes ``member``. It keeps its ranges until the plan is
-        finished."""
-        asked = Plan("leave", "prepared", (), member=member)
+        """Prepare a plan that removes ``member``. It keeps its ranges until the plan is finished.
+        With ``accept_loss`` the plan does not wait for ranges that have no source."""
+        asked = Plan("leave", "prepared", (), member=member, accepts_loss=accept_loss)
         return await self._prepare(asked, None, wait_s, deadline_s)
+
+    async def replace(
+        self, member: str, by: str, *, accept_loss: bool = False, deadline_s: float | None = None
+    ) -> Plan:
+        """Prepare a plan in which the new node ``by`` takes the place of the node ``member``. Start
+        that node afterwards. ``accept_loss`` is as for :meth:`leave`."""
+        asked = Plan("replace", "prepared", (), member=member, successor=by)
+
+        def decide(view: RingView) -> Plan | Edit:
+            if not view.has_nodes:
+                raise refused(
+                    f"{member} is not a node of a store. Use `trex ring join` and `leave`"
+                )
+            if by == member:
+                raise refused(
+                    f"Start {member} without its data instead: it copies its ranges again"
+                )
+            if not by or ring_name_of(view.specs, by) != view.name:
+                raise Rejected("invalid", f"{by!r} is not an id of the ring of {member}")
+            if by in view.members and view.members[by].state == "down":
+                raise refused(f"{by} is down. Choose a new node, or use `trex ring leave {member}`")
+            return _prepared(view, msgspec.structs.replace(asked, accepts_loss=accept_loss))
+
+        return await self._step(member, decide, deadline_s)
 
     async def move(
         self,
@@ -120,7 +160,9 @@ class Plans:
         have applied the slot of ``plan``, so that no write is missed. Given the id of a member,
         this uses its current plan."""
         member = plan if isinstance(plan, str) else plan.member
-        return await self._step(member, lambda view: started(view, plan), deadline_s)
+        return await self._step(
+            member, lambda view: started(_by_hand(view, member), plan), deadline_s
+        )
 
     async def fetched(
         self, plan: Plan | str, *members: str, deadline_s: float | None = None
@@ -132,6 +174,8 @@ class Plans:
         ends = anyio.current_time() + given_s
         if isinstance(plan, str):
             plan = (await look(self._client, plan, deadline_s)).plan(plan)
+        if plan.of_nodes:
+            raise node_plans.by_themselves(plan.member)
         if plan.step != "started":
             raise refused(f"The plan for {plan.member} is not started, so nobody fetches yet")
         if others := [each for each in members if each not in plan.gainers]:
@@ -147,12 +191,44 @@ class Plans:
     async def finish(self, member: str, *, deadline_s: float | None = None) -> Plan:
         """Change the ring. Members that lose ranges may delete them once all readers have applied
         the slot of this step."""
-        return await self._step(member, lambda view: finished(view, member), deadline_s)
+        level = (await self._client.driver.find_leader(deadline_s)).level
+
+        def decide(view: RingView) -> Edit:
+            return finished(msgspec.structs.replace(_by_hand(view, member), level=level), member)
+
+        return await self._step(member, decide, deadline_s)
 
     async def cancel(self, member: str, *, deadline_s: float | None = None) -> Plan:
         """Cancel the plan for ``member``. The ring stays as it is. If the plan added the member, it
         is removed."""
-        return await self._step(member, lambda view: cancelled(view, member), deadline_s)
+        return await self._step(member, lambda view: _cancelled(view, member), deadline_s)
+
+    async def accept_loss(
+        self, *members: str, ring: str = "", deadline_s: float | None = None
+    ) -> tuple[str, ...]:
+        """Let the plans and returns of ``members`` go on, although ranges have no source. What only
+        the missing members had is lost. Without ``members``, this is for all of ``ring`` that wait
+        for a source now. Returns those that were waiting."""
+        accepted: dict[str, None] = {}
+        view: RingView | None = None
+        while True:
+            if members:
+                view = await look(self._client, members[0], deadline_s, view)
+            else:
+                view = await look_at_ring(self._client, ring, deadline_s, view)
+            consent = _consent(view, members)
+            if consent is None or not accepted.keys().isdisjoint(consent[0]):
+                return tuple(accepted)
+            if await node_plans.has_held(self._client, consent[1], deadline_s):
+                accepted |= dict.fromkeys(consent[0])
+
+    async def why_not_stop(self, *members: str, deadline_s: float | None = None) -> str:
+        """Why the ``members`` of one ring must not be stopped now; "" if every key that they own
+        can still be written without them. It writes a key, to see that the other nodes are
+        running."""
+        if not members:
+            raise Rejected("invalid", "Name the members that you want to stop")
+        return await node_plans.why_not_stop(self._client, members, deadline_s)
 
     async def run(
         self,
@@ -187,15 +263,20 @@ class Plans:
             )
             return plan
 
-        plan = (await look(self._client, member)).plan(member)
+        view = await look(self._client, member)
+        if view.has_nodes:
+            return await node_plans.run(self._client, view, member, report, ends)
+        plan = view.plan(member)
         while True:
             try:
-                plan = await self._step(member, functools.partial(prepared, asked=plan))
+                plan = await self._step(member, functools.partial(_prepared, asked=plan))
                 if plan.step == "prepared":
                     await applied(plan)
                     plan = await self.start(plan)
-                missing = await self.waits_for(member)
-                if not missing:
+                view = await look(self._client, member, before=view)
+                missing = view.waits_for(view.plan(member))
+                down = () if plan.accepts_loss else view.without_source(plan)
+                if not missing and not down:
                     return await applied(await self.finish(member))
             except NotYetError:
                 continue
@@ -213,8 +294,14 @@ class Plans:
                         "at once. Check that its ranges have enough copies"
                     ) from error
                 return await applied(msgspec.structs.replace(plan, slot=view.slot))  # others did it
-            report(f"Waiting for {named(missing)} to fetch ranges")
             left_s = ends - anyio.current_time()
+            if down:
+                report(why := no_source_text(member, down))
+                if left_s <= 0:
+                    raise Behind(why, down)
+                await anyio.sleep(min(left_s, LOOK_S))
+                continue
+            report(f"Waiting for {named(missing)} to fetch ranges")
             if left_s <= 0:
                 raise Behind(
                     f"By the plan for {member}, these still have to fetch ranges: {named(missing)}",
@@ -233,7 +320,7 @@ class Plans:
         while True:
             try:
                 return await self._step(
-                    asked.member, lambda view: prepared(view, asked, given), deadline_s
+                    asked.member, lambda view: _prepared(view, asked, given), deadline_s
                 )
             except InTheWayError as error:
                 left_s = ends - anyio.current_time()
@@ -283,6 +370,48 @@ class Plans:
                 return msgspec.structs.replace(plan, slot=result.slot)
 
 
+def _by_hand(view: RingView, member: str) -> RingView:
+    """``view``, if clients take the steps of its plans. Raises Rejected."""
+    if view.has_nodes:
+        raise node_plans.by_themselves(member)
+    return view
+
+
+def _prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
+    """The first step of a plan, in either kind of ring."""
+    if not view.has_nodes or asked.change == "join":
+        return prepared(_by_hand(view, asked.member), asked, given)
+    decided = node_plans.requested(view.nodes, asked)
+    if isinstance(decided, Plan):
+        return view.with_moves(decided)
+    plan = msgspec.structs.replace(asked, of_nodes=True, ring=view.name)
+    nodes = msgspec.structs.replace(view.nodes, plans=(plan,))
+    shown = msgspec.structs.replace(view, nodes=nodes).with_moves(plan)
+    return shown, list(decided.compare), list(decided.then)
+
+
+def _cancelled(view: RingView, member: str) -> Edit:
+    row = view.members.get(member)
+    if row is not None and row.node and row.state == "joining":
+        raise refused(f"{member} would ask for another plan at once. Stop its program instead")
+    plan = view.plan(member)
+    if not plan.of_nodes:
+        return cancelled(view, member)
+    txn = cancellation(plan)
+    return plan, list(txn.compare), list(txn.then)
+
+
+def _consent(view: RingView, members: Collection[str]) -> tuple[tuple[str, ...], Txn] | None:
+    """As :func:`node_plans.consent`, in either kind of ring."""
+    if view.has_nodes:
+        return node_plans.consent(view.nodes, members)
+    for plan in view.plans.values():
+        is_meant = not members or plan.member in members
+        if is_meant and not plan.accepts_loss and view.without_source(plan):
+            return (plan.member,), accepting_loss(plan)
+    return None
+
+
 # --- programs with threads ---------------------------------------------------------------------
 
 
@@ -300,8 +429,11 @@ class BlockingPlans:
     join = blocking(Plans.join)
     leave = blocking(Plans.leave)
     move = blocking(Plans.move)
+    replace = blocking(Plans.replace)
     start = blocking(Plans.start)
     fetched = blocking(Plans.fetched)
     finish = blocking(Plans.finish)
     cancel = blocking(Plans.cancel)
+    accept_loss = blocking(Plans.accept_loss)
+    why_not_stop = blocking(Plans.why_not_stop)
     run = blocking(Plans.run)

@@ -11,7 +11,7 @@ import inspect
 import logging
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
@@ -21,6 +21,7 @@ from trex_paxos.core.metadata.commands import Member, MemberJoin, Operation, Rea
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client.failure_note import FailureNote
 from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import RELEASE_S
 from trex_paxos.voters.driver.connection_state import clock_s
@@ -44,6 +45,8 @@ REFUSED_S: Final = 2.0
 """Seconds before the next attempt if the cluster has refused the certificate or the member."""
 EXPIRY_S: Final = 2.0
 """Seconds that the leader may need, beyond its time to live, to end a lease."""
+AGAIN_S_MAX: Final = 10.0
+"""The longest pause, in seconds, before a failed ``on_joined`` is called again."""
 
 Callback: TypeAlias = Callable[["Registration"], object]
 BlockingCallback: TypeAlias = Callable[["BlockingRegistration"], object]
@@ -53,14 +56,17 @@ class Registration:
     """A member that this client keeps in the cluster. Created by :meth:`Client.registered`.
 
     ``lease`` and ``slot`` are those of its latest join. ``losses`` counts how often it was lost.
-    ``error`` is the reason why it is not a member now, or None.
+    ``error`` is the reason why it is not a member now, or None. ``failure`` is the exception with
+    which ``on_joined`` has last ended, or None. After ``is_removed`` it does not join again.
 
     - After a lost lease it joins again on a new one, with the last fields that it has seen. One
       that began as ``joining`` and has left begins so again. Keys on the old lease go.
     - If another process has taken the id meanwhile, it waits until the id is free.
     - If the certificate is refused, it tries every 2 seconds.
-    - A loss cancels ``on_joined``, unless that runs in a thread. An exception in a callback is
-      only logged. Each loss and return is a warning of the logger ``trex.client.leases``."""
+    - A loss cancels ``on_joined``, unless that runs in a thread.
+    - If ``on_joined`` raises while the member is ``joining``, it is called again, and `trex doctor`
+      shows the error. Any other exception in a callback is logged.
+    - Each loss and return is a warning of the logger ``trex.client.leases``."""
 
     def __init__(self, member: str) -> None:
         self.member: Final = member
@@ -68,6 +74,8 @@ class Registration:
         self.slot = 0
         self.losses = 0
         self.error: TrexError | None = None
+        self.failure: Exception | None = None
+        self.is_removed = False
         self._held: HeldLease | None = None
         self._end = ""
         """Why it will not join again; "" while it will."""
@@ -114,7 +122,7 @@ class Registration:
         self._changed = anyio.Event()
 
 
-class _Registrar:
+class Registrar:
     """Joins, watches and removes the member of one :class:`Registration`."""
 
     def __init__(
@@ -127,6 +135,7 @@ class _Registrar:
         on_joined: Callback | None,
         on_lost: Callback | None,
     ) -> None:
+        keeper.check_renewable(ttl_ms)
         self.registration: Final = Registration(join.id)
         self.has_joined: Final = anyio.Event()
         self._client = client
@@ -135,6 +144,8 @@ class _Registrar:
         self._join = join
         """The next join, with the fields that the member had last."""
         self._begins_joining = join.state == "joining"
+        self._is_joining = self._begins_joining
+        """Whether the member was joining when it was last seen."""
         self._ttl_ms = ttl_ms
         self._ends_s = None if deadline_s is None else anyio.current_time() + deadline_s
         """The deadline of the first join, if one was given."""
@@ -162,6 +173,8 @@ class _Registrar:
         while True:
             try:
                 loss, is_final = await self._be_member()
+            except RemovedError as error:
+                loss, is_final = str(error), True
             except TrexError as error:
                 is_race = isinstance(error, _Overtaken)
                 if not self.has_joined.is_set() and (not is_race or pause_s == PAUSE_S_MAX):
@@ -176,6 +189,7 @@ class _Registrar:
             self.registration.losses += 1
             self._report(logging.WARNING, "client.member.lost", Fenced(loss))
             if is_final:
+                self.registration.is_removed = True
                 self.end(loss)
             await self._call(self._on_lost)
             if is_final:
@@ -203,12 +217,27 @@ class _Registrar:
                     loss = await self._watch(held, slot) or loss
                     group.cancel_scope.cancel()
 
-                group.start_soon(self._call, self._on_joined)
+                group.start_soon(self._after_join, held)
                 group.start_soon(watch)
                 self.has_joined.set()
                 await held.lost.wait()
                 group.cancel_scope.cancel()
         return loss
+
+    async def _after_join(self, held: HeldLease) -> None:
+        """Call ``on_joined``, again after a failure if it is a joining member's way to ranges."""
+        note, pause_s = FailureNote(self._client, self._id, held.id), PAUSE_S_MAX
+        failure = self.registration.failure = await self._call(self._on_joined)
+        while failure is not None and self._is_joining:
+            await note.write(failure)
+            await anyio.sleep(pause_s)
+            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+            failure = self.registration.failure = await self._call(self._on_joined)
+        await note.clear()
+
+    def _may_take(self, found: Member) -> bool:
+        """Whether this registration may put the member ``found`` on a new lease."""
+        return found.lease in self._leases
 
     async def _own_or_none(self) -> Member | None:
         """Wait until the id is free, or its member is on an own lease. Raises Rejected if the first
@@ -217,7 +246,7 @@ class _Registrar:
         awaited, until_s = None, math.inf
         while True:
             found = await client.member(self._id, deadline_s=self._left_s())
-            if found is None or found.lease in self._leases:
+            if found is None or self._may_take(found):
                 return found
             taken, now_s = _taken(found), anyio.current_time()
             if self.has_joined.is_set():
@@ -239,14 +268,15 @@ class _Registrar:
 
     async def _put_on(self, lease: int, own: Member | None) -> int:
         """Join on ``lease``, or move the ``own`` member to it. Returns the slot."""
-        then: Operation
         if own is None:
-            compare, then = when.member(self._id, exists=False), replace(self._join, lease=lease)
+            compare = when.member(self._id, exists=False)
+            self._is_joining = self._join.state == "joining"
         else:
+            compare = when.member(self._id, lease=own.lease)
             self._remember(own)
-            compare, then = when.member(self._id, lease=own.lease), do.update(self._id, lease=lease)
         try:
-            done = await self._client.txn(compare=[compare], then=[then], deadline_s=self._left_s())
+            then = self._writes(lease, own)
+            done = await self._client.txn(compare=[compare], then=then, deadline_s=self._left_s())
         except TrexError as error:
             if not isinstance(error, OutcomeUnknown):
                 self._leases.remove(lease)  # nothing is on it, and it expires
@@ -260,9 +290,14 @@ class _Registrar:
             raise _Overtaken(Reason.EXISTS, f"other clients keep changing member {self._id!r}")
         return done.slot
 
+    def _writes(self, lease: int, own: Member | None) -> list[Operation]:
+        """The operations of :meth:`_put_on`."""
+        return [do.update(self._id, lease=lease) if own else replace(self._join, lease=lease)]
+
     def _remember(self, seen: Member) -> None:
         """Keep changes for the next join, so that a member that was drained comes back drained. One
         that began as joining has to fetch its data again."""
+        self._is_joining = seen.state == "joining"
         state = "joining" if self._begins_joining and seen.state == "up" else seen.state
         self._join = MemberJoin(
             seen.id, seen.address, seen.zone, seen.weight, state, seen.attributes, seen.tokens
@@ -284,18 +319,21 @@ class _Registrar:
                 elif found is not None:
                     return f"another client has taken member {self._id!r} off its lease", False
                 else:
-                    return f"member {self._id!r} was removed, so it does not join again", True
+                    return str(RemovedError(self._id)), True
             except TrexError:
                 await anyio.sleep(PAUSE_S_MAX)
         return None
 
-    async def _call(self, callback: Callback | None) -> None:
+    async def _call(self, callback: Callback | None) -> Exception | None:
+        """Call ``callback``. Logs and returns what it raises."""
         try:
             if callback is not None and inspect.isawaitable(result := callback(self.registration)):
                 await result
-        except Exception:  # noqa: BLE001 - whatever the program's code raises
+        except Exception as error:  # noqa: BLE001 - whatever the program's code raises
             fields = {"member": self._id}
             LOG.exception("client.member.callback_failed", extra={"trex_fields": fields})
+            return error
+        return None
 
     async def leave(self, deadline_s: float) -> None:
         """Remove the member if it is on an own lease. A join whose outcome is unknown is applied
@@ -322,6 +360,13 @@ class _Overtaken(Rejected):
     """The member or the lease changed between two steps of a join. It is tried again."""
 
 
+class RemovedError(Fenced):
+    """Another client has removed ``member``."""
+
+    def __init__(self, member: str) -> None:
+        super().__init__(f"member {member!r} was removed, so it does not join again")
+
+
 def _taken(found: Member) -> Rejected:
     name = f"member {found.id!r}" + (f" at {found.address}" if found.address else "")
     if found.lease:
@@ -345,9 +390,15 @@ async def registered(
     on_lost: Callback | None,
 ) -> AsyncIterator[Registration]:
     """See :meth:`Client.registered`."""
-    keeper.check_renewable(ttl_ms)
-    registrar = _Registrar(client, keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
-    ended = f"the block that kept member {join.id!r} has ended"
+    registrar = Registrar(client, keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
+    async with keeping(client, registrar) as registration:
+        yield registration
+
+
+@asynccontextmanager
+async def keeping(client: Client, registrar: Registrar) -> AsyncIterator[Registration]:
+    """A block during which ``registrar`` runs. It begins after the first join."""
+    ended = f"the block that kept member {registrar.registration.member!r} has ended"
     has_left = False
     try:
         async with anyio.create_task_group() as group:
@@ -397,6 +448,11 @@ class BlockingRegistration:
     def error(self) -> TrexError | None:
         """The reason why it is not a member now, or None."""
         return self._of.error
+
+    @property
+    def failure(self) -> Exception | None:
+        """The exception with which ``on_joined`` has last ended, or None."""
+        return self._of.failure
 
     def wait_lost(self, losses: int = 0, *, deadline_s: float | None = None) -> int:
         """As :meth:`Registration.wait_lost`."""

@@ -18,6 +18,7 @@ import msgspec
 
 from trex_paxos.core.metadata.awaited import Awaited, awaited, is_awaited
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.stream.roster import FORGET_INTERVALS, FORGET_MS_MIN, REPORTS_PER_S_MAX
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX, VOTERS_MAX
 from trex_paxos.voters.driver.connection import ROUND_TRIPS
@@ -43,8 +44,6 @@ WATCHED_MAX: Final = 4
 REREAD_S: Final = 1.0
 """Minimum time that a request waits before such a change ends it. When many members go down one
 after another, each waiting client would otherwise read all members for each of them."""
-NAMES_SHOWN: Final = 5
-"""Maximum number of members that a message names. It counts the others."""
 
 _random = random.SystemRandom()
 
@@ -198,12 +197,3 @@ def _values(member: Member) -> dict[str, str]:
         if isinstance(value, str | int)
     }
     return {**member.attributes, **fields}
-
-
-def named(members: Sequence[str]) -> str:
-    """A list of ``members`` for a message. There must be at least one."""
-    shown = list(members[:NAMES_SHOWN])
-    if more := len(members) - len(shown):
-        shown.append(f"{more} more")
-    *most, last = shown
-    return f"{', '.join(most)} and {last}" if most else last

@@ -136,7 +136,7 @@ async def test_a_member_that_was_removed_stays_out(here):
 
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_a_member_without_a_lease_keeps_a_stalled_process_out(here, monkeypatch, has_left):
-    monkeypatch.setattr(registration._Registrar, "_watch", lambda *_: anyio.sleep_forever())
+    monkeypatch.setattr(registration.Registrar, "_watch", lambda *_: anyio.sleep_forever())
     async with (
         client_of(here) as admin,
         client_of(here) as client,

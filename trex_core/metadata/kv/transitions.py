@@ -34,6 +34,7 @@ from trex_paxos.core.metadata.kv.commands import (
     layers_of,
 )
 from trex_paxos.core.metadata.kv.keys import config_key, entries_in, etcd_key
+from trex_paxos.core.metadata.nodes.transitions import check_revocable
 from trex_paxos.core.metadata.state import MetadataState
 
 # These texts are results in the log, so they never change.
@@ -216,4 +217,5 @@ def _revoke(state: MetadataState, revoke: KvRevoke) -> rows.Applied:
         holds_others = not all(name.startswith(allowed) for name in names)
         if holds_others or not all(key and key.startswith(prefixes) for key in keys):
             raise Rejection(Reason.DENIED, "the lease holds something outside of these prefixes")
+    check_revocable(state, lease)
     return rows.without_lease(state, lease)

@@ -209,9 +209,13 @@ def settings_in(state: _Rings, name: str = "") -> RingSettings:
 def members_of(state: _Rings, name: str = "", first: str = "") -> Iterator[Member]:
     """The members of a ring in any state, by id from ``first`` on. Raises ``KeyError`` as
     :func:`settings_in`."""
-    spans = spans_of(state.rings, name)
-    ids = chain.from_iterable(_between(state.ids, max(start, first), end) for start, end in spans)
-    return map(state.members.__getitem__, ids)
+    return map(state.members.__getitem__, ids_in(state.ids, state.rings, name, first))
+
+
+def ids_in(ids: Ordered[str], specs: RingSpecs, name: str, first: str = "") -> Iterator[str]:
+    """Those of ``ids`` that belong to a ring, ascending from ``first`` on."""
+    spans = spans_of(specs, name)
+    return chain.from_iterable(_between(ids, max(start, first), end) for start, end in spans)
 
 
 def _between(ids: Ordered[str], start: str, end: str) -> Iterator[str]:

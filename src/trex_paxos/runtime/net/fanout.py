@@ -56,8 +56,9 @@ FOLLOWER_BYTES_MAX: Final = 1 << 18
 """Maximum bytes buffered for one follower; further datagrams for it are dropped."""
 STUCK_S: Final = 10.0
 """Seconds with a full buffer after which a follower is disconnected."""
-UP_PER_S_MAX: Final = 100
-"""Maximum datagrams per second from one follower; further ones are dropped."""
+UP_PER_S_MAX: Final = 350
+"""Maximum datagrams per second from one follower, which may be a relay for hundreds of nodes.
+Further ones are dropped."""
 FLOOD_PAUSE_S: Final = 1.0
 """Seconds for which reading pauses when a follower exceeds that rate. Its data then queues up at
 its own end."""

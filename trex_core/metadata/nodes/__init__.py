@@ -1,0 +1,18 @@
+"""Feature level 7: the nodes of a store. They are members that go down instead of leaving.
+
+A node is *current* if it has every acknowledged write of its ranges. *m* is the fewest current
+owners that a write needs. The modules here cite these rules, which docs/protocol.md explains:
+
+1. Silence moves nothing. The ring changes only by plans.
+2. A write goes to every live owner, and to those that a plan adds. It is acknowledged only if all
+   have it in their present epoch, *m* owners are current, and the writer's lease is surely held.
+3. A read is answered by an owner that is current in its own view, and surely holds its lease.
+4. A node copies in a new epoch, after all live nodes have seen that epoch begin.
+5. The source of a range is one of the *m* owners that were current last, if it has its data.
+6. Without a source nothing goes on, unless an operator accepts the loss.
+7. A dead node is removed by a plan. A ring may be set to begin that plan by itself.
+8. A plan finishes only if each range that it moves has *m* current owners afterwards.
+9. A node that a plan takes ranges from asks the voters before it answers for them.
+
+``transitions`` is the state machine's part. Every other module decides from a ``view``.
+"""

@@ -1,0 +1,158 @@
+"""A node's own work: what it must copy, from whom, what it reports, and what it may delete.
+
+A return and a fetch for a plan take the same steps (rule 4): begin an epoch, wait until all live
+nodes have seen it, copy, report. So each write either reaches the node in that epoch, or was
+acknowledged before the copy began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import (
+    Compare,
+    ConfigCompare,
+    KeyPut,
+    Member,
+    MemberCompare,
+    NodesCompare,
+    NodeUpdate,
+    Txn,
+)
+from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.plans import Plan, fetched_key
+from trex_paxos.core.metadata.ring import Range
+
+
+class Obstacle(msgspec.Struct, frozen=True):
+    """Why a plan or a return cannot go on: ``why`` in words, and the ``members`` that it waits for.
+    If it ``needs_operator``, no running node will end it."""
+
+    members: tuple[str, ...]
+    why: str
+    needs_operator: bool = True
+
+
+class CopyTask(msgspec.Struct, frozen=True):
+    """The ``ranges`` that the node ``member`` must have, each with its present owners: for its
+    return, or else for ``plan``."""
+
+    member: Member
+    ranges: Sequence[Range]
+    plan: Plan | None = None
+
+    @property
+    def ticket(self) -> tuple[int, int]:
+        """The node's epoch, and the plan's slot or 0. A copy counts only while both stay."""
+        return state_of_node(self.member).epoch, 0 if self.plan is None else self.plan.slot
+
+    @property
+    def needs_epoch(self) -> bool:
+        """Whether the node must begin an epoch first. It may have deleted these very ranges, with
+        writes that are still on their way to the other owners."""
+        epoch, plan_slot = self.ticket
+        return epoch < plan_slot
+
+
+def task_of(view: NodeRing, name: str) -> CopyTask | None:
+    """What the live node ``name`` has to copy now, if anything."""
+    member, plan = view.members[name], view.started
+    if status_of(member) == "returning":
+        return CopyTask(member, view.layout.ranges_of(name))
+    if plan is None or fetched_key(plan, name) in view.config:
+        return None
+    gains = view.layout.outcome(plan).gains(name)
+    return CopyTask(member, gains, plan) if gains else None
+
+
+def accepts_loss(view: NodeRing, plan: Plan) -> bool:
+    """Whether an operator has let ``plan`` go on without a source: itself, or one of its joins."""
+    rows = (view.members.get(place.id) for place in plan.places)
+    return plan.accepts_loss or any(
+        row and row.node and row.node.accepts_loss and status_of(row) == "joining" for row in rows
+    )
+
+
+def copies_of(
+    view: NodeRing, task: CopyTask, have: TokenRanges, failed: Collection[str] = ()
+) -> tuple[dict[str, TokenRanges], Obstacle | None]:
+    """The ranges of ``task`` that the node does not ``have`` yet, by the member to copy them from,
+    and what keeps it from copying the others. Sources that have ``failed`` are chosen last."""
+    name = task.member.id
+    may_lose = state_of_node(task.member).accepts_loss
+    if task.plan is not None:
+        may_lose = accepts_loss(view, task.plan)
+    chosen: dict[str, list[tuple[int, int]]] = {}
+    lacking = []
+    for each in task.ranges:
+        if not each.replicas or have.covers(each.start, each.end):
+            continue  # a ring without any owner has nothing to copy (rule 6)
+        sources = [row.id for row in view.sources(each.replicas) if row.lease]
+        if name in sources:
+            continue
+        if sources:
+            givers = [min(sources, key=lambda source: source in failed)]
+        elif may_lose:  # save what is left
+            givers = [other for other in each.replicas if view.members[other].lease]
+        else:
+            givers = []
+            lacking.append(each.replicas)
+        for giver in givers:
+            if giver != name:
+                chosen.setdefault(giver, []).append((each.start, each.end))
+    return {giver: TokenRanges(pairs) for giver, pairs in chosen.items()}, no_source(view, lacking)
+
+
+def no_source(view: NodeRing, owners: Iterable[Collection[str]]) -> Obstacle | None:
+    """What keeps a node from copying ranges with these ``owners``; None if each has a live source
+    (rule 6)."""
+    awaited: set[str] = set()
+    is_lost = False
+    for each in owners:
+        sources = view.sources(each)
+        if each and not any(row.lease for row in sources):
+            awaited.update(row.id for row in sources)
+            is_lost = is_lost or not sources
+    if is_lost:
+        why = "All nodes that had the newest writes of some ranges have lost their data"
+        return Obstacle(tuple(sorted(awaited)), why)
+    if not awaited:
+        return None
+    names = tuple(sorted(awaited))
+    return Obstacle(names, f"Some ranges have no source. Their newest writes are at {named(names)}")
+
+
+def new_epoch(member: Member) -> Txn:
+    """The step with which the live node ``member`` begins an epoch."""
+    return Txn(
+        (MemberCompare(member.id, lease=member.lease),), (NodeUpdate(member.id, "new_epoch"),)
+    )
+
+
+def report_of(task: CopyTask) -> Txn:
+    """The step with which a node reports that it has the ranges of ``task``. It holds only in the
+    epoch in which they were copied. A report for a plan ends with the node's lease."""
+    member, plan = task.member, task.plan
+    node = state_of_node(member)
+    same: Compare = NodesCompare((member.id,), max(node.epoch, node.since_slot))
+    if plan is None:
+        return Txn((same,), (NodeUpdate(member.id, "current"),))
+    return Txn(
+        (same, ConfigCompare(plan.key, slot=plan.slot)),
+        (KeyPut(fetched_key(plan, member.id), "", member.lease),),
+    )
+
+
+def deletable(view: NodeRing, name: str, since_slot: int) -> TokenRanges | None:
+    """The ranges that the node ``name`` may delete; None if it must wait. It has owned the same
+    ranges since ``since_slot``. A return that began before that may be copying others from it."""
+    if view.started is not None or not view.is_current(name):
+        return None
+    for other in view.nodes:
+        if status_of(other) == "returning" and state_of_node(other).since_slot <= since_slot:
+            return None
+    return TokenRanges((each.start, each.end) for each in view.layout.ranges_of(name)).rest()

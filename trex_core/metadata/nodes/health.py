@@ -1,0 +1,194 @@
+"""What an operator asks of a ring: who is not current, what is at risk, and what waits for whom."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes.copying import Obstacle, no_source
+from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, status_of
+from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.plans import Plan, failure_key
+
+ALL_TOKENS: Final = 1 << 64
+
+
+class ShortShares(msgspec.Struct, frozen=True):
+    """The shares of a ring (0 to 1) that have fewer current copies than its replication factor
+    (``degraded``), too few for a write (``unwritable``), and none (``unreadable``). Each includes
+    those after it."""
+
+    degraded: float = 0.0
+    unwritable: float = 0.0
+    unreadable: float = 0.0
+
+
+class PlanWait(msgspec.Struct, frozen=True):
+    """A plan of nodes, the ``members`` that it waits for, and ``why`` in words. It ``is_stuck`` if
+    no running node will end that wait."""
+
+    plan: Plan
+    members: tuple[str, ...]
+    why: str
+    is_stuck: bool = False
+
+
+class NodeWait(msgspec.Struct, frozen=True):
+    """A node that is not current, since a slot and a time (milliseconds since 1970). The other
+    fields are as in :class:`PlanWait`."""
+
+    id: str
+    status: NodeStatus
+    since_slot: int
+    since_ms: int
+    members: tuple[str, ...] = ()
+    why: str = ""
+    is_stuck: bool = False
+
+
+def short_shares(view: NodeRing, without: Collection[str] = ()) -> ShortShares:
+    """What lacks copies now, or would ``without`` these members. It also works for a ring that has
+    no nodes: there a member counts as current while it is up."""
+    ring = view.layout.ring
+    wanted = ring.settings.replication_factor
+    current = {each.id for each in view.own_members if each.state == "up"}.difference(without)
+    if len(current) == ring.members >= wanted or not ring.members:
+        return ShortShares()
+    tokens: Counter[int] = Counter()
+    for owners, count in view.layout.shares.items():
+        tokens[len(owners & current)] += count
+
+    def below(copies: int) -> float:
+        return sum(tokens[have] for have in range(copies)) / ALL_TOKENS
+
+    return ShortShares(below(wanted), below(view.min_current), below(1))
+
+
+def zone_losses(view: NodeRing) -> dict[str, ShortShares]:
+    """For each zone, ascending: what would lack copies if it failed now."""
+    return {zone: short_shares(view, names) for zone, names in sorted(_zones(view).items())}
+
+
+def crowded_share(view: NodeRing) -> float:
+    """The share of the ring of which one zone holds more copies than it must."""
+    ring, zones = view.layout.ring, _zones(view)
+    wanted = min(ring.settings.replication_factor, ring.members)
+    sizes = [len(names) for names in zones.values()]
+    zoneless = ring.members - sum(sizes)
+    most = 1
+    while zoneless + sum(min(most, size) for size in sizes) < wanted:
+        most += 1
+    if all(size <= most for size in sizes):
+        return 0.0
+    zone_of = {name: zone for zone, names in zones.items() for name in names}
+    crowded = 0
+    for owners, count in view.layout.shares.items():
+        copies = Counter(zone_of[name] for name in owners if name in zone_of)
+        if max(copies.values(), default=0) > most:
+            crowded += count
+    return crowded / ALL_TOKENS
+
+
+def _zones(view: NodeRing) -> dict[str, list[str]]:
+    """The members that own ranges, by zone."""
+    zones: dict[str, list[str]] = {}
+    for member in view.own_members:
+        if member.zone is not None and place_of(member):
+            zones.setdefault(member.zone, []).append(member.id)
+    return zones
+
+
+def relied_on(view: NodeRing, names: Collection[str]) -> set[str]:
+    """The other current owners of the ranges of ``names``."""
+    owners = {
+        each for name in names for row in view.layout.ranges_of(name) for each in row.replicas
+    }
+    return {each for each in owners if each not in names and view.is_current(each)}
+
+
+def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str] = ()) -> str:
+    """Why the members ``names`` must not be stopped together now; "" if every key that they own can
+    still be written then. The ``silent`` members do not count, although they are not down yet."""
+    others = relied_on(view, names).difference(silent)
+    awaited: set[str] = set()
+    is_short = False
+    for name in names:
+        for row in view.layout.ranges_of(name):
+            if len(others.intersection(row.replicas)) < view.min_current:
+                is_short = True
+                awaited.update(each for each in row.replicas if each not in others)
+    if not is_short:
+        return ""
+    why = f"Some keys would lack the {view.min_current} current owners that a write needs"
+    if awaited := awaited.difference(names):
+        return f"{why}. Wait for {named(sorted(awaited))}"
+    return f"{why}. Stop fewer nodes at once, or start more"
+
+
+# --- who waits for whom ------------------------------------------------------------------------
+
+
+def plan_waits(view: NodeRing) -> list[PlanWait]:
+    """The plans of a ring of nodes, the started one first, with the joins that wait for theirs."""
+    plans = waiting(view) if view.started is None else [view.started, *waiting(view)]
+    return [_wait_of(view, plan) for plan in plans]
+
+
+def _wait_of(view: NodeRing, plan: Plan) -> PlanWait:
+    if obstacle := obstacle_of(view, plan):
+        return PlanWait(plan, obstacle.members, obstacle.why, obstacle.needs_operator)
+    if view.runner is None:
+        why = f"No node is running. Start them, or use `trex ring run {plan.member}`"
+        return PlanWait(plan, (), why, is_stuck=True)
+    if plan.step != "started":
+        ahead = () if view.started is None else (view.started.member,)
+        return PlanWait(plan, ahead, "Waiting for its turn")
+    if names := fetching(view, plan):
+        failure = next(_failures(view, names), "")
+        return PlanWait(
+            plan, names, failure or f"Waiting for {named(names)} to copy", bool(failure)
+        )
+    return PlanWait(plan, (), "Waiting for all nodes to see it")
+
+
+def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:
+    """The nodes that are not current, by id. ``plans`` are those of :func:`plan_waits`."""
+    joins = {place.id: each for each in plans for place in each.plan.places}
+    found = []
+    for member in view.nodes:
+        node, status = state_of_node(member), status_of(member)
+        head = member.id, status, node.since_slot, node.since_ms
+        if status == "down":
+            found.append(NodeWait(*head))
+        elif status == "returning":
+            wait = return_obstacle(view, member) or _copying(view, member)
+            found.append(NodeWait(*head, wait.members, wait.why, wait.needs_operator))
+        elif status == "joining":
+            join = joins.get(member.id)
+            waits = () if join is None else (join.members, join.why, join.is_stuck)
+            found.append(NodeWait(*head, *waits))
+    return found
+
+
+def return_obstacle(view: NodeRing, member: Member) -> Obstacle | None:
+    """The lack of a source that keeps the returning node ``member`` from becoming current."""
+    if state_of_node(member).accepts_loss:
+        return None
+    return no_source(view, {frozenset(row.replicas) for row in view.layout.ranges_of(member.id)})
+
+
+def _copying(view: NodeRing, member: Member) -> Obstacle:
+    failure = next(_failures(view, (member.id,)), "")
+    return Obstacle((), failure or "Copying its ranges", bool(failure))
+
+
+def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
+    for name in names:
+        if entry := view.config.get(failure_key(name)):
+            yield f"{name} fails to copy: {entry.value}"

@@ -1,0 +1,94 @@
+"""What is slow to compute of a ring, kept for as long as no member changes its place."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import cached_property
+from typing import Final, TypeAlias
+
+from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.metadata.plans import Plan
+from trex_paxos.core.metadata.ring import Move, Range, Ring, moves
+
+OUTCOMES_MAX: Final = 64
+"""Maximum number of plans whose outcome is kept."""
+
+Owners: TypeAlias = frozenset[str]
+
+
+class PlanOutcome:
+    """What a plan of nodes does to the ring ``before``. Each part is computed at its first use."""
+
+    def __init__(self, before: Ring, plan: Plan) -> None:
+        self._before = before
+        self._changes = [Change("member", name, None, None) for name in plan.leavers]
+        for place in plan.places:
+            row = Member(place.id, None, place.zone, place.weight, "up", {}, place.tokens, 0, 0, 0)
+            self._changes.append(Change("member", place.id, None, row))
+        self._gains: dict[str, tuple[Range, ...]] = {}
+
+    @cached_property
+    def ring(self) -> Ring:
+        """The ring after the plan."""
+        return self._before.with_changes(self._changes)
+
+    @cached_property
+    def moves(self) -> tuple[Move, ...]:
+        """The ranges that get other owners."""
+        after, delta = self._before.updated(self._changes)
+        return moves(self._before, after, delta.put)
+
+    @cached_property
+    def handovers(self) -> frozenset[tuple[Owners, Owners]]:
+        """The different pairs of owners before and after, among :attr:`moves`."""
+        return frozenset((frozenset(move.before), frozenset(move.after)) for move in self.moves)
+
+    @cached_property
+    def gainers(self) -> tuple[str, ...]:
+        """The members that gain ranges, ascending."""
+        return tuple(sorted({name for before, after in self.handovers for name in after - before}))
+
+    def gains(self, member: str) -> tuple[Range, ...]:
+        """The ranges that ``member`` gains, each with its present owners. This costs much less than
+        :attr:`moves`."""
+        if member not in self._gains:
+            found = moves(self._before, self.ring, self.ring.ranges_of(member))
+            self._gains[member] = tuple(
+                Range(move.start, move.end, move.before)
+                for move in found
+                if member not in move.before
+            )
+        return self._gains[member]
+
+
+class RingLayout:
+    """A ``ring``, and what follows from the places of its members alone."""
+
+    def __init__(self, ring: Ring) -> None:
+        self.ring: Final = ring
+        self._outcomes: dict[object, PlanOutcome] = {}
+        self._owned: dict[str, list[Range]] = {}
+
+    def outcome(self, plan: Plan) -> PlanOutcome:
+        """What ``plan`` does to the ring."""
+        key = plan.places, plan.leavers
+        found = self._outcomes.get(key)
+        if found is None:
+            if len(self._outcomes) >= OUTCOMES_MAX:
+                self._outcomes.clear()
+            found = self._outcomes[key] = PlanOutcome(self.ring, plan)
+        return found
+
+    def ranges_of(self, member: str) -> list[Range]:
+        """The ranges that ``member`` owns."""
+        if member not in self._owned:
+            self._owned[member] = self.ring.ranges_of(member)
+        return self._owned[member]
+
+    @cached_property
+    def shares(self) -> dict[Owners, int]:
+        """How many tokens each set of owners has. This visits every range."""
+        tokens: Counter[Owners] = Counter()
+        for each in self.ring.ranges():
+            tokens[frozenset(each.replicas)] += each.end - each.start + 1
+        return tokens

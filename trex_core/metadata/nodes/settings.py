@@ -1,0 +1,24 @@
+"""The settings of a ring that concern its nodes, and place no data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from trex_paxos.core.metadata.commands import ConfigEntry
+from trex_paxos.core.metadata.ring import RingSettings
+from trex_paxos.core.metadata.rings.specs import key_of
+
+
+def min_current_of(config: Mapping[str, ConfigEntry], ring: str, settings: RingSettings) -> int:
+    """The fewest current owners that a write needs. By default it is a majority of the replicas,
+    but 1 of 2, since writes could not outlast a restart otherwise."""
+    replicas = settings.replication_factor
+    if entry := config.get(key_of(ring, "min_current")):
+        return min(int(entry.value), replicas)
+    return 1 if replicas == 2 else replicas // 2 + 1
+
+
+def remove_after_s_of(config: Mapping[str, ConfigEntry], ring: str) -> int | None:
+    """For how many seconds a node may be down before the ring removes it; None: for ever."""
+    entry = config.get(key_of(ring, "remove_after_s"))
+    return None if entry is None else int(entry.value)

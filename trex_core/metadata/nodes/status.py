@@ -1,0 +1,53 @@
+"""The status of a node, and how its row changes with it."""
+
+from __future__ import annotations
+
+from typing import Literal, TypeAlias
+
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import Change, Member, NodeState, with_node
+from trex_paxos.core.metadata.places import place_of
+
+NodeStatus: TypeAlias = Literal["joining", "current", "down", "returning"]
+
+
+def status_of(member: Member) -> NodeStatus:
+    """The status of a member. A returning node keeps the state ``down``, so that a program that
+    knows only states never reads from it."""
+    if member.state == "up":
+        return "current"
+    if member.state != "down":
+        return "joining"
+    return "returning" if member.node and member.lease else "down"
+
+
+def state_of_node(member: Member) -> NodeState:
+    """What the log knows of ``member``, which must be a node."""
+    assert member.node is not None, f"{member.id} is no node"
+    return member.node
+
+
+def changes_node(change: Change) -> bool:
+    """Whether ``change`` adds or removes a node, or changes more of it than its address and its
+    attributes."""
+    old, new = (row.node if isinstance(row, Member) else None for row in (change.old, change.new))
+    return old != new or (old is not None and place_of(change.old) != place_of(change.new))
+
+
+def in_status(member: Member, slot: int, state: str, lease: int, node: NodeState) -> Member:
+    """The node ``member`` in a status that begins in ``slot``. An operator's consent to a loss does
+    not outlast the status for which it was given."""
+    node = replace(node, since_slot=slot, since_ms=0, accepts_loss=False)
+    return with_node(replace(member, state=state, lease=lease, updated_slot=slot), node)
+
+
+def gone_down(member: Member, slot: int) -> Member | None:
+    """``member`` after its lease has ended in ``slot``; None if it leaves. A node that owns ranges
+    keeps them (rule 1)."""
+    node = member.node
+    if node is None or member.state == "joining":
+        return None
+    if member.state == "up":  # a return that is cut short does not count (rule 5)
+        node = replace(node, current_until=slot)
+    return in_status(member, slot, "down", 0, node)

@@ -1,0 +1,291 @@
+"""The plans of a ring of nodes: whose turn it is, what a plan waits for, and its next step.
+
+One plan of a ring is *started* at a time. The others are *prepared*, and wait in the order of their
+slots. A joining node asks for a plan by being there, and all that wait join by one plan. A plan
+that cannot go on lets those behind it pass, since one of them may be what it waits for.
+
+Every step is a transaction that holds only if what it was decided from is unchanged. So any client
+may take it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import (
+    MEMBER_TOKENS_MAX,
+    Compare,
+    ConfigCompare,
+    ConfigDelete,
+    ConfigDeleteRange,
+    ConfigPut,
+    ConfigRangeCompare,
+    Member,
+    MemberLeave,
+    MemberUpdate,
+    NodesCompare,
+    NodeUpdate,
+    Operation,
+    Txn,
+    prefix_end,
+    range_of,
+)
+from trex_paxos.core.metadata.nodes.copying import Obstacle, accepts_loss, no_source
+from trex_paxos.core.metadata.nodes.layout import Owners
+from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.places import RingPlace, places_unchanged
+from trex_paxos.core.metadata.plans import (
+    PLAN_PREFIX,
+    Plan,
+    fetched_key,
+    fetched_prefix,
+    member_after,
+    plan_text,
+)
+from trex_paxos.core.metadata.ring import member_tokens
+from trex_paxos.core.metadata.rings.specs import spans_of
+
+JOINS_MAX: Final = 256
+"""Maximum number of nodes that join by one plan."""
+
+
+class PlanStep(msgspec.Struct, frozen=True):
+    """The next step of a ring's plans. Before ``txn`` is sent, all live nodes of the ring must have
+    applied ``after_slot``, unless that is 0."""
+
+    txn: Txn
+    after_slot: int = 0
+
+
+def next_step(view: NodeRing, now_ms: int) -> PlanStep | None:
+    """What a runner does next; None if it must wait. ``now_ms`` is its time since 1970."""
+    for each in view.plans:
+        if _is_void(view, each):
+            return PlanStep(cancellation(each))
+    plan = view.started
+    if plan is not None and not all(_is_node(view, place.id) for place in plan.places):
+        return PlanStep(Txn(cancellation(plan).compare, _put_back(plan)))  # a joining node is gone
+    obstacle = None if plan is None else obstacle_of(view, plan)
+    if plan is not None and obstacle is None and not fetching(view, plan):
+        # A node that has not seen the plan would not know that it loses ranges (rule 9).
+        return PlanStep(_finish(view, plan), plan.slot)
+    if plan is None or (obstacle is not None and obstacle.needs_operator):
+        for other in waiting(view):
+            if obstacle_of(view, other) is None:
+                return PlanStep(_start(view, other, now_ms))
+    for member in view.nodes:
+        if _removal_due(view, member, now_ms):
+            asked = Plan("leave", "prepared", (), member=member.id, is_automatic=True)
+            return PlanStep(request(view, asked, now_ms))
+    return None
+
+
+def waiting(view: NodeRing) -> list[Plan]:
+    """The plans that wait for their turn, in order, each with the places that it would give now."""
+    queue = [_with_places(view, plan) for plan in view.plans if plan.step == "prepared"]
+    taken = {plan.successor for plan in view.plans}
+    if view.started is not None:
+        taken.update(place.id for place in view.started.places)
+    joining = [each for each in view.nodes if each.state == "joining" and each.id not in taken]
+    if joining := sorted(joining, key=lambda each: each.joined_slot)[:JOINS_MAX]:
+        first = joining[0]
+        join = Plan("join", "prepared", (), member=first.id, slot=first.joined_slot, ring=view.name)
+        places = tuple(map(_place, joining))
+        time_ms = state_of_node(first).since_ms
+        queue.append(replace(join, of_nodes=True, places=places, time_ms=time_ms))
+    return sorted(queue, key=lambda plan: plan.slot)
+
+
+def fetching(view: NodeRing, plan: Plan) -> tuple[str, ...]:
+    """The nodes whose reports ``plan`` still needs. It needs none from a gainer that is down or
+    returning: that one copies all its ranges before it is current again."""
+    return tuple(
+        name
+        for name in view.layout.outcome(plan).gainers
+        if _will_be_current(view, name) and fetched_key(plan, name) not in view.config
+    )
+
+
+def obstacle_of(view: NodeRing, plan: Plan) -> Obstacle | None:
+    """What keeps ``plan`` from finishing, beside the nodes that are still fetching."""
+    if plan.successor and not plan.places:
+        return Obstacle((plan.successor,), f"{plan.successor} is not running. Start it")
+    if accepts_loss(view, plan):
+        return None
+    ring = view.layout.ring
+    if plan.change == "leave" and ring.members <= ring.settings.replication_factor:
+        return Obstacle((), f"The ring needs all its {ring.members} nodes. Start another first")
+    if all(_will_be_current(view, each.id) for each in view.nodes):
+        return None
+    handovers = view.layout.outcome(plan).handovers
+    unfetched = set(fetching(view, plan))
+    needed = {before for before, after in handovers if unfetched & (after - before)}
+    return no_source(view, needed) or _too_few(view, plan)
+
+
+def _will_be_current(view: NodeRing, name: str) -> bool:
+    """Whether a node is current once the plan in which it gains ranges has finished."""
+    member = view.members.get(name)
+    return member is not None and member.state != "down"
+
+
+def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
+    """The owners, before and after ``plan``, of the ranges that would have too few current ones. An
+    owner that has missed writes would count as their source (rule 8)."""
+    for before, after in view.layout.outcome(plan).handovers:
+        current = sum(_will_be_current(view, name) for name in after)
+        if current < min(view.min_current, len(after)):
+            yield before, after
+
+
+def _too_few(view: NodeRing, plan: Plan) -> Obstacle | None:
+    owners = {name for _, after in _short(view, plan) for name in after}
+    awaited = tuple(sorted(name for name in owners if not _will_be_current(view, name)))
+    if not awaited:
+        return None
+    why = f"Some ranges would have too few current owners. Not current: {named(awaited)}"
+    return Obstacle(awaited, why, any(not view.members[name].lease for name in awaited))
+
+
+# --- places ------------------------------------------------------------------------------------
+
+
+def _place(member: Member) -> RingPlace:
+    return RingPlace(member.id, member.zone, member.weight, member.tokens)
+
+
+def _with_places(view: NodeRing, plan: Plan) -> Plan:
+    """The prepared ``plan`` with the places that it gives."""
+    member, successor = view.members.get(plan.member), view.members.get(plan.successor)
+    if member is not None and plan.change == "move":
+        moved = member_after(member, plan.last)
+        assert moved is not None, "an update keeps the member"
+        return replace(plan, places=(_place(moved),))
+    if member is None or successor is None or successor.node is None:
+        return plan
+    if successor.state != "joining":  # it was quicker than the operator, and has joined already
+        return replace(plan, change="leave", successor="")
+    # With the same tokens, only the ranges of the replaced node move.
+    tokens = member_tokens(member, view.layout.ring.settings.tokens_per_weight)
+    place = _place(successor)
+    if len(tokens) <= MEMBER_TOKENS_MAX and successor.weight == member.weight:
+        place = replace(place, tokens=tuple(sorted(tokens)))
+    return replace(plan, places=(place,))
+
+
+def _is_void(view: NodeRing, plan: Plan) -> bool:
+    """Whether ``plan`` has lost its purpose."""
+    if not _is_node(view, plan.member):
+        return True
+    return plan.is_automatic and not _may_remove(view, view.members[plan.member])
+
+
+def _is_node(view: NodeRing, name: str) -> bool:
+    member = view.members.get(name)
+    return member is not None and member.node is not None
+
+
+# --- removing dead nodes (rule 7) --------------------------------------------------------------
+
+
+def _may_remove(view: NodeRing, member: Member) -> bool:
+    """Whether the ring may remove ``member`` by itself. If many are down, the cause is rarely in
+    the nodes, and moving their data would overload the others."""
+    if status_of(member) != "down" or remove_after_s_of(view.config, view.name) is None:
+        return False
+    ring = view.layout.ring
+    down = sum(each.state == "down" for each in view.nodes)
+    return 4 * down <= ring.members and ring.members > ring.settings.replication_factor
+
+
+def _removal_due(view: NodeRing, member: Member, now_ms: int) -> bool:
+    after_s = remove_after_s_of(view.config, view.name)
+    if after_s is None or PLAN_PREFIX + member.id in view.config:
+        return False
+    return now_ms - state_of_node(member).since_ms >= 1000 * after_s and _may_remove(view, member)
+
+
+# --- transactions ------------------------------------------------------------------------------
+
+
+def request(view: NodeRing, asked: Plan, now_ms: int) -> Txn:
+    """The step that queues ``asked``, or writes it again. Its reports no longer count then."""
+    entry = view.config.get(asked.key)
+    plan = replace(asked, of_nodes=True, ring=view.name, time_ms=asked.time_ms or now_ms)
+    same = ConfigCompare(plan.key, slot=0 if entry is None else entry.slot)
+    then = ConfigPut(plan.key, plan_text(plan)), _without_reports(plan)
+    return Txn((same, NodesCompare((plan.member,), view.slot)), then)
+
+
+def cancellation(plan: Plan) -> Txn:
+    """The step that deletes ``plan``. The ring stays as it is."""
+    return Txn(
+        (ConfigCompare(plan.key, slot=plan.slot),), (ConfigDelete(plan.key), _without_reports(plan))
+    )
+
+
+def _without_reports(plan: Plan) -> ConfigDeleteRange:
+    return ConfigDeleteRange(*range_of(fetched_prefix(plan)))
+
+
+def _put_back(plan: Plan) -> tuple[Operation, ...]:
+    """The writes that make a started plan wait again."""
+    if plan.change == "join":  # its nodes ask for the next one
+        return cancellation(plan).then
+    text = plan_text(replace(plan, step="prepared", places=()))
+    return ConfigPut(plan.key, text), _without_reports(plan)
+
+
+def _start(view: NodeRing, plan: Plan, now_ms: int) -> Txn:
+    """The step from which on writes also go to the next owners."""
+    compare: list[Compare] = [*places_unchanged(view.own_members, view.specs, view.name)]
+    for start, end in spans_of(view.specs, view.name):
+        last = PLAN_PREFIX + end if end else prefix_end(PLAN_PREFIX)
+        compare.append(ConfigRangeCompare(PLAN_PREFIX + start, last, slot_max=view.slot))
+    then: list[Operation] = []
+    if plan.change != "join":  # it may have been cancelled
+        compare.append(ConfigCompare(plan.key, slot=plan.slot))
+    if view.started is not None:
+        compare.append(ConfigCompare(view.started.key, slot=view.started.slot))
+        then += _put_back(view.started)
+    then.append(ConfigPut(plan.key, plan_text(replace(plan, step="started", time_ms=now_ms))))
+    return Txn(tuple(compare), tuple(then))
+
+
+def _finish(view: NodeRing, plan: Plan) -> Txn:
+    """The step that changes the ring."""
+    outcome = view.layout.outcome(plan)
+    involved = {name for _, after in outcome.handovers for name in after}
+    involved.update(place.id for place in plan.places)
+    if plan.is_automatic:
+        involved.update(each.id for each in view.nodes)
+    compare: tuple[Compare, ...] = (
+        ConfigCompare(plan.key, slot=plan.slot),
+        NodesCompare(tuple(sorted(involved)), view.slot),
+        *places_unchanged(view.own_members, view.specs, view.name),
+    )
+    then: list[Operation] = [MemberLeave(name) for name in plan.leavers]
+    for place in plan.places:
+        zone, tokens = place.zone or "", place.tokens or ()
+        then.append(MemberUpdate(place.id, zone=zone, weight=place.weight, tokens=tokens))
+        if status_of(view.members[place.id]) == "joining":
+            then.append(NodeUpdate(place.id, "current"))
+    returning = [name for name in outcome.gainers if status_of(view.members[name]) == "returning"]
+    then += (NodeUpdate(name, "new_epoch") for name in returning)  # they have more to copy now
+    then += (NodeUpdate(name, "no_source") for name in sorted(_stale(view, plan)))
+    return Txn(compare, (*then, *cancellation(plan).then))
+
+
+def _stale(view: NodeRing, plan: Plan) -> set[str]:
+    """The nodes that must not become sources when an operator has overruled rule 8."""
+    stale: set[str] = set()
+    for before, after in _short(view, plan):
+        sources = {row.id for row in view.sources(before)}
+        stale.update(name for name in after - sources if not _will_be_current(view, name))
+    return stale

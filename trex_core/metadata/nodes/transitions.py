@@ -1,0 +1,203 @@
+"""The state machine's rules for nodes: their rows after each command, and what is rejected.
+
+The texts of the rejections are a part of level 7.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import (
+    Change,
+    Command,
+    Member,
+    MemberUpdate,
+    NodeEvent,
+    NodeHold,
+    NodeState,
+    PlacesCompare,
+    Reason,
+    Rejection,
+    Txn,
+    with_node,
+)
+from trex_paxos.core.metadata.nodes.settings import min_current_of
+from trex_paxos.core.metadata.nodes.status import gone_down, in_status, status_of
+from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.ring import SETTING_PREFIX
+from trex_paxos.core.metadata.rings.specs import (
+    ids_in,
+    members_of,
+    parts_of,
+    ring_name_of,
+    settings_in,
+)
+from trex_paxos.core.metadata.state import MetadataState
+
+
+def nodes_of(state: MetadataState, ring: str) -> Iterator[Member]:
+    """The nodes of a ring, by id."""
+    return map(state.members.__getitem__, ids_in(state.nodes, state.rings, ring))
+
+
+def has_nodes(state: MetadataState, ring: str) -> bool:
+    """Whether a ring is that of a store."""
+    return next(nodes_of(state, ring), None) is not None
+
+
+# --- commands ----------------------------------------------------------------------------------
+
+
+def joined(state: MetadataState, member: Member, hold: NodeHold) -> Member:
+    """The new ``member`` as a node."""
+    ring = ring_name_of(state.rings, member.id)
+    if not has_nodes(state, ring) and any(map(place_of, members_of(state, ring))):
+        raise Rejection(
+            Reason.INVALID,
+            "this ring has members that are not nodes of a store, and would not copy for its "
+            "plans; give the nodes a ring of their own (trex ring create)",
+        )
+    return with_node(member, NodeState(state.slot, state.slot, listens=hold.listens))
+
+
+def returned(old: Member, hold: NodeHold, slot: int) -> Member:
+    """The node ``old`` as it begins a return, in a new epoch (rule 4)."""
+    node = old.node
+    if node is None or old.lease:
+        why = "the node is on another lease" if node else "a member with this id is not a node"
+        raise Rejection(Reason.EXISTS, why, old.updated_slot)
+    if hold.lease <= node.epoch:  # so one lease never stands for two lives of a node
+        raise Rejection(Reason.INVALID, "lease: must be newer than the node's last; grant one")
+    has_data = node.has_data and hold.has_data  # what a return has begun to copy is not all
+    node = replace(node, epoch=slot, has_data=has_data, listens=hold.listens)
+    return in_status(old, slot, "down", hold.lease, node)
+
+
+def after_event(old: Member, event: NodeEvent, slot: int) -> Member | None:
+    """The node ``old`` after ``event``; None if it leaves."""
+    node = old.node
+    if node is None:
+        raise Rejection(Reason.INVALID, "this member is not a node of a store")
+    if event != "no_source" and not old.lease:
+        raise Rejection(Reason.INVALID, "the node is down")
+    match event:
+        case "down":
+            return gone_down(old, slot)
+        case "current":
+            return in_status(old, slot, "up", old.lease, replace(node, has_data=True))
+        case "new_epoch":
+            node = replace(node, epoch=slot)
+        case "no_source":
+            node = replace(node, has_data=False)
+        case "accept_loss":  # pragma: no branch - there is no other
+            node = replace(node, accepts_loss=True)
+    return with_node(replace(old, updated_slot=slot), node)
+
+
+def timed(
+    state: MetadataState, changes: tuple[Change, ...], time_ms: int
+) -> tuple[MetadataState, tuple[Change, ...]]:
+    """The result of a slot, with its time in each node whose status has changed."""
+    members, stamped = state.members, []
+    for change in changes:
+        row = change.new
+        if isinstance(row, Member) and row.node and row.node.since_slot == state.slot:
+            row = with_node(row, replace(row.node, since_ms=time_ms))
+            members = members.set(row.id, row)
+            stamped.append(replace(change, new=row))
+        else:
+            stamped.append(change)
+    return replace(state, members=members), tuple(stamped)
+
+
+# --- what would lose data ----------------------------------------------------------------------
+
+
+def check_update(old: Member, update: MemberUpdate) -> None:
+    """Reject an update that would set a node's status by hand."""
+    if old.node and (
+        update.state not in (None, old.state) or update.lease not in (None, old.lease)
+    ):
+        raise Rejection(
+            Reason.INVALID,
+            "the state and the lease of a node of a store show whether it has its data, so they "
+            "cannot be set; stop or start its program",
+        )
+
+
+def check_revocable(state: MetadataState, lease: int) -> None:
+    """Reject the revocation of a lease on which a node relies. Nobody would wait for that node any
+    more, while its clock still lets it acknowledge writes (rule 2)."""
+    for name in state.held.get(lease, ()):
+        node = state.members[name].node
+        if node and node.listens:
+            raise Rejection(
+                Reason.INVALID,
+                "a node of a store relies on this lease; stop its program, or let the lease expire",
+            )
+
+
+def check_changes(
+    before: MetadataState, after: MetadataState, command: Command, changes: tuple[Change, ...]
+) -> None:
+    """Reject a command that gives the keys of a store to other members without a plan (rule 1).
+    The last step of a plan is known by its :class:`PlacesCompare`."""
+    compares = command.compare if isinstance(command, Txn) else ()
+    is_planned = any(isinstance(each, PlacesCompare) for each in compares)
+    for change in changes:
+        if change.kind == "member":
+            _check_member(after, change, is_planned=is_planned)
+        elif change.kind == "config" and change.key.startswith(SETTING_PREFIX):
+            parts = parts_of(change.key)
+            _check_settings(before, after, parts[0] if parts else "")
+
+
+def _check_member(after: MetadataState, change: Change, *, is_planned: bool) -> None:
+    old, new = change.old, change.new
+    if any(isinstance(row, Member) and row.node for row in (old, new)):
+        if place_of(old) != place_of(new) and not is_planned:
+            raise Rejection(
+                Reason.INVALID,
+                "this would give the keys of a store to members that do not have them; use a plan: "
+                "trex ring leave, move or replace",
+            )
+    elif place_of(new) and has_nodes(after, ring_name_of(after.rings, change.key)):
+        raise Rejection(
+            Reason.INVALID,
+            "this ring has nodes of a store, and only such nodes may own its ranges; start a node, "
+            "or use another ring (trex ring create)",
+        )
+
+
+def check_leave(old: Member) -> None:
+    """Reject the removal of a joining node, which may be writing with an old view (rule 2)."""
+    if old.node and status_of(old) == "joining":
+        raise Rejection(Reason.INVALID, "a joining node leaves when you stop its program")
+
+
+def _check_settings(before: MetadataState, after: MetadataState, ring: str) -> None:
+    if ring and (ring not in before.rings or ring not in after.rings):
+        return  # it has no members
+    owners = [each for each in nodes_of(before, ring) if place_of(each)]
+    if not owners:
+        return
+    settings = settings_in(before, ring)
+    if settings != settings_in(after, ring):
+        raise Rejection(
+            Reason.INVALID,
+            "this setting would give the keys of a store to members that do not have them; copy "
+            "the data to a new ring instead (trex ring create)",
+        )
+    was, now = (min_current_of(each.config, ring, settings) for each in (before, after))
+    if now > was and any(status_of(each) != "current" for each in owners):
+        # More owners would count as sources, among them one that has missed writes (rule 5).
+        raise Rejection(Reason.INVALID, "min_current can rise only while all nodes are current")
+
+
+def has_changed(member: Member | None, slot_max: int) -> bool:
+    """Whether ``member`` is no node, or its status or epoch has changed after ``slot_max``."""
+    if member is None or member.node is None:
+        return True
+    return max(member.node.epoch, member.node.since_slot) > slot_max

@@ -1,0 +1,180 @@
+"""One ring of nodes as of a slot: where a key is written and read, and who is a source."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import ConfigEntry, Member
+from trex_paxos.core.metadata.nodes.layout import RingLayout
+from trex_paxos.core.metadata.nodes.settings import min_current_of
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
+from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.plans import Plan
+from trex_paxos.core.metadata.ring import Ring, key_token
+from trex_paxos.core.metadata.rings.specs import RingSpecs, ids_in, ring_name_of
+from trex_paxos.core.metadata.state import MetadataState
+
+NAMES_SHOWN: Final = 5
+"""Maximum number of members that a message names. It counts the others."""
+
+
+class NodeRing(msgspec.Struct, frozen=True, dict=True):
+    """The ring ``name`` with its nodes and plans. It has every change up to ``slot``. It is
+    immutable, so any thread may use it."""
+
+    name: str
+    specs: RingSpecs
+    slot: int
+    layout: RingLayout
+    members: Mapping[str, Member]
+    """By id; it may have those of other rings, too."""
+    ids: Ordered[str]
+    """The keys of ``members``."""
+    config: Mapping[str, ConfigEntry]
+    """At least the ring's settings, and its keys below ``ring-plans/`` and ``ring-fetched/``."""
+    plans: tuple[Plan, ...]
+    """The plans of its nodes."""
+
+    @cached_property
+    def own_members(self) -> list[Member]:
+        """The members of this ring, by id."""
+        return [self.members[name] for name in ids_in(self.ids, self.specs, self.name)]
+
+    @cached_property
+    def nodes(self) -> list[Member]:
+        """Those of :attr:`own_members` that are nodes."""
+        return [member for member in self.own_members if member.node]
+
+    @cached_property
+    def min_current(self) -> int:
+        """The fewest current owners that a write needs."""
+        return min_current_of(self.config, self.name, self.layout.ring.settings)
+
+    @cached_property
+    def started(self) -> Plan | None:
+        """The plan that is being carried out. The others wait for their turn."""
+        return next((plan for plan in self.plans if plan.step == "started"), None)
+
+    @cached_property
+    def future(self) -> Ring | None:
+        """The ring after :attr:`started`."""
+        return None if self.started is None else self.layout.outcome(self.started).ring
+
+    @cached_property
+    def runner(self) -> str | None:
+        """The node that takes the plans through their steps: the one that has been live longest.
+        Any client may do so as well, but hundreds would only get in each other's way."""
+        live = [each for each in self.nodes if each.lease]
+        first = min(
+            live, key=lambda each: (not state_of_node(each).listens, each.lease), default=None
+        )
+        return None if first is None else first.id
+
+    def is_current(self, member: str) -> bool:
+        """Whether ``member`` has every acknowledged write of its ranges."""
+        return self.members[member].state == "up"
+
+    # --- keys -------------------------------------------------------------------------------
+
+    def writers(self, key: str | bytes) -> tuple[Member, ...]:
+        """The nodes that must get a write of ``key``: its live owners, then the live nodes to which
+        a plan moves it (rule 2)."""
+        token = key_token(key)
+        names = self.layout.ring.replicas_at(token)
+        if self.future is not None:
+            names += tuple([name for name in self.future.replicas_at(token) if name not in names])
+        rows = map(self.members.get, names)  # a joining node of the plan may be gone
+        return tuple([row for row in rows if row is not None and row.node and row.lease])
+
+    def readers(self, key: str | bytes) -> tuple[Member, ...]:
+        """The current owners of ``key`` (rule 3)."""
+        rows = map(self.members.__getitem__, self.layout.ring.replicas(key))
+        return tuple([row for row in rows if row.state == "up"])
+
+    def missing(self, key: str | bytes, written: Iterable[Member]) -> tuple[Member, ...]:
+        """The :meth:`writers` that still need a write which was sent to the rows ``written``. A
+        node in a new epoch needs it again, since it may have lost it (rule 2)."""
+        have = {(each.id, state_of_node(each).epoch) for each in written}
+        return tuple(
+            each for each in self.writers(key) if (each.id, state_of_node(each).epoch) not in have
+        )
+
+    def why_too_few(self, key: str | bytes) -> str:
+        """Why ``key`` has too few current owners for a write (rule 2); "" if it has enough."""
+        count = len(self.readers(key))
+        if count >= self.min_current:
+            return ""
+        why = f"the key has {count} of the {self.min_current} current owners that a write needs"
+        if others := [name for name in self.layout.ring.replicas(key) if not self.is_current(name)]:
+            return f"{why}. Not current: {named(others)}"
+        return f"{why}. Start more nodes"
+
+    def is_losing(self, member: str, key: str | bytes) -> bool:
+        """Whether the started plan takes ``key`` from ``member``, which owns it. That plan may have
+        finished already, and then writes no longer come to it (rule 9)."""
+        return self.future is not None and member not in self.future.replicas(key)
+
+    def is_leaving(self, member: str) -> bool:
+        """Whether the started plan removes ``member``. That plan may have finished already, and
+        then nobody waits for it any more (rule 9)."""
+        return self.started is not None and member in self.started.leavers
+
+    # --- sources ----------------------------------------------------------------------------
+
+    def sources(self, owners: Iterable[str]) -> list[Member]:
+        """Those of the ``owners`` of a range that have all its acknowledged writes, live or not.
+        The last write went to ``min_current`` owners, so those that were current last have it
+        (rule 5)."""
+        rows = [self.members[name] for name in owners]
+        ranks = sorted(map(_rank, rows), reverse=True)[: self.min_current]
+        return [row for row in rows if _rank(row) in ranks and state_of_node(row).has_data]
+
+
+def _rank(member: Member) -> float:
+    """Until when a node was current. A node that has lost its data keeps its rank, or one that has
+    missed writes would take its place."""
+    return math.inf if status_of(member) == "current" else state_of_node(member).current_until
+
+
+def named(members: Iterable[str]) -> str:
+    """A list of ``members`` for a message. There must be at least one."""
+    shown = list(members)
+    if len(shown) > NAMES_SHOWN:
+        shown[NAMES_SHOWN:] = [f"{len(shown) - NAMES_SHOWN} more"]
+    *most, last = shown
+    return f"{', '.join(most)} and {last}" if most else last
+
+
+def plans_of_nodes(plans: Iterable[Plan], specs: RingSpecs, ring: str) -> tuple[Plan, ...]:
+    """Those of ``plans`` that belong to the nodes of ``ring``."""
+    return tuple(
+        plan for plan in plans if plan.of_nodes and ring_name_of(specs, plan.member) == ring
+    )
+
+
+class KeptViews:
+    """The views of the rings of a changing state. They share what is slow to compute."""
+
+    def __init__(self) -> None:
+        self._views: dict[str, tuple[MetadataState, NodeRing]] = {}
+
+    def of(self, state: MetadataState, name: str, ring: Ring, plans: Iterable[Plan]) -> NodeRing:
+        """The view of the ring ``name`` of ``state``, which has that ``ring`` and ``plans``."""
+        seen, view = self._views.get(name, (None, None))
+        if view is not None and seen is state:
+            return view
+        is_same = view is not None and view.layout.ring.places_as(ring)
+        layout = view.layout if view is not None and is_same else RingLayout(ring)
+        own = plans_of_nodes(plans, state.rings, name)
+        view = NodeRing(
+            name, state.rings, state.slot, layout, state.members, state.ids, state.config, own
+        )
+        self._views[name] = state, view
+        for gone in [each for each in self._views if each and each not in state.rings]:
+            del self._views[gone]
+        return view

@@ -1,0 +1,41 @@
+"""The key by which a member shows operators why it fails to get its ranges."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from trex_paxos.core.metadata.plans import failure_key
+from trex_paxos.voters.driver.errors import TrexError
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+TEXT_CHARS_MAX: Final = 300
+
+
+class FailureNote:
+    """The note of ``member``, on its ``lease``. It is only a help: the member goes on whether or
+    not it may write the key."""
+
+    def __init__(self, client: Client, member: str, lease: int) -> None:
+        self._client = client
+        self._key = failure_key(member)
+        self._lease = lease
+        self._text = ""
+
+    async def write(self, error: Exception) -> None:
+        """Show ``error``."""
+        text = f"{type(error).__name__}: {error}"[:TEXT_CHARS_MAX]
+        text = text.encode(errors="replace").decode()
+        if text != self._text:
+            self._text = text
+            with suppress(TrexError):
+                await self._client.put(self._key, text, lease=self._lease)
+
+    async def clear(self) -> None:
+        """Show that the member no longer fails."""
+        if self._text:
+            self._text = ""
+            with suppress(TrexError):
+                await self._client.delete(self._key)

@@ -1,0 +1,211 @@
+"""What an operator asks of the plans of a ring whose members are nodes of a store.
+
+The nodes carry out such plans themselves, by ``core.metadata.nodes.steps``. A client only asks for
+them, and may take their steps too, so that a plan can finish while no node runs.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import anyio
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import Member, NodesCompare, NodeUpdate, Txn
+from trex_paxos.core.metadata.nodes import health, steps
+from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, probe_key
+from trex_paxos.voters import do
+from trex_paxos.voters.client.plan_steps import RingView, look, refused
+from trex_paxos.voters.client.wait_applied import wait_applied
+from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client.api import Client
+
+LOOK_S: Final = 0.5
+"""While a client waits for nodes, it reads their ring at this interval."""
+RUNNING_S: Final = 5.0
+"""How long a node may take to show that it is running."""
+
+
+def now_ms() -> int:
+    """The time by this machine's clock, in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
+async def has_held(client: Client, txn: Txn, deadline_s: float | None = None) -> bool:
+    """Send ``txn``, and return whether its comparisons held."""
+    return (await client.txn(compare=txn.compare, then=txn.then, deadline_s=deadline_s)).held
+
+
+def by_themselves(member: str) -> Rejected:
+    """The error for a step that only the nodes of a store can vouch for."""
+    return refused(
+        f"{member} belongs to a ring of nodes, which join, copy and report by themselves. Start "
+        "the node's program. `trex ring` shows what a plan waits for"
+    )
+
+
+def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
+    """The step that queues ``asked``; the plan, if it is there already. Raises Rejected."""
+    member = _node(view, asked.member)
+    if status_of(member) == "joining":
+        raise refused(f"{member.id} is joining, and has no ranges yet. To undo that, stop it")
+    known = next((plan for plan in view.plans if plan.member == member.id), None)
+    if known is not None and not known.is_automatic:
+        if _wish(known) != _wish(asked):
+            raise refused(
+                f"There is another plan for {member.id}: {known.change}. Wait for its end, or "
+                f"cancel it: `trex ring cancel {member.id}`"
+            )
+        if known.accepts_loss or not asked.accepts_loss:
+            return known
+    _check_change(view, member, asked)
+    # A plan that is written again waits for its turn again, and its earlier reports are deleted.
+    return steps.request(view, replace(asked, slot=0 if known is None else known.slot), now_ms())
+
+
+def _wish(plan: Plan) -> tuple[object, ...]:
+    return plan.change, plan.weight, plan.zone, plan.tokens, plan.successor
+
+
+def _node(view: NodeRing, name: str) -> Member:
+    member = view.members.get(name)
+    if member is None:
+        raise Rejected("not_found", f"There is no member {name}. `trex members` lists them")
+    if member.node is None:
+        raise refused(f"{name} is not a node of a store, and has no ranges. Use `trex members`")
+    return member
+
+
+def _check_change(view: NodeRing, member: Member, asked: Plan) -> None:
+    ring = view.layout.ring
+    try:
+        member_after(member, asked.last)
+    except PlanError as error:
+        raise Rejected("invalid", f"{member.id}: {error}") from error
+    is_needed = ring.members <= ring.settings.replication_factor
+    if asked.change == "leave" and is_needed and not asked.accepts_loss:
+        raise refused(
+            f"{member.id} is needed: the ring has {ring.members} nodes for "
+            f"{ring.settings.replication_factor} copies. Use `trex ring replace {member.id} NEW`. "
+            "To go on with fewer copies, add --accept-loss"
+        )
+    others = (plan for plan in view.plans if plan.member != member.id)
+    if asked.successor and any(plan.successor == asked.successor for plan in others):
+        raise refused(f"{asked.successor} is to replace another node already. Choose another id")
+
+
+def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Txn] | None:
+    """One step that lets plans or returns go on without a source, and the members that it is for:
+    among ``names``, or with none among all. None if no such member is stuck."""
+    returning = (each for each in view.nodes if status_of(each) == "returning")
+    nodes = [each.id for each in returning if health.return_obstacle(view, each)]
+    for wait in health.plan_waits(view):
+        plan = wait.plan
+        is_absent = plan.successor and not plan.places
+        if plan.accepts_loss or is_absent or steps.obstacle_of(view, plan) is None:
+            continue
+        if plan.change == "join":
+            nodes += (place.id for place in plan.places if place.id in view.members)
+        elif not names or plan.member in names:
+            again = replace(plan, step="prepared", places=(), accepts_loss=True, is_automatic=False)
+            return (plan.member,), steps.request(view, again, now_ms())
+    chosen = tuple(name for name in nodes if not names or name in names)
+    if not chosen:
+        return None
+    then = tuple(NodeUpdate(name, "accept_loss") for name in chosen)
+    return chosen, Txn((NodesCompare(chosen, view.slot),), then)
+
+
+async def run(
+    client: Client, first: RingView, member: str, report: Callable[[str], None], ends: float
+) -> Plan:
+    """Wait until the plan of ``member`` has finished, or else until it is current, and take the
+    steps that are due meanwhile. Raises Behind at the time ``ends``."""
+    view, plan = first, _plan_for(first.nodes, member)
+    while True:
+        nodes = view.nodes
+        wait = _wait_for(nodes, plan)
+        if wait is None:
+            return _ended(nodes, plan)
+        left_s = ends - anyio.current_time()
+        if left_s <= 0:
+            raise Behind(f"{member} is not done. {wait.why}", wait.members)
+        report(wait.why)
+        step = steps.next_step(nodes, now_ms())
+        with suppress(NoQuorum, OutcomeUnknown, Behind):  # what was done is not done twice
+            if step is None:
+                await anyio.sleep(min(LOOK_S, left_s))
+            else:
+                within_s = min(RUNNING_S, left_s)
+                if step.after_slot:
+                    await wait_applied(client, step.after_slot, deadline_s=within_s, ring=view.name)
+                await has_held(client, step.txn)
+        with suppress(NoQuorum):
+            view = await look(client, member, before=view)
+
+
+def _plan_for(view: NodeRing, name: str) -> Plan:
+    """The plan of the member ``name``. A join and a return stand for themselves."""
+    for plan in view.plans:
+        if plan.member == name:
+            return plan
+    if name not in view.members or status_of(_node(view, name)) in ("current", "down"):
+        raise Rejected("not_found", f"There is no plan for {name}: it has ended, or none was made")
+    return Plan("join", "prepared", (), member=name, ring=view.name, of_nodes=True)
+
+
+def _wait_for(view: NodeRing, plan: Plan) -> health.PlanWait | health.NodeWait | None:
+    """What ``plan`` waits for; None if it has ended."""
+    plans = health.plan_waits(view)
+    if plan.change != "join":
+        return next((each for each in plans if each.plan.member == plan.member), None)
+    waits = (each for each in health.node_waits(view, plans) if each.status != "down")
+    return next((each for each in waits if each.id == plan.member), None)
+
+
+def _ended(view: NodeRing, plan: Plan) -> Plan:
+    """``plan``, which is gone. Raises Rejected unless it has finished."""
+    row = view.members.get(plan.member)
+    if plan.change == "join":
+        if row is None or status_of(row) != "current":
+            raise refused(f"{plan.member} has stopped before it was current. Start it again")
+    elif row is not None and status_of(row) != "joining":  # else it has left, and joins again
+        after = member_after(row, plan.last)
+        if after is None or _placed(after) != _placed(row):
+            raise refused(f"The plan for {plan.member} was cancelled. The ring is as it was")
+    return replace(plan, slot=view.slot)
+
+
+def _placed(member: Member) -> tuple[object, ...]:
+    return member.zone, member.weight, member.tokens
+
+
+async def why_not_stop(client: Client, names: Collection[str], deadline_s: float | None) -> str:
+    """See :meth:`Plans.why_not_stop`."""
+    first = min(names)
+    view = await look(client, first, deadline_s)
+    if unknown := sorted(set(names) - view.members.keys()):
+        why = f"The ring of {first} has no member {named(unknown)}. `trex members` lists them"
+        raise Rejected("not_found", why)
+    if why := health.why_not_stop(view.nodes, names):
+        return why
+    # A node that has just died still counts as current, until its lease ends.
+    silent: tuple[str, ...] = ()
+    others = health.relied_on(view.nodes, names)
+    if view.has_nodes:
+        slot = (await client.put(probe_key(first), "", deadline_s=deadline_s)).slot
+        await client.txn(then=[do.delete_all(probe_key(first))], deadline_s=deadline_s)
+        try:
+            await wait_applied(client, slot, deadline_s=RUNNING_S, ring=view.name, only=others)
+        except Behind as error:
+            silent = error.members
+    nodes = (await look(client, first, deadline_s, view)).nodes
+    unasked = health.relied_on(nodes, names) - others
+    return health.why_not_stop(nodes, names, {*silent, *unasked})
