@@ -199,8 +199,9 @@ def walks(monkeypatch):
 
 
 @pytest.mark.parametrize("spread", ring.SPREADS)
-def test_the_ranges_of_a_member_need_few_walks_in_a_large_ring(walks, spread):
-    held = Ring.of([member(f"m{n}", f"z{n % 3}") for n in range(1000)], 3, spread)
+@pytest.mark.parametrize("zones", ["abc" * 300, "a" * 900 + "b"], ids=["even", "uneven"])
+def test_the_ranges_of_a_member_need_few_walks_in_a_large_ring(walks, zones, spread):
+    held = Ring.of([member(f"m{n}", zone) for n, zone in enumerate(zones)], 3, spread)
     assert len(held.ranges_of("m0")) >= 8
     assert len(walks) < 100
 
