@@ -65,7 +65,6 @@ from trex_paxos.listeners.store.schema import (
     LEASED,
     LEAVE_VOTERS,
     MACROS,
-    MEMBERS,
     MOVE_CURSOR,
     MOVE_CURSOR_4,
     NEW_MACHINE,
@@ -91,6 +90,7 @@ from trex_paxos.listeners.store.schema import (
     leases_table,
     log_tables,
     logged,
+    members_table,
     oldest_that_fits,
     row_json,
     session_json,
@@ -741,7 +741,7 @@ def _whole_state(
     raised = (table for step in level_steps(metadata.level) for table in step.tables)
     return joined(
         (Statement(table.clear, ()) for table in (*STATE_TABLES, *raised)),
-        inserts(MEMBERS, map(row_json, metadata.members.values())),
+        inserts(members_table(metadata.level), map(row_json, metadata.members.values())),
         inserts(config_table(metadata.level), map(row_json, metadata.config.values())),
         inserts(leases_table(metadata.level), map(row_json, metadata.leases.values())),
         inserts(LEASED, map(row_json, filter(is_leased, metadata.config.values()))),

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from trex_paxos.core.eras import eras_after
-from trex_paxos.core.metadata.commands import AliasedLease, Claim, Lease, Member, entry_of
+from trex_paxos.core.metadata.commands import (
+    NODES_LEVEL,
+    AliasedLease,
+    Claim,
+    Lease,
+    Member,
+    NodeState,
+    entry_of,
+    with_node,
+)
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import MetadataState, state_of
 from trex_paxos.core.replica import MachineReplica
@@ -81,22 +90,12 @@ def load_cursor(file: StoreFile) -> StoredPosition:
 
 def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
     """The whole state at ``cursor``. Requires that at least one slot is stored."""
+    node = "node" if file.level >= NODES_LEVEL else "NULL"
     members = tuple(
-        Member(
-            row[0],
-            row[1],
-            row[2],
-            row[3],
-            row[4],
-            dict(sorted(_attributes_decoder.decode(row[5]).items())),
-            None if row[6] is None else tuple(row[6]),
-            row[9] or 0,
-            row[7],
-            row[8],
-        )
+        _member_of(row)
         for row in file.rows(
-            "SELECT id, address, zone, weight, state, attributes, tokens, joined_slot,"
-            " updated_slot, lease FROM main.members"
+            "SELECT id, address, zone, weight, state, attributes, tokens, joined_slot,"  # noqa: S608
+            f" updated_slot, lease, {node} FROM main.members"
         )
     )
     leased: dict[str, int] = {}
@@ -145,6 +144,24 @@ def load_state(file: StoreFile, cursor: StoredPosition) -> Stored:
     eras = eras_after(eras, None if genesis == NOT_FORMED else genesis, cursor.slot + 1, ())
     chain = bytes(cursor.chain)
     return Stored(cursor.slot, chain, genesis, sessions, metadata, eras, _load_machine(file))
+
+
+def _member_of(row: tuple[Any, ...]) -> Member:
+    member = Member(
+        row[0],
+        row[1],
+        row[2],
+        row[3],
+        row[4],
+        dict(sorted(_attributes_decoder.decode(row[5]).items())),
+        None if row[6] is None else tuple(row[6]),
+        row[9] or 0,
+        row[7],
+        row[8],
+    )
+    if row[10] is None:
+        return member
+    return with_node(member, NodeState(**msgspec.json.decode(row[10])))
 
 
 def _load_machine(file: StoreFile) -> str:

@@ -5,7 +5,8 @@ This module builds SQL and rows; ``database`` runs them.
 Tables::
 
     members   id, address, zone, weight, state, attributes JSON, tokens (NULL: derived from id),
-              joined_slot, updated_slot, lease (NULL: none)
+              joined_slot, updated_slot, lease (NULL: none), node (JSON of ``NodeState``; NULL: it
+              is no node of a store; the column is there from feature level 7 on)
     ring      the default ring: start_token, end_token (inclusive; they cover 0 .. 2**64 - 1),
               replicas, owner first
     rings     name (the default ring's is 'default'), prefix, replication_factor, spread,
@@ -72,6 +73,7 @@ import msgspec
 
 from trex_paxos.core.metadata.calls import describe_request, is_service
 from trex_paxos.core.metadata.commands import (
+    NODES_LEVEL,
     BytesEntry,
     Change,
     Claim,
@@ -181,6 +183,8 @@ MEMBERS: Final = _Table(
     _column("updated_slot", "BIGINT"),
     _column("lease", "BIGINT"),
 )
+MEMBERS_7: Final = _Table(MEMBERS.name, *MEMBERS.columns, _column("node", "JSON"))
+"""The table ``members`` from feature level 7 on."""
 RING: Final = _Table(
     "main.ring",
     _column("end_token", "UBIGINT"),
@@ -454,6 +458,12 @@ def _with_ring(members: str, config: str) -> str:
     ) AS named ON starts_with(member.id, named.prefix)"""  # noqa: S608
 
 
+_RING_MEMBERS: Final = (
+    f"CREATE OR REPLACE VIEW main.ring_members AS {_with_ring('main.members', 'main.config')}",
+    "CREATE OR REPLACE MACRO main.ring_members_at(ring_slot) AS TABLE "
+    + _with_ring("main.members_at(ring_slot)", "main.config_at(ring_slot)"),
+)
+"""To be created again whenever ``members`` gains a column."""
 _RING_VIEWS: Final = (
     """CREATE OR REPLACE VIEW main.ring_ranges AS
     SELECT 'default' AS ring, start_token, end_token, replicas FROM main.ring
@@ -468,9 +478,7 @@ _RING_VIEWS: Final = (
                 end_token::HUGEINT - start_token + 1 AS tokens FROM main.ring_ranges
         )
     ) GROUP BY ring, member ORDER BY ring, member""",
-    f"CREATE OR REPLACE VIEW main.ring_members AS {_with_ring('main.members', 'main.config')}",
-    "CREATE OR REPLACE MACRO main.ring_members_at(ring_slot) AS TABLE "
-    + _with_ring("main.members_at(ring_slot)", "main.config_at(ring_slot)"),
+    *_RING_MEMBERS,
 )
 
 
@@ -527,6 +535,11 @@ LEVEL_STEPS: Final = {
         ),
         tuple(map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG)),
     ),
+    7: LevelStep(
+        (MEMBERS_7,),
+        ("ALTER TABLE main.members ADD COLUMN node JSON",),
+        (_at("members_at", MEMBERS_7, "member"), *_RING_MEMBERS),
+    ),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until
 then."""
@@ -535,7 +548,7 @@ then."""
 # --- rows as JSON lines -----------------------------------------------------------------------
 
 
-class _MemberRow(msgspec.Struct, frozen=True, gc=False):
+class _MemberRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     id: str
     address: str | None
     zone: str | None
@@ -546,6 +559,7 @@ class _MemberRow(msgspec.Struct, frozen=True, gc=False):
     joined_slot: int
     updated_slot: int
     lease: int | None
+    node: dict[str, int] | None = None
 
 
 class _ConfigRow(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -659,6 +673,7 @@ def _shown(row: Row) -> msgspec.Struct:
                 row.joined_slot,
                 row.updated_slot,
                 row.lease or None,
+                None if row.node is None else msgspec.structs.asdict(row.node),
             )
         case Claim():
             return _ClaimRow(
@@ -832,6 +847,11 @@ def _history_json(slot: AppliedSlot, change: Change) -> bytes:
     return _json.encode(_HistoryRow(slot.slot, change.kind, change.key, old, new, op, *names))
 
 
+def members_table(level: int) -> _Table:
+    """The table ``members`` at a feature level."""
+    return MEMBERS_7 if level >= NODES_LEVEL else MEMBERS
+
+
 def config_table(level: int) -> _Table:
     """The table ``config`` at a feature level."""
     return CONFIG_4 if level >= 4 else CONFIG_3 if level == 3 else CONFIG
@@ -860,7 +880,7 @@ def state_after(changes: Iterable[Change], level: int) -> Iterator[Statement]:
                 leases.note(int(change.key), existed, line)
             case "claim":
                 claims.note(int(change.key), existed, line)
-    yield from members.statements(MEMBERS)
+    yield from members.statements(members_table(level))
     yield from config.statements(config_table(level))
     yield from leases.statements(leases_table(level))
     yield from leased.statements(LEASED)
