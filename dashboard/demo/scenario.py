@@ -1,9 +1,10 @@
 """``trex demo``: start a real cluster on this machine, kill processes, and check the result.
 
-Voters, a listener and members start, each in its own process. Clients write, and the leader and a
-member are killed. At the end, the listener's SQL tables must equal exactly what was acknowledged to
-the clients. Everything runs on loopback and in one directory, and ends with this process, however
-that ends.
+Voters, a listener, members and the nodes of a store start, each in its own process. Clients write,
+and the leader, a member and a node are killed. The member leaves its ring. The node returns, and no
+owner changes. At the end, the listener's SQL tables must equal exactly what was acknowledged to the
+clients. Everything runs on loopback and in one directory, and ends with this process, however that
+ends.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import csv
 import gzip
 import itertools
 import json
+import os
 import re
 import shutil
 import signal
@@ -38,6 +40,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.demo.member import PREFIX, WRITER, ZONE
+from trex_paxos.dashboard.demo.store import NODES, RING, VICTIM, DemoStore
 from trex_paxos.dashboard.health.view import Did, Event, Trouble
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
 from trex_paxos.dashboard.importers.machine_events import REMOVE, examine, import_file
@@ -73,6 +76,10 @@ IMPORT_IN_FLIGHT: Final = 256
 """Maximum number of unacknowledged rows during an import."""
 REFRESH_S: Final = 0.1
 """Seconds between two updates of the status line."""
+WATCHED: Final = "TREX_DEMO_WATCHED"
+"""The variable with which ``--dash`` tells the demo, its child, that somebody is watching."""
+SHOWN_S: Final = 5.0
+"""Seconds for which a watched demo keeps its node down, returning and current."""
 OBSERVER: Final = "observer"
 """Name of the demo's listener."""
 LOG_FILE: Final = "demo.log"
@@ -196,7 +203,7 @@ def demo_on_screen(
                 *("--voters", str(voters), "--members", str(members), *imported),
             ],
             place / LOG_FILE,
-            {"PYTHONUNBUFFERED": "1", "COLUMNS": "200", "TREX_DASH": ""},
+            {"PYTHONUNBUFFERED": "1", "COLUMNS": "200", "TREX_DASH": "", WATCHED: "1"},
         )
         code, failed = 0, False
         try:
@@ -333,6 +340,9 @@ class _Scenario:
         self._names = [f"{PREFIX}{number}" for number in range(1, members + 1)]
         self._keep = keep
         self._cluster = LocalCluster(directory, voters, name="demo")
+        self._is_watched = bool(os.environ.get(WATCHED))
+        self._shown_s = SHOWN_S if self._is_watched else 0.0
+        self._store = DemoStore(self._cluster, LEASE_MS, START_S)
         self._known = Acknowledged()
         self._imported = ""
         self._live = console.status("starting")
@@ -344,8 +354,9 @@ class _Scenario:
         voters = len(cluster.voter_ids)
         self._console.print(
             Panel(
-                f"[bold]TRex[/]: {voters} voters, {len(self._names)} members and a listener, each a"
-                f" process of its own,\non loopback only, in {escape(str(cluster.directory))}",
+                f"[bold]TRex[/]: {voters} voters, {len(self._names)} members, {len(NODES)} nodes of"
+                " a store and a listener,\neach a process of its own, on loopback only,\n"
+                f"in {escape(str(cluster.directory))}",
                 expand=False,
             )
         )
@@ -374,7 +385,7 @@ class _Scenario:
         admin = self._cluster.credentials()
         async with connect(config, admin, deadline_s=START_S) as client:
             await self._first_leader(client)
-            await self._start_followers()
+            await self._start_followers(client)
             async with self._writing(client), anyio.create_task_group() as importing:
                 await self._write_more(WRITES_BEFORE)
                 self._print_rate()
@@ -383,8 +394,12 @@ class _Scenario:
                 killed = await self._kill_leader(client)
                 await self._write_more(WRITES_BEFORE)
             await self._restart(client, killed)
-            await self._kill_member()
-            return await self._compare()
+            await self._kill_member_and_node(client)
+            await self._return_node(client)
+            code = await self._compare()
+            if self._is_watched:
+                await self._repeat_return(client)
+            return code
 
     # --- scenes -----------------------------------------------------------------------------
 
@@ -399,9 +414,9 @@ class _Scenario:
         leader = await client.driver.find_leader(START_S)
         self._done(f"voter {leader.voter} leads, elected under ballot {leader.ballot}", began_s)
 
-    async def _start_followers(self) -> None:
+    async def _start_followers(self, client: Client) -> None:
         began_s = time.monotonic()
-        self._live.update("the listener and the members start")
+        self._live.update("the listener, the members and the nodes start")
         observer = self._cluster.start_listener(OBSERVER)
         self._cluster.authority.issue(Grant(WRITER, "writer"), self._cluster.credentials(WRITER))
         members = [
@@ -415,6 +430,7 @@ class _Scenario:
             )
             for name in self._names
         ]
+        await self._store.start(client)
         for member in members:
             await _line(member, JOINED)
         await _line(observer, LISTENING)
@@ -423,6 +439,7 @@ class _Scenario:
             " into DuckDB",
             began_s,
         )
+        self._print_success(f"{len(NODES)} nodes of a store are current, in the ring {RING!r}")
 
     @asynccontextmanager
     async def _writing(self, client: Client) -> AsyncIterator[None]:
@@ -536,19 +553,46 @@ class _Scenario:
             raise DemoFailedError(f"voter {voter} has not caught up in {START_S:g} s: {seen}")
         self._done(f"voter {voter} started again and caught up to slot {goal:,}", began_s)
 
-    async def _kill_member(self) -> None:
+    async def _kill_member_and_node(self, client: Client) -> None:
+        """Both are killed at once, so that the demo waits for only one lease's time."""
         victim, *others = self._names
         witnesses = [self._cluster.children[name] for name in others]
         # Begin with their newest list: on a busy machine the lease may have lapsed already.
         seen = [_newest(witness, MEMBERS) for witness in witnesses]
         self._cluster.children[victim].kill()
+        self._store.kill()
         began_s = time.monotonic()
-        self._print_failure(f"{victim} killed (SIGKILL): nobody renews its lease now")
-        self._live.update(f"the lease of {victim} runs out")
+        self._print_failure(f"{victim} and {VICTIM} killed (SIGKILL): nobody renews their leases")
+        self._live.update(f"the leases of {victim} and {VICTIM} run out")
         for witness, since in zip(witnesses, seen, strict=True):
             left = await _line(witness, WITHOUT.format(re.escape(victim)), since)
             self._known.slot = max(self._known.slot, json.loads(left.string)["slot"])
-        self._done("its lease lapsed; the others saw it leave the ring", began_s)
+        self._done(f"the lease of {victim} lapsed; the others saw it leave the ring", began_s)
+        await self._store.wait_down(client)
+        self._done(f"{VICTIM} is a node of a store: it is down, and keeps its ranges", began_s)
+
+    async def _return_node(self, client: Client) -> None:
+        await anyio.sleep(self._shown_s)
+        began_s = time.monotonic()
+        self._live.update(f"{VICTIM} starts again and returns")
+        await self._store.bring_back(client, copy_s=self._shown_s)
+        self._done(f"{VICTIM} started again, returned and is current", began_s)
+
+    async def _repeat_return(self, client: Client) -> None:
+        """Let the node go down and return for ever, so that it is seen whenever the user looks."""
+        self._print_success(
+            f"{VICTIM} now goes down and returns again and again: press 3 to see it"
+        )
+        try:
+            while True:
+                await anyio.sleep(SHOWN_S)
+                await self._store.stop()
+                await self._store.wait_down(client)
+                await anyio.sleep(SHOWN_S)
+                await self._store.bring_back(client, copy_s=SHOWN_S)
+        except (TrexError, TimeoutError, ChildProcessError) as error:
+            # The user may be stopping processes to see what happens, so the others stay.
+            self._print_failure(f"{VICTIM} is left as it is from now on: {escape(str(error))}")
 
     async def _compare(self) -> int:
         self._live.update("asking the listener in SQL")
@@ -575,6 +619,9 @@ class _Scenario:
             "the ring is theirs alone": (
                 {row[0] for row in ring.rows} == {row[0] for row in (*members.rows, *recorded.rows)}
             ),
+            f"no owner changed in the ring {RING!r} while {VICTIM} was down and returned": (
+                self._store.has_same_owners
+            ),
             f"commits has every slot from {first} to {last:,}, without a gap": (
                 (first, count) == (1, last) and last >= known.slot
             ),
@@ -592,8 +639,8 @@ class _Scenario:
         if not all(checks.values()):
             raise DemoFailedError("the end state is not what was acknowledged")
         self._console.print(
-            f"[bold green]{known.writes:,} acknowledged writes, a leader and a member killed,"
-            f" nothing lost[/] [dim]({time.monotonic() - self._began_s:.0f} s)[/]"
+            f"[bold green]{known.writes:,} acknowledged writes; a leader, a member and a node"
+            f" killed; nothing lost[/] [dim]({time.monotonic() - self._began_s:.0f} s)[/]"
         )
         return 0
 

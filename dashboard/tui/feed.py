@@ -24,6 +24,7 @@ import msgspec
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.wire.messages import (
     Ballot,
     ListenerReport,
@@ -208,10 +209,9 @@ class EventInbox:
                 case SlotChanges(slot=slot, changes=changes) | Reset(to_slot=slot, changes=changes):
                     lapsed = any(each.kind == "lease" and each.new is None for each in changes)
                     for change in changes:
-                        if change.kind == "member":
+                        if change.kind == "member" and (words := _moved(change, lapsed=lapsed)):
                             count += 1
                             if count <= MOVES_MAX:
-                                words = _moved(change, lapsed=lapsed)
                                 moves.append(MemberMoved(now_ms, slot, change.key, words))
                 case Lagged(from_slot=first, to_slot=slot):
                     words = f"what happened to members in slots {first:,} to {slot:,} was not seen"
@@ -256,13 +256,18 @@ def _seen(slot: int, data: bytes) -> SlotSeen:
 
 
 def _moved(change: Change, *, lapsed: bool) -> str:
-    """How a member changed, in words; ``lapsed``: a lease ended in the same slot."""
+    """How a member changed, in words; ``lapsed``: a lease ended in the same slot. It is "" for
+    a node that has only taken a step of its own, such as a new epoch."""
     old, new = change.old, change.new
     if not isinstance(new, Member):
         return "left: its lease ended" if lapsed else "left"
     if not isinstance(old, Member):
         zone = f" in zone {new.zone}" if new.zone else ""
+        if new.node and new.state == "joining":
+            return f"is joining{zone} as a node of a store, weight {new.weight}"
         return f"joined{zone}, {new.state}, weight {new.weight}"
+    if new.node and status_of(old) != status_of(new):
+        return _new_status(new, lapsed=lapsed)
     words = [
         f"{name} {_or_none(before)} → {_or_none(after)}"
         for name, before, after in (
@@ -282,7 +287,23 @@ def _moved(change: Change, *, lapsed: bool) -> str:
         )
         if before != after
     ]
-    return ", ".join(words) or "written again"
+    if not words and not new.node:
+        return "written again"
+    return ", ".join(words)
+
+
+def _new_status(node: Member, *, lapsed: bool) -> str:
+    match status_of(node):
+        case "down" if lapsed:
+            return "went down: its lease ended. It keeps its ranges"
+        case "down":
+            return "went down. It keeps its ranges"
+        case "returning":
+            return "is returning: it copies what it has missed"
+        case "current":
+            return "is current: it has all writes of its ranges"
+        case "joining":  # only after a jump over slots
+            return "is joining again"
 
 
 def _or_none(value: object) -> str:

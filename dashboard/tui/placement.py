@@ -18,6 +18,7 @@ import msgspec
 
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
+from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.ring import (
     EMPTY_RING,
     Move,
@@ -43,6 +44,10 @@ FLOWS_MAX: Final = 200
 """Maximum number of flows kept for one change."""
 WHOLE_SHARE: Final = 4
 """If a change touches more than one in this many ranges, a full recount is cheaper."""
+PAUSE_SHARE: Final = 20
+"""The pause after computing a layout, as a multiple of the time that this took."""
+PAUSE_S_MAX: Final = 5.0
+"""The longest such pause, in seconds."""
 
 
 class Holding(msgspec.Struct, frozen=True, gc=False):
@@ -93,7 +98,7 @@ class RingChange(msgspec.Struct, frozen=True):
     passing: Passing
 
 
-class RingLayout(msgspec.Struct, frozen=True):
+class ShownRing(msgspec.Struct, frozen=True):
     """One ring of ``state``, with the figures that the Members tab shows."""
 
     state: MetadataState
@@ -115,20 +120,46 @@ class RingLayout(msgspec.Struct, frozen=True):
     by_share: tuple[str, ...]
     """The ids of ``members``, the largest share first."""
     states: Mapping[str, int]
-    """How many members there are in each state."""
+    """How many members there are in each state, as :func:`shown_state` names it."""
+    not_up: Mapping[str, str]
+    """That state for each member that is neither up nor current."""
+    has_nodes: bool
+    """Whether it is the ring of a store."""
 
     def of(self, member: str) -> Holding:
         """The holding of ``member``."""
         return self.holdings.get(member, NOTHING_HELD)
 
 
-NOWHERE: Final = RingLayout(
-    EMPTY, "", Map(), EMPTY_RING, Map(), Map(), NOTHING_PASSES, NOTHING_PASSES, None, (), Map()
+NOWHERE: Final = ShownRing(
+    state=EMPTY,
+    name="",
+    members=Map(),
+    ring=EMPTY_RING,
+    holdings=Map(),
+    zones=Map(),
+    leaving=NOTHING_PASSES,
+    joining=NOTHING_PASSES,
+    newest=None,
+    by_share=(),
+    states=Map(),
+    not_up={},
+    has_nodes=False,
 )
 """The layout of the empty state."""
 
 
-def current(placement: RingLayout, state: MetadataState, name: str = "") -> bool:
+def pause_after(took_s: float) -> float:
+    """The seconds to wait after a computation, so that a busy ring does not take a whole core."""
+    return min(PAUSE_S_MAX, PAUSE_SHARE * took_s)
+
+
+def shown_state(member: Member) -> str:
+    """The status of a node of a store, or the state of any other member."""
+    return status_of(member) if member.node else member.state
+
+
+def current(placement: ShownRing, state: MetadataState, name: str = "") -> bool:
     """Whether ``placement`` matches the members and the settings of the ring ``name`` of ``state``.
     Cheap."""
     before = placement.state
@@ -141,7 +172,7 @@ def current(placement: RingLayout, state: MetadataState, name: str = "") -> bool
     return before.config is state.config or placement.ring.settings == settings_in(state, name)
 
 
-def place(state: MetadataState, before: RingLayout | None = None, name: str = "") -> RingLayout:
+def place(state: MetadataState, before: ShownRing | None = None, name: str = "") -> ShownRing:
     """Compute the layout of the ring ``name`` of ``state``, incrementally if ``before`` is an
     earlier layout of that ring."""
     members = {member.id: member for member in members_of(state, name)}
@@ -181,7 +212,7 @@ def _placed(
     ring: Ring,
     holdings: Mapping[str, Holding],
     newest: RingChange | None,
-) -> RingLayout:
+) -> ShownRing:
     zones: dict[str, int] = {}
     for name, holding in holdings.items():
         member = members.get(name)
@@ -190,9 +221,20 @@ def _placed(
     leaving, joining = _in_progress(members.values(), ring)
     owned = {name: holding.owned for name, holding in holdings.items()}
     by_share = tuple(sorted(members, key=lambda name: -owned.get(name, 0)))
-    states = Counter(member.state for member in members.values())
-    return RingLayout(
-        state, ring_name, members, ring, holdings, zones, leaving, joining, newest, by_share, states
+    return ShownRing(
+        state=state,
+        name=ring_name,
+        members=members,
+        ring=ring,
+        holdings=holdings,
+        zones=zones,
+        leaving=leaving,
+        joining=joining,
+        newest=newest,
+        by_share=by_share,
+        states=Counter(map(shown_state, members.values())),
+        not_up={name: shown_state(each) for name, each in members.items() if each.state != "up"},
+        has_nodes=any(member.node for member in members.values()),
     )
 
 
@@ -241,7 +283,7 @@ def _setting_changes(before: MetadataState, after: MetadataState, name: str) -> 
 
 
 def _newest(
-    before: RingLayout, state: MetadataState, ring: Ring, delta: RingDelta, changes: list[Change]
+    before: ShownRing, state: MetadataState, ring: Ring, delta: RingDelta, changes: list[Change]
 ) -> RingChange:
     slots = []
     who = []
@@ -362,6 +404,16 @@ MEANING: Final = {
     "is under *moves in progress*; when that is copied, it can leave.",
 }
 """What each state of a member means, as Markdown."""
+NODE_MEANING: Final = {
+    "current": "It is a node of a store, and has every acknowledged write of its ranges.",
+    "down": "It is a node of a store whose program has stopped or is cut off. It **keeps its "
+    "ranges**, so no data moves. It gets no writes, and returns when its program runs again.",
+    "returning": "It is a node of a store that was down. It gets new writes again, and copies what "
+    "it has missed. It answers no read until it is current.",
+    "joining": "It is a new node of a store, and owns nothing yet. It becomes current by a plan, "
+    "once it has copied its ranges.",
+}
+"""What each status of a node means, as Markdown."""
 
 
 def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
@@ -374,7 +426,8 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
             f"# member {name}\n\nThere is no such member now: it left, or never joined. "
             "The SQL tab knows its past: `SELECT * FROM history WHERE key = …`."
         )
-    lines = [f"# member {name}: {member.state}", MEANING.get(member.state, ""), "## What it owns"]
+    status, meanings = shown_state(member), NODE_MEANING if member.node else MEANING
+    lines = [f"# member {name}: {status}", meanings.get(status, ""), "## What it owns"]
     ring_name = ring_name_of(state.rings, member.id)
     if state.rings:
         lines.append(f"It is in the ring `{ring_name or 'default'}`.")
@@ -409,13 +462,18 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     lines.append("## Its life")
     lines.append(
         f"It joined in slot {count(member.joined_slot)} and changed last in slot "
-        f"{count(member.updated_slot)}. "
-        + (
-            f"It lives on lease {member.lease}: if that expires, it leaves by itself."
-            if member.lease
-            else "It lives on no lease: it stays until somebody lets it leave."
-        )
+        f"{count(member.updated_slot)}. {_its_lease(member)}"
     )
-    if member.state == "down":
+    if status == "down" and member.node:
+        lines.append("If it will not come back, use `trex ring replace` or `trex ring leave`.")
+    elif status == "down":
         lines.append(f"To let it leave: `trex members leave` with its id ({name}).")
     return "\n\n".join(line for line in lines if line)
+
+
+def _its_lease(member: Member) -> str:
+    if not member.lease:
+        return "It lives on no lease: it stays until somebody lets it leave."
+    if member.node and member.state != "joining":
+        return f"It lives on lease {member.lease}: if that expires, it is down."
+    return f"It lives on lease {member.lease}: if that expires, it leaves by itself."

@@ -62,11 +62,12 @@ def test_two_demos_at_once_both_tell_the_truth_and_one_can_be_attached_to(start_
         env=environment, capture_output=True, text=True, timeout=60,
     )  # fmt: skip
     assert counted.returncode == 0, counted.stderr
-    assert '"n": 1' in counted.stdout or '"n":1' in counted.stdout
+    assert '"n": 4' in counted.stdout or '"n":4' in counted.stdout, "a member and three nodes"
 
     assert plain.wait(SOON_S) == 0, plain.output
     assert "nothing lost" in plain.output
     assert "failover took" in plain.output
+    assert "✓ no owner changed in the ring 'store'" in plain.output
     assert wait_until_gone(list(marked_processes(plain_mark)), 10) == []
 
     assert kept.running
@@ -85,6 +86,7 @@ def test_nothing_is_left_running_when_the_demo_is_killed(start_demo):
     assert any("voters.archive" in command for command in running.values())
     assert any("listeners run" in command for command in running.values())
     assert any("trex_paxos.dashboard.demo.member" in command for command in running.values())
+    assert sum("trex_paxos.dashboard.demo.node" in command for command in running.values()) == 3
     demo.kill()
     left = wait_until_gone(list(running), 10)
     assert left == [], {pid: running[pid] for pid in left}

@@ -397,7 +397,8 @@ One character for each listener, in order of name, so that each keeps its place:
         everyone = {
             key: standing(listener, now_ms, limit_ms) for key, listener in view.listeners.items()
         }
-        live = Counter(name for (name, _), each in everyone.items() if each.rank)
+        # A silent one does not count: a node that was killed returns under the same name.
+        live = Counter(name for (name, _), each in everyone.items() if 0 < each.rank < 6)
         self._twice = frozenset(name for name, times in live.items() if times > 1)
         versions = Counter(each.report.version for each in view.listeners.values())
         self._version = max(versions, key=lambda each: (versions[each], each), default="")

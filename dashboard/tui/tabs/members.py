@@ -16,46 +16,55 @@ from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical
 from textual.widgets import Input
 
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.ring import key_token, member_tokens
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.fmt import as_markdown, count, plural
+from trex_paxos.dashboard.fmt import as_markdown, count, moment, plural
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.placement import (
     NOWHERE,
     Passing,
-    RingLayout,
+    ShownRing,
     current,
     explain_member,
+    pause_after,
     place,
     ranges_of,
     share,
+    shown_state,
     token_text,
 )
+from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput, ListPane
+from trex_paxos.dashboard.tui.tabs.ring_findings import in_words, lasted, why_waiting
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, width_of, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import RingPicture, legend
 from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable, line_of
 from trex_paxos.runtime.aio.thread_pool import Workers
 
-PAUSE_SHARE: Final = 20
-"""The pause after computing a layout, as a multiple of the time that this took."""
-PAUSE_S_MAX: Final = 5.0
-"""The longest such pause, in seconds."""
 FLOWS_SHOWN: Final = 3
 """The number of flows shown for each move, the largest first."""
 RANGES_SHOWN: Final = 3
 LEGEND_LINES: Final = 3
 DETAIL_LINES: Final = 7
+FINDINGS_LINES_MIN: Final = 5
+"""The findings may take this many lines, or a quarter of the tab if that is more."""
 WIDE_COLUMNS: Final = 110
 """From this screen width on, the picture takes a third of it."""
 
-SIGNS: Final = {"up": "●", "joining": "◌", "draining": "◐", "down": "✗"}
-STYLES_OF_STATES: Final = {"up": "ok", "joining": "note", "draining": "warn", "down": "bad"}
-STATES: Final = ("down", "draining", "joining", "up")
-"""The states of members, the most urgent first."""
+STATES: Final = {
+    "down": ("✗", "bad"),
+    "returning": ("◑", "warn"),
+    "draining": ("◐", "warn"),
+    "joining": ("◌", "note"),
+    "up": ("●", "ok"),
+    "current": ("●", "ok"),
+}
+"""The sign and the style of each state of a member or status of a node, the most urgent first."""
 
 COLUMNS: Final = (
     Column("letter", "", 1),
@@ -70,9 +79,17 @@ COLUMNS: Final = (
     Column("address", "address", 15, rank=3, grows=12),
     Column("since", "since slot", 10, rank=8, right=True),
 )
+NODE_COLUMNS: Final = (
+    COLUMNS[0],
+    Column("state", "status", 11),
+    Column("for", "for", 7, right=True),
+    Column("id", "id", 12, grows=41),
+    *COLUMNS[3:],
+)
+"""The columns for the ring of a store."""
 
 
-def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
+def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
     """The ids of the members that begin with ``prefix``, sorted by the column ``order``: the
     largest share first, ids from A to Z, or members that are not up first. ``reverse`` reverses the
     order."""
@@ -84,7 +101,7 @@ def ordered(placement: RingLayout, order: str, prefix: str, *, reverse: bool) ->
         ids = [name for name in ids if name.startswith(prefix)]
     if order == "state":
         ranks = {state: at for at, state in enumerate(STATES)}
-        ids = sorted(ids, key=lambda name: ranks.get(members[name].state, len(ranks)))
+        ids = sorted(ids, key=lambda name: ranks.get(shown_state(members[name]), len(ranks)))
     return ids[::-1] if reverse else ids
 
 
@@ -109,7 +126,8 @@ So a member that comes or goes only moves the ranges next to its tokens.
 
 ## Several rings
 The members whose ids begin with the prefix of a **named ring** form a ring of their own; all others
-form the ring `default`. This tab shows one ring at a time, and `n` goes to the next.
+form the ring `default`. This tab shows one ring at a time, and `n` goes to the next. It begins with
+the first ring that has nodes of a store, if there is one.
 
 ## The picture
 Tokens run clockwise from the top. The letter on the band is the owner (the first column of the
@@ -125,6 +143,20 @@ instead: of each member, of each zone, or of the largest owners.
 | `◌ joining` | owns nothing yet; it takes its ranges when it says that it is up |
 | `◐ draining` | owns nothing any more; it hands over what it had, then leaves |
 
+The **nodes of a store** have a status instead. The column **for** says how long they have had it.
+
+| Status | |
+|---|---|
+| `● current` | has every acknowledged write of its ranges |
+| `✗ down` | has stopped or is cut off, **and keeps its ranges** |
+| `◑ returning` | runs again, gets new writes, and copies what it has missed |
+| `◌ joining` | is new, and copies the ranges that a plan will give it |
+
+## The lines at the bottom
+They say what share of the ring lacks current copies, who is down, whom each return and each plan
+waits for, and what the loss of a zone would cost, for the zone where it costs most. A member that
+is no node counts as current while it is up. `e` lists all of these lines.
+
 ## Moves in progress
 What every draining member has to hand over, and what every joining member will take once it is
 up: from whom, to whom, how much of the ring (a part that two members must copy counts twice; to
@@ -133,7 +165,8 @@ from members to others while you looked. TRex says who must copy what; copying i
 
 ## The table
 **share** of the ring owned, in so many **ranges**; **copies** counts all it keeps, so it adds up to
-the replication factor. **lease**: the member leaves by itself if that lease expires.
+the replication factor. **lease**: the member leaves by itself if that lease expires. A node goes
+down instead.
 
 ## Keys
 `o` sort by share, id or state, `r` reverse, `/` only ids that begin so, `k` who owns a key,
@@ -159,13 +192,14 @@ selected. A click on the band selects its owner.
         self._moves: Final = Lines(classes="moves")
         self._summary: Final = Lines(classes="summary")
         self._detail: Final = Lines(classes="detail")
+        self._findings: Final = FindingsStrip()
         self._key: Final = FilterInput("a key: who owns it?")
         self._left: Final = Vertical(
             self._picture, self._legend, self._moves, classes="members-left"
         )
         self._view = View()
         self._state: MetadataState = EMPTY
-        self._placement: RingLayout = NOWHERE
+        self._placement: ShownRing = NOWHERE
         self._chosen: str | None = None
         """The name of the ring that the user has chosen."""
         self._working = False
@@ -173,11 +207,12 @@ selected. A click on the band selects its owner.
         self._next_s = 0.0
         """The monotonic time before which no new layout is computed."""
         self._rows: Sequence[str] = ()
-        self._ordered_of: RingLayout | None = None
+        self._ordered_of: ShownRing | None = None
         self._ordered_as: tuple[object, ...] = ()
 
     def compose(self) -> ComposeResult:
-        """Put the picture and the moves on the left, the table and the details on the right."""
+        """Put the picture and the moves on the left, the table and the details on the right, and
+        the findings below both."""
         with Horizontal():
             yield self._left
             with Vertical(classes="members-right"):
@@ -186,6 +221,7 @@ selected. A click on the band selects its owner.
                 yield self._table
                 yield self._key
                 yield self._detail
+        yield self._findings
 
     # --- what is shown
 
@@ -206,19 +242,27 @@ selected. A click on the band selects its owner.
                 self.refresh_bindings()
             self._draw_summary()
         self._work()
+        self._findings.follow(self._placement, self._state)
+        if self._placement.has_nodes:  # the times that are shown go on
+            self._fill_table()
+            self._draw_findings()
 
     @property
-    def placement(self) -> RingLayout:
+    def placement(self) -> ShownRing:
         """The newest computed layout; see :func:`dashboard.tui.placement.current`."""
         return self._placement
 
     @property
     def _ring_name(self) -> str:
-        """The ring to show: the chosen one while it exists, or else the first that has members."""
+        """The ring to show: the chosen one while it exists, or else the first that has nodes, or
+        else the first that has members."""
         state = self._state
         if self._chosen is not None and self._chosen in ("", *state.rings):
             return self._chosen
-        return next((name for name in ("", *state.rings) if any(members_of(state, name))), "")
+        names = ("", *state.rings)
+        if state.nodes:
+            return next(name for name in names if has_nodes(state, name))
+        return next((name for name in names if any(members_of(state, name))), "")
 
     def _work(self) -> None:
         """Compute the layout of the newest state in a thread, if the state has changed."""
@@ -239,9 +283,10 @@ selected. A click on the band selects its owner.
             )
         finally:
             took_s = time.monotonic() - began_s
-            self._next_s = began_s + took_s + min(PAUSE_S_MAX, PAUSE_SHARE * took_s)
+            self._next_s = began_s + took_s + pause_after(took_s)
             self._working = False
         self._picture.letters.give(self._placement.holdings)
+        self._findings.follow(self._placement, self._state)
         self._draw()
 
     def _draw(self) -> None:
@@ -252,6 +297,24 @@ selected. A click on the band selects its owner.
         self._draw_summary()
         self._draw_moves()
         self._draw_detail()
+        self._draw_findings()
+
+    def _draw_findings(self) -> None:
+        lines_max = max(FINDINGS_LINES_MIN, self.size.height // 4)
+        height = len(self._findings.picture)
+        self._findings.draw(self._placement, self._view.now_ms, max(20, self.size.width), lines_max)
+        if len(self._findings.picture) != height:  # the legend depends on the picture's size
+            self.call_after_refresh(self._draw)
+
+    @on(FindingsStrip.Examined)
+    def _examined(self) -> None:
+        self._draw_findings()
+        self._draw_moves()
+        self._draw_detail()
+
+    @property
+    def _columns(self) -> Sequence[Column]:
+        return NODE_COLUMNS if self._placement.has_nodes else COLUMNS
 
     def _fill_table(self) -> None:
         wanted = (self._order, self._reverse, self._filter.value)
@@ -260,17 +323,21 @@ selected. A click on the band selects its owner.
             self._rows = ordered(
                 self._placement, self._order, self._filter.value, reverse=self._reverse
             )
+        self._table.set_columns(self._columns)
         self._table.show(self._rows, self._cells, order=self._sorted_by)
 
     def _cells(self, name: str) -> tuple[Cell, ...]:
         member = self._placement.state.members.get(name)
         if member is None:
-            return tuple(("", "") for _ in COLUMNS)
+            return tuple(("", "") for _ in self._columns)
         held = self._placement.of(name)
-        style = STYLES_OF_STATES.get(member.state, "")
+        status = [_state_cell(member)]
+        if self._placement.has_nodes:
+            time_in_it = lasted(member.node.since_ms, self._view.now_ms) if member.node else "-"
+            status.append((time_in_it, ""))
         return (
             self._picture.mark(name) if held.owned else ("", ""),
-            (f"{SIGNS.get(member.state, '?')} {member.state}", style),
+            *status,
             (name, ""),
             (member.zone or "-", ""),
             (share(held.owned), ""),
@@ -307,8 +374,8 @@ selected. A click on the band selects its owner.
         self._left.styles.opacity = self._detail.styles.opacity = float(is_told)  # keeps sizes
         known = plural(len(members), "member") if members or is_told else ""
         states = [
-            (f"{SIGNS[state]} {count(placement.states[state])} {state}", STYLES_OF_STATES[state])
-            for state in STATES
+            (f"{sign} {count(placement.states[state])} {state}", style)
+            for state, (sign, style) in STATES.items()
             if placement.states.get(state)
         ]
         if width_of(((known, ""), *states)) + 2 * len(states) > self._right_width:
@@ -358,7 +425,10 @@ selected. A click on the band selects its owner.
         width = max(20, self._moves.size.width or self._left.size.width)
         placement = self._placement
         lines: list[Line] = []
-        for passing, word in ((placement.leaving, "draining"), (placement.joining, "joining")):
+        moving = [(placement.leaving, "draining"), (placement.joining, "joining")]
+        if (found := self._findings.of(placement)) and found.planned.ranges:
+            moving = [(found.planned, "plan")]  # joining nodes must wait for it
+        for passing, word in moving:
             if passing.ranges:
                 lines += _flow_lines(passing, f"{word}: {_to_copy(passing)}", width)
         if not lines:
@@ -397,7 +467,7 @@ selected. A click on the band selects its owner.
         for at, name in enumerate(replicas):
             member = self._placement.state.members.get(name)
             zone = f" in {line_of(member.zone)}" if member and member.zone else ""
-            state = f" {SIGNS.get(member.state, '?')} {member.state}" if member else " left"
+            state = f" {_state_cell(member)[0]}" if member else " left"
             letter, _ = self._picture.mark(name)
             words = f"{'owner  ' if at == 0 else 'replica'} {letter} {line_of(name)}{zone}{state}"
             lines.append((cut(words, width), "strong" if at == 0 else ""))
@@ -415,7 +485,9 @@ selected. A click on the band selects its owner.
         held = placement.of(member.id)
         tokens = len(member_tokens(member, placement.ring.settings.tokens_per_weight))
         how = "given" if member.tokens is not None else "derived"
-        head = f"{GUTTER} {line_of(member.id)}  {SIGNS.get(member.state, '?')} {member.state}"
+        head = f"{GUTTER} {line_of(member.id)}  {_state_cell(member)[0]}"
+        if member.node and member.node.since_ms:
+            head += f" since {moment(member.node.since_ms)}"
         zone, address = line_of(member.zone or "no zone"), line_of(member.address or "no address")
         lease = f"lease {member.lease}" if member.lease else "no lease"
         words = (
@@ -425,7 +497,12 @@ selected. A click on the band selects its owner.
             f"since slot {count(member.joined_slot)}, changed in "
             f"{count(member.updated_slot)}"
         )
-        lines = [(cut(head, width), "strong"), *((text, "") for text in wrap(words, width, 4))]
+        lines = [(cut(head, width), "strong")]
+        found = self._findings.of(placement)
+        if found and (wait := found.nodes.get(member.id)) and wait.why:
+            style = "bad" if wait.is_stuck else ""
+            lines += [(text, style) for text in wrap(line_of(why_waiting(wait)), width, 2)]
+        lines += [(text, "") for text in wrap(words, width, 4)]
         rows = ranges_of(member, placement.ring)
         if rows:
             listed = ", ".join(
@@ -448,7 +525,7 @@ selected. A click on the band selects its owner.
         name = self._table.selected
         return None if name is None else Subject("member", name)
 
-    def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
+    def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:
         """Explain a member, using the listener's state rather than the view."""
         if subject.kind != "member":
             return None
@@ -459,7 +536,12 @@ selected. A click on the band selects its owner.
                 f"# member {as_markdown(subject.name)}\n\nIt is in the ring `{name or 'default'}`. "
                 "Go to that ring with `n` to see what it owns."
             )
-        return explain_member(state, placement.ring, subject.name)
+        words = explain_member(state, placement.ring, subject.name)
+        found = self._findings.of(placement)
+        if found and (findings := in_words(found, view.now_ms)):
+            words += "\n\n## Its ring"
+            words += "".join(f"\n\n{as_markdown(text)}" for text, _ in findings)
+        return words
 
     @on(RowTable.Moved)
     def _moved(self) -> None:
@@ -514,6 +596,12 @@ selected. A click on the band selects its owner.
 
     def _focus_list(self) -> None:
         self._table.focus()
+
+
+def _state_cell(member: Member) -> Cell:
+    state = shown_state(member)
+    sign, style = STATES.get(state, ("?", ""))
+    return f"{sign} {state}", style
 
 
 def _to_copy(passing: Passing) -> str:

@@ -23,7 +23,7 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from trex_paxos.dashboard.fmt import count, plural
-from trex_paxos.dashboard.tui.placement import NOWHERE, SPACE, RingLayout, share
+from trex_paxos.dashboard.tui.placement import NOWHERE, SPACE, ShownRing, share
 from trex_paxos.dashboard.tui.widgets.lines import OWNERS, cut, look
 from trex_paxos.dashboard.tui.widgets.rows import line_of
 
@@ -118,13 +118,13 @@ class Group(msgspec.Struct, frozen=True):
     tokens: int
 
 
-def crowded(placement: RingLayout, width: int, height: int) -> bool:
+def crowded(placement: ShownRing, width: int, height: int) -> bool:
     """Whether the ranges are too small to distinguish on a circle of this size."""
     cells = sum(spot.depth == 0 for spot in spots(width, height))
     return placement.ring.members > len(LETTERS) or placement.ring.tokens > CROWDED * cells
 
 
-def groups(placement: RingLayout, letters: Letters) -> tuple[Group, ...]:
+def groups(placement: ShownRing, letters: Letters) -> tuple[Group, ...]:
     """The shares to draw: one for each member if there are few, else one for each zone, or with a
     single zone for the largest members. A last group holds the rest."""
     owners = len(placement.holdings)
@@ -158,14 +158,14 @@ def groups(placement: RingLayout, letters: Letters) -> tuple[Group, ...]:
     return tuple(found)
 
 
-def zone_digits(placement: RingLayout) -> dict[str, str]:
+def zone_digits(placement: ShownRing) -> dict[str, str]:
     """A digit for each zone, in order of name; "+" for those after the ninth."""
     names = sorted(name for name in placement.zones if name)
     return {name: str(at) if at < 10 else "+" for at, name in enumerate(names, 1)}
 
 
 def paint(
-    placement: RingLayout, letters: Letters, selected: str | None, width: int, height: int
+    placement: ShownRing, letters: Letters, selected: str | None, width: int, height: int
 ) -> tuple[tuple[Painted, ...], ...]:
     """The picture: ``height`` lines of ``width`` cells."""
     blank: Painted = (" ", "")
@@ -201,7 +201,7 @@ def paint(
     return tuple(map(tuple, field))
 
 
-def _zone(placement: RingLayout, digits: dict[str, str], name: str) -> str:
+def _zone(placement: ShownRing, digits: dict[str, str], name: str) -> str:
     member = placement.state.members.get(name)
     return digits.get(member.zone or "", " ") if member else " "
 
@@ -214,7 +214,7 @@ def _group_at(shares: Sequence[Group], token: int) -> Group:
     return shares[-1]
 
 
-def _words(placement: RingLayout, shares: int) -> list[str]:
+def _words(placement: ShownRing, shares: int) -> list[str]:
     ring = placement.ring
     named = sum(1 for name in placement.zones if name)
     words = [
@@ -251,7 +251,7 @@ def _clear(field: list[list[Painted]], y: int, x: int, word: str) -> bool:
 
 
 def legend(
-    placement: RingLayout, letters: Letters, width: int, height: int, lines_max: int, columns: int
+    placement: ShownRing, letters: Letters, width: int, height: int, lines_max: int, columns: int
 ) -> tuple[tuple[tuple[str, str], ...], ...]:
     """The legend of the picture's letters or digits, in at most ``lines_max`` lines of ``columns``.
     If ranges are drawn, one more line explains the symbols."""
@@ -305,12 +305,12 @@ class RingPicture(Widget):
         self._placement = NOWHERE
         self._selected: str | None = None
         self._lines: tuple[tuple[Painted, ...], ...] = ()
-        self._painted: RingLayout | None = None
+        self._painted: ShownRing | None = None
         self._drawn: tuple[object, ...] = ()
         self._shares: dict[tuple[str, str], Painted] = {}
         """While shares are drawn: the symbol and style of each group, by kind and name."""
 
-    def show(self, placement: RingLayout, selected: str | None) -> None:
+    def show(self, placement: ShownRing, selected: str | None) -> None:
         """Show ``placement``, whose members were given letters; mark what ``selected`` holds. Only
         lines that changed are drawn."""
         self._placement = placement

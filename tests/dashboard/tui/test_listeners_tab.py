@@ -263,6 +263,8 @@ async def test_mixed_versions_and_a_name_used_twice_are_told():
         assert "! same name twice: cache-1" in text
         assert text.count("cache-1 (twice)") == 2
         assert "another process uses this name too" in text
+    async with on_stage(ListenersPane(), seen(told, ages_ms=[60_000])) as (stage, _):
+        assert "twice" not in stage.text(), "it was killed and started again"
 
 
 @pytest.mark.slow

@@ -1,0 +1,91 @@
+"""The lines at the bottom of the Members tab, with the findings about the ring that it shows."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from textual.message import Message
+
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.dashboard.fmt import count, one_line
+from trex_paxos.dashboard.tui.placement import NOWHERE, ShownRing, current, pause_after
+from trex_paxos.dashboard.tui.tabs.ring_findings import RingExaminer, RingFindings, in_words
+from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, wrap
+from trex_paxos.runtime.aio.thread_pool import Workers
+
+FINDING_LINES: Final = 2
+"""Maximum number of lines for one finding."""
+
+
+class FindingsStrip(Lines):
+    """Examines the ring in a thread of its own, so that the table does not wait for it. It is
+    hidden while there is nothing to say."""
+
+    class Examined(Message):
+        """There are new findings."""
+
+    def __init__(self) -> None:
+        super().__init__(classes="findings")
+        self.display = False
+        self._examiner: Final = RingExaminer()
+        self._thread: Final = Workers("trex-findings")
+        self._found: RingFindings | None = None
+        self._working = False
+        self._next_s = 0.0
+        """The monotonic time before which the same ring is not examined again."""
+
+    def on_unmount(self) -> None:
+        """Stop the worker thread."""
+        self._thread.close()
+
+    def of(self, placement: ShownRing) -> RingFindings | None:
+        """The findings for ``placement``; None while they are being worked out."""
+        found = self._found
+        return found if found is not None and found.describes(placement) else None
+
+    def follow(self, placement: ShownRing, newest: MetadataState) -> None:
+        """Examine ``placement``, if it or the plans in the ``newest`` state may have changed."""
+        if self._working or placement is NOWHERE:
+            return
+        state = newest if current(placement, newest, placement.name) else placement.state
+        found = self._found
+        if found is not None and found.placement.name == placement.name:
+            is_same = found.placement is placement and found.state.config is state.config
+            if is_same or time.monotonic() < self._next_s:
+                return
+        self._working = True
+        self.run_worker(self._examine(placement, state), group="findings", exit_on_error=True)
+
+    async def _examine(self, placement: ShownRing, state: MetadataState) -> None:
+        began_s = time.monotonic()
+        try:
+            self._found = await self._thread.run(
+                self._examiner.examine, placement, state, abandon_on_cancel=True
+            )
+        finally:
+            self._next_s = time.monotonic() + pause_after(time.monotonic() - began_s)
+            self._working = False
+        self.post_message(self.Examined())
+
+    def draw(self, placement: ShownRing, now_ms: int, width: int, lines_max: int) -> None:
+        """Show as many findings for ``placement`` as fit."""
+        if found := self.of(placement):
+            self.put(_fitted(in_words(found, now_ms), width, lines_max))
+        elif self.picture:  # old findings would be false now. The same height keeps the tab still
+            blank: list[Line] = [()] * (len(self.picture) - 1)
+            self.put([(("working out the current copies…", "dim"),), *blank])
+        self.display = bool(self.picture)
+
+
+def _fitted(findings: Sequence[Piece], width: int, lines_max: int) -> list[Line]:
+    lines: list[Line] = []
+    for at, (words, style) in enumerate(findings):
+        first, *rest = wrap(one_line(words), width - 2, FINDING_LINES)
+        left = len(findings) - at
+        note_lines = 1 if left > 1 else 0
+        if len(lines) + 1 + len(rest) + note_lines > lines_max:
+            return [*lines, ((f"  and {count(left)} more: press e to see all", "dim"),)]
+        lines += [((text, style),) for text in (first, *(f"  {each}" for each in rest))]
+    return lines

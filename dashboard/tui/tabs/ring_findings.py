@@ -1,0 +1,199 @@
+"""What the Members tab says about the health of a ring: missing copies, zones, and who waits.
+
+Pure. The figures come from ``core.metadata.nodes.health``. :class:`RingExaminer` visits every range
+after a change of the ring, so it runs in a thread. Putting its findings into words is cheap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes.health import NodeWait, PlanWait, ShortShares
+from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, named
+from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key
+from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.dashboard.fmt import age, plural
+from trex_paxos.dashboard.tui.placement import (
+    NOTHING_PASSES,
+    SPACE,
+    Passing,
+    ShownRing,
+    passing_of,
+    share,
+)
+from trex_paxos.dashboard.tui.widgets.lines import Piece
+
+SIGNS: Final = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
+"""The sign at the beginning of a finding, by its style."""
+
+
+class CopyShares(msgspec.Struct, frozen=True):
+    """The shares of a ring that lack copies: ``now``, and without each of its ``zones``. Of the
+    share ``crowded``, one zone holds more copies than it must."""
+
+    now: ShortShares
+    zones: dict[str, ShortShares]
+    crowded: float
+
+
+class RingFindings(msgspec.Struct, frozen=True):
+    """The health of the ring of ``placement``, as of ``state``."""
+
+    placement: ShownRing
+    state: MetadataState
+    min_current: int
+    copies: CopyShares
+    plans: Sequence[PlanWait]
+    nodes: dict[str, NodeWait]
+    """The nodes that are not current, by id."""
+    planned: Passing
+    """What the started plan of its nodes moves, unless that is a join."""
+
+    def describes(self, placement: ShownRing) -> bool:
+        """Whether the shares hold for ``placement``, which may be newer."""
+        own = self.placement
+        is_same_ring = own.name == placement.name and own.ring.places_as(placement.ring)
+        return is_same_ring and own.not_up == placement.not_up
+
+
+class RingExaminer:
+    """Examines one state after another, and keeps what is slow to compute. Only one thread may use
+    it at a time."""
+
+    def __init__(self) -> None:
+        self._views = KeptViews()
+        self._plans = KeptPlans()
+        self._last: RingFindings | None = None
+
+    def examine(self, placement: ShownRing, state: MetadataState) -> RingFindings:
+        """The findings for ``placement``. ``state`` has the same members, but may have newer
+        plans."""
+        name, plans = placement.name, self._plans.of(state)
+        view = self._views.of(state, name, placement.ring, plans)
+        waits = health.plan_waits(view)
+        nodes = {each.id: each for each in health.node_waits(view, waits)}
+        for plan in plans:
+            if not plan.of_nodes and ring_name_of(state.rings, plan.member) == name:
+                waits.append(_wait_of_members(plan, state))
+        planned = NOTHING_PASSES
+        if view.started is not None and view.started.change != "join":
+            planned = passing_of(view.layout.outcome(view.started).moves)
+        copies = self._copies(view, placement)
+        self._last = RingFindings(placement, state, view.min_current, copies, waits, nodes, planned)
+        return self._last
+
+    def _copies(self, view: NodeRing, placement: ShownRing) -> CopyShares:
+        last = self._last
+        if last and last.describes(placement) and last.min_current == view.min_current:
+            return last.copies
+        now, zones = health.short_shares(view), health.zone_losses(view)
+        return CopyShares(now, zones, health.crowded_share(view))
+
+
+def _wait_of_members(plan: Plan, state: MetadataState) -> PlanWait:
+    """What a plan of ordinary members waits for."""
+    if plan.step != "started":
+        return PlanWait(plan, (), "Waiting to be started")
+    names = tuple(each for each in plan.gainers if fetched_key(plan, each) not in state.config)
+    why = f"Waiting for {named(names)} to copy" if names else "Waiting to be finished"
+    return PlanWait(plan, names, why)
+
+
+# --- in words ----------------------------------------------------------------------------------
+
+
+def in_words(findings: RingFindings, now_ms: int) -> list[Piece]:
+    """The findings, each with its sign and style. What needs an operator comes first."""
+    waits = sorted(_waits(findings, now_ms), key=lambda each: each[1] != "bad")
+    found = (*_copies_now(findings), *waits, *_zones(findings))
+    return [(f"{SIGNS[style]} {words}", style) for words, style in found]
+
+
+def lasted(since_ms: int, now_ms: int) -> str:
+    """How long ago ``since_ms`` was; "?" if the log has no time for it."""
+    return age(now_ms - since_ms) if since_ms else "?"
+
+
+def why_waiting(wait: PlanWait | NodeWait) -> str:
+    """Why a plan or a node waits, with the members that it waits for."""
+    if wait.members and named(wait.members) not in wait.why:
+        return f"{wait.why} (waits for {named(wait.members)})"
+    return wait.why
+
+
+def _copies_now(findings: RingFindings) -> Iterator[Piece]:
+    placement, short = findings.placement, findings.copies.now
+    if not placement.has_nodes and "down" not in placement.states:
+        return  # ordinary members may be fewer than the copies on purpose
+    copies = plural(placement.ring.settings.replication_factor, "current copy", "current copies")
+    if short.degraded:
+        parts = [f"{_percent(short.degraded)} of the ring has fewer than {copies}"]
+        if placement.has_nodes and short.unwritable:
+            parts.append(f"{_percent(short.unwritable)} too few for a write")
+        if short.unreadable:
+            parts.append(f"{_percent(short.unreadable)} none")
+        yield ", ".join(parts), "bad" if len(parts) > 1 else "warn"
+    elif placement.has_nodes and placement.ring.members:
+        yield f"Every range has {copies}. A write needs {findings.min_current}", "ok"
+
+
+def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
+    """One finding for the nodes that are down, one for each reason of a return, one for a plan."""
+    down: list[NodeWait] = []
+    returns: dict[tuple[str, bool], list[NodeWait]] = {}
+    for each in sorted(findings.nodes.values(), key=lambda each: each.since_slot):
+        if each.status == "down":
+            down.append(each)
+        elif each.status == "returning":
+            returns.setdefault((why_waiting(each), each.is_stuck), []).append(each)
+    if down:
+        yield f"Down: {_with_times(down, now_ms)}", "warn"
+    for (why, is_stuck), nodes in returns.items():
+        yield f"Returning: {_with_times(nodes, now_ms)}. {why}", "bad" if is_stuck else "note"
+    for wait in findings.plans:
+        yield f"{_title(wait.plan)}: {why_waiting(wait)}", "bad" if wait.is_stuck else "note"
+
+
+def _with_times(nodes: Iterable[NodeWait], now_ms: int) -> str:
+    return named(f"{each.id} for {lasted(each.since_ms, now_ms)}" for each in nodes)
+
+
+def _title(plan: Plan) -> str:
+    if plan.change == "replace":
+        return f"Replacement of {plan.member} by {plan.successor}"
+    if plan.change == "join" and plan.places:
+        return f"Join of {named(place.id for place in plan.places)}"
+    return f"{plan.change.capitalize()} of {plan.member}"
+
+
+def _zones(findings: RingFindings) -> Iterator[Piece]:
+    """What the loss of the most expensive zone would cost, and whether a zone is crowded."""
+    zones, has_nodes = findings.copies.zones, findings.placement.has_nodes
+    if not zones:
+        return
+    zone = max(zones, key=lambda name: (zones[name].unreadable, zones[name].unwritable))
+    lost, costs = zones[zone], []
+    if has_nodes and lost.unwritable:
+        costs.append(f"{_percent(lost.unwritable)} could not be written")
+    if lost.unreadable:
+        costs.append(f"{_percent(lost.unreadable)} would have no current copy")
+    if costs:
+        yield f"If zone {zone} failed, {' and '.join(costs)}", "note"
+    elif has_nodes:
+        yield "If any one zone failed, every range could still be written", "ok"
+    else:
+        yield "If any one zone failed, every range would still have a copy", "ok"
+    if crowded := findings.copies.crowded:
+        yield (
+            f"For {_percent(crowded)} of the ring, one zone holds more copies than it must",
+            "warn",
+        )
+
+
+def _percent(part: float) -> str:
+    return share(round(part * SPACE))
