@@ -8,6 +8,7 @@ form a cluster.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machi
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.nodes.restoring import without_sources
 from trex_paxos.core.replica import Capture, name_of
 from trex_paxos.core.seed import (
     Merged,
@@ -170,14 +172,14 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
 
 def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
     """The state ``data``, with ``slot`` as the only revision that etcd's clients may ask for. So a
-    watcher of the old cluster is told to read again: writes that it has seen may be undone."""
+    watcher of the old cluster is told to read again: writes that it has seen may be undone.
+    For the same reason, no node of a store counts as a source."""
     head, metadata, service = split_state(data)
     state = state_from(metadata)
     if state.level < 4:
         return [data]
-    chunks = state_chunks(
-        msgspec.structs.replace(state, slot=slot, revision=slot, compacted=slot, deleted=())
-    )
+    state = msgspec.structs.replace(state, slot=slot, revision=slot, compacted=slot, deleted=())
+    chunks = state_chunks(without_sources(state, time.time_ns() // 1_000_000))
     return chunks if head is None else joined_state(head, chunks, [service])
 
 
