@@ -255,14 +255,11 @@ class _Lowest:
             return by_lease[holder.lease]
         if holder.is_required:
             return -1
-        if not holder.lease:
-            return self.of_all
-        # The holder has no listener of its own, or an older version. A listener with an older lease
-        # belongs to a predecessor. A newer lease means that the member has just moved to it.
-        slots = [by_lease[0]] if 0 in by_lease else []
-        if self.newest_lease > holder.lease:
-            slots.append(by_lease[self.newest_lease])
-        return min(slots, default=-1)
+        if 0 not in by_lease and self.newest_lease < holder.lease:
+            return -1  # these may all be predecessors
+        # The holder has no listener of its own, runs an older version, or was paused before it
+        # could report its lease.
+        return self.of_all
 
 
 class AppliedSlots:

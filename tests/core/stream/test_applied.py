@@ -29,7 +29,7 @@ CASES = {
     "the holder is ahead": (ON_7, [(7, 90), (0, 30), (5, 20), (9, 10)], 90),
     "the holder has two listeners": (ON_7, [(7, 90), (7, 30)], 30),
     "sidecars": (ON_7, [(0, 90), (0, 30)], 30),
-    "a sidecar and a crashed predecessor": (ON_7, [(0, 90), (5, 30)], 90),
+    "a holder that was paused before it reported its lease": (ON_7, [(0, 90), (5, 30)], 30),
     "only a predecessor": (ON_7, [(5, 90)], -1),
     "a successor": (ON_7, [(0, 90), (9, 30)], 30),
     "a node": (ONLY_7, [(7, 90), (0, 30)], 90),

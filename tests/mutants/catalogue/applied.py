@@ -36,8 +36,8 @@ MUTANTS = (
         "namesake-on-an-older-lease-counts",
         "a predecessor does not report for the member",
         ROSTER,
-        "        if self.newest_lease > holder.lease:\n",
-        "        if self.newest_lease:\n",
+        "        if 0 not in by_lease and self.newest_lease < holder.lease:\n",
+        "        if False:\n",
         COUNTS,
     ),
     one(
