@@ -29,6 +29,7 @@ from trex_paxos.core.access import voter_name
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.core.machine import SERVICE_PREFIX, Machine
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
+from trex_paxos.core.metadata.commands import LeaseExpire, Reason
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
@@ -258,7 +259,12 @@ class InProcessCluster:
         number = lease_id(lease)
         await self._leader()
         async with connect(self._config, self.credentials(), deadline_s=self.deadline_s) as admin:
-            await admin.revoke(number)
+            try:
+                await admin.revoke(number)
+            except Rejected as error:
+                if error.reason != Reason.INVALID:
+                    raise
+                await admin.execute(LeaseExpire(number))  # that of a node cannot be revoked
         for client in self._clients.copy():
             with suppress(Rejected):  # from which the client learns that the lease is gone
                 await client.revoke(number, deadline_s=self.deadline_s)

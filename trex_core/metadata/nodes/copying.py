@@ -118,7 +118,10 @@ def no_source(view: NodeRing, owners: Iterable[Collection[str]]) -> Obstacle | N
             awaited.update(row.id for row in sources)
             is_lost = is_lost or not sources
     if is_lost:
-        why = "All nodes that had the newest writes of some ranges have lost their data"
+        why = (
+            "All nodes that had the newest writes of some ranges have lost their data, or the "
+            "cluster was restored from a backup"
+        )
         return Obstacle(tuple(sorted(awaited)), why)
     if not awaited:
         return None

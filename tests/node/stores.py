@@ -1,0 +1,122 @@
+"""Small stores on ``open_node``, all in one process, for tests on a real cluster."""
+
+from __future__ import annotations
+
+import itertools
+from contextlib import asynccontextmanager
+
+import anyio
+
+from trex_paxos import open_node
+from trex_paxos.voters import Rejected
+
+SOON_S = 120
+KEYS = [f"key-{number}" for number in range(40)]
+
+
+class Stores:
+    """The nodes of the ring ``name``. ``disks[id]`` has (version, value) by key."""
+
+    def __init__(self, cluster, client, name):
+        self.cluster, self.client, self.name = cluster, client, name
+        self.nodes, self.disks, self.blocks = {}, {}, {}
+        self.copies = []
+        """The node and the source of each copy."""
+        self.broken = set()
+        """The nodes whose copy function raises."""
+        self._versions = itertools.count(1)
+
+    def id(self, short):
+        return f"{self.name}/{short}"
+
+    async def start(self, short, *, has_data=None, **options):
+        name = self.id(short)
+        has_data = name in self.disks if has_data is None else has_data
+        disk = self.disks[name] = self.disks.get(name, {}) if has_data else {}
+
+        async def copy(source, ranges):
+            if name in self.broken:
+                raise OSError("the disk is full")
+            self.copies.append((name, source.id))
+            for key, row in self.disks[source.id].items():
+                if key in ranges:
+                    disk[key] = max(row, disk.get(key, row))
+
+        async def delete(ranges):
+            for key in [key for key in disk if key in ranges]:
+                del disk[key]
+
+        options = {"ttl_ms": 60_000, "cluster": self.cluster.config_path, **options}
+        block = open_node(name, copy=copy, delete=delete, has_data=has_data, **options)
+        self.nodes[short] = await block.__aenter__()
+        self.blocks[short] = block
+        return self.nodes[short]
+
+    async def serve(self, *shorts, **options):
+        """Start these nodes, and wait until all are current in each running node's view."""
+        for short in shorts:
+            await self.start(short, **options)
+        await self.current(*shorts)
+
+    async def current(self, *shorts):
+        for short in shorts:
+            await self.nodes[short].wait_current(deadline_s=SOON_S)
+        await self.settle()
+
+    async def settle(self):
+        for node in self.nodes.values():
+            await node.listener.barrier(SOON_S)
+
+    async def stop(self, *shorts):
+        for short in shorts:
+            del self.nodes[short]
+            await self.blocks.pop(short).__aexit__(None, None, None)
+        await self.settle()
+
+    async def put(self, at, key, value, deadline_s=SOON_S):
+        row = next(self._versions), value
+
+        async def send(member):
+            self.disks[member.id][key] = row
+
+        return await self.nodes[at].write(key, send, deadline_s=deadline_s)
+
+    async def put_all(self, at, value):
+        for key in KEYS:
+            await self.put(at, key, value)
+
+    async def get(self, at, key, deadline_s=SOON_S):
+        async def ask(member):
+            async with self.nodes[member.id.partition("/")[2]].reading(key):
+                return self.disks[member.id][key][1]
+
+        return await self.nodes[at].read(key, ask, deadline_s=deadline_s)
+
+    def values(self):
+        """The values of all keys at all their current owners."""
+        node = next(iter(self.nodes.values()))
+        return {self.disks[each.id][key][1] for key in KEYS for each in node.readers(key)}
+
+    async def owners(self):
+        return [(await self.client.owner(key, ring=self.name)).replicas for key in KEYS]
+
+    async def until(self, is_so):
+        """Wait for what follows some change of the ring."""
+        with anyio.fail_after(SOON_S):
+            while not is_so():
+                await anyio.sleep(0.01)
+
+
+@asynccontextmanager
+async def open_stores(cluster, name, replicas=3):
+    client = await cluster.client()
+    try:
+        await client.rings.create(name, prefix=f"{name}/", replicas=replicas, tokens_per_weight=8)
+    except Rejected as error:
+        assert error.reason == "exists", error
+    stores = Stores(cluster, client, name)
+    try:
+        yield stores
+    finally:
+        for block in stores.blocks.values():
+            await block.__aexit__(None, None, None)
