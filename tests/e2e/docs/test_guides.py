@@ -28,6 +28,7 @@ PROGRAMS = {
 }
 PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin"
 SOON_S = 120
+FRUITS = ["apple", "banana", "cherry", "damson", "elder", "fig"]
 
 
 @pytest.fixture
@@ -126,7 +127,7 @@ def test_three_equal_processes_go_on_when_their_scheduler_is_killed(start, tmp_p
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_path):
-    setting, two, write, third, read = blocks("sh", RING)
+    setting, two, write, third, read, again = blocks("sh", RING)
     with tempfile.TemporaryDirectory(prefix="trex-test-") as place:
         dev = start("trex", "dev", TMPDIR=place)
         cluster = {"TREX_CONFIG": dev.wait_for_line(r"export TREX_CONFIG=(\S+)", SOON_S)[1]}
@@ -138,8 +139,9 @@ def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_pat
 
         def start_nodes(block):
             """On free ports instead of those shown."""
-            lines = {line.split()[-2]: line.split()[:-2] for line in block.splitlines()}
-            nodes.update({port: start(*words, "0", **cluster) for port, words in lines.items()})
+            lines = {line.split()[3]: line.removesuffix("&") for line in block.splitlines()}
+            for port, line in lines.items():
+                nodes[port] = start(*line.replace(port, "0").split(), **cluster)
             for port in lines:
                 ports[port] = nodes[port].wait_for_line(r"on port (\d+)", SOON_S)[1]
 
@@ -152,5 +154,9 @@ def test_a_node_fetches_its_share_and_no_key_is_lost_with_another(start, tmp_pat
         nodes["8001"].kill()
         assert typed(read).splitlines() == ['"ripe"'] * 6
         with connect_blocking(cluster["TREX_CONFIG"], deadline_s=SOON_S) as client:
-            assert all(member.lease for member in client.members())
+            owners = [client.owner(key).replicas for key in FRUITS]
+            start_nodes(again)
+            assert [client.owner(key).replicas for key in FRUITS] == owners
+        own = [key for key, names in zip(FRUITS, owners, strict=True) if "node-1" in names]
+        assert own and f"with {own}" in nodes["8001"].output
         assert dev.terminate(SOON_S) == 0
