@@ -140,6 +140,8 @@ KNOWN = {
     "voters/txnfile.py": "http.txn",
     "listeners/writes/calls.py": None,  # the result of a request, from a voter by TLS
     "listeners/writes/parameters.py": "http.member",
+    "listeners/writes/node_tickets.py": "http.ticket",
+    "listeners/writes/node_work.py": None,  # an error that its own service has encoded
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "dashboard/cli/commands/call.py": None,  # the result of a call, from a voter by TLS
     "dashboard/tui/sql_text.py": "dashboard.sqltext",

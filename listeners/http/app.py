@@ -26,6 +26,7 @@ from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.events import EVENTS, events
 from trex_paxos.listeners.http.history import StoredChanges
+from trex_paxos.listeners.http.key_nodes import KEY_NODES, key_nodes
 from trex_paxos.listeners.http.openapi import Operation, document
 from trex_paxos.listeners.http.parameters import (
     Level,
@@ -46,9 +47,13 @@ from trex_paxos.runtime.http.sight import Sight
 _UNBUFFERED: Final = {"x-accel-buffering": "no"}
 """Without this header, nginx holds events back until its buffer is full."""
 SERVICE_PATH: Final = "/v1/service/{method}"
+NODE_PATH: Final = "/v1/nodes/{id}"
+WORK_PATH: Final = "/v1/nodes/{id}/work"
 _ANY_TEXT: Final = "trex_text"
 _WRITE: Final = re.compile(
-    r"(PUT|DELETE) .*/v1/(config|members|leases)/.*|POST .*/v1/(txn|leases|leases/.*)", re.DOTALL
+    r"(PUT|DELETE) .*/v1/(config|members|leases|nodes)/.*"
+    r"|POST .*/v1/(txn|leases|(leases|nodes)/.*)",
+    re.DOTALL,
 )
 """The method and path of the requests that ``trex_paxos.listeners.writes`` answers."""
 
@@ -89,10 +94,10 @@ async def _changes(stored: StoredChanges, watch: Watch, request: Request) -> Res
 
 
 _KEEP_TO_SIGHT: Final = {
-    "GET": ("/v1/changes", *(each.path for each in RESOURCES)),
-    "PUT": ("/v1/config/{key}", "/v1/members/{id}"),
+    "GET": ("/v1/changes", KEY_NODES.path, *(each.path for each in RESOURCES)),
+    "PUT": ("/v1/config/{key}", "/v1/members/{id}", NODE_PATH),
     "DELETE": ("/v1/config/{key}", "/v1/members/{id}", "/v1/leases/{lease}"),
-    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH),
+    "POST": ("/v1/txn", "/v1/leases", "/v1/leases/{lease}/renew", SERVICE_PATH, WORK_PATH),
 }
 """The operations that keep to a limit on reading. Any other refuses a caller that has one."""
 
@@ -172,6 +177,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
         for each in RESOURCES
     ]
     served += [
+        (KEY_NODES, key_nodes),
         (
             Operation("GET", "/v1/changes", _changes.__doc__, Since, responses.Event, EVENTS),
             partial(_changes, StoredChanges(listener, client)),

@@ -29,6 +29,7 @@ DEFAULT_RING: Final = "default"
 _UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
 
 Slot = Annotated[int, Meta(ge=0, le=SLOT_MAX)]
+RingName = Annotated[str, Meta(description="The name of the ring.", min_length=1)]
 _Q = TypeVar("_Q", bound=msgspec.Struct)
 
 
@@ -87,7 +88,7 @@ class OfKey(Anything, frozen=True, kw_only=True):
 class OfRing(Anything, frozen=True, kw_only=True):
     """The parameters for reading one ring."""
 
-    ring: Annotated[str, Meta(description="The name of the ring.", min_length=1)] = DEFAULT_RING
+    ring: RingName = DEFAULT_RING
 
     @property
     def name(self) -> str:
@@ -99,6 +100,16 @@ class OfRingKey(OfRing, frozen=True, kw_only=True):
     """The parameters for finding a key on a ring."""
 
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
+
+
+class OfKeyNodes(Level, frozen=True, kw_only=True):
+    """The parameters for finding the nodes of a key."""
+
+    key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
+    ring: RingName = DEFAULT_RING
+    read: Annotated[
+        Literal["linearizable"], Meta(description="An older answer could lose a write.")
+    ] = "linearizable"
 
 
 class OfMember(Anything, frozen=True, kw_only=True):

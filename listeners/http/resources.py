@@ -101,11 +101,12 @@ def _rings(listener: Listener, _about: Anything, sight: Sight) -> Content:
 
 def _ring(listener: Listener, about: OfRing, _sight: Sight) -> Content:
     """Read a whole ring: the token ranges and the members that hold them."""
-    ranges = _ring_asked(listener, about).ranges()
+    ranges = ring_asked(listener, about).ranges()
     return responses.listed(listener.applied, "ranges", map(responses.ring_range, ranges))
 
 
-def _ring_asked(listener: Listener, about: OfRing) -> Ring:
+def ring_asked(listener: Listener, about: OfRing) -> Ring:
+    """The ring that a request names. Raises :class:`RefusedError`."""
     found = listener.rings.get(about.name)
     if found is None:
         raise _missing(f"ring {about.ring!r}. GET /v1/rings lists the rings", listener)
@@ -118,13 +119,14 @@ def _prefix_of(listener: Listener, ring: str) -> str:
     return "" if spec is None else spec.prefix
 
 
-def _ring_needs(listener: Listener, about: OfRing) -> tuple[str, str]:
+def ring_needs(listener: Listener, about: OfRing) -> tuple[str, str]:
+    """What a caller must be able to read to learn about a ring, and words for it."""
     return _prefix_of(listener, about.name), f"the ring {about.ring!r}"
 
 
 def _owner(listener: Listener, about: OfRingKey, _sight: Sight) -> Content:
     """Find the members that hold a key of your application."""
-    replicas = _ring_asked(listener, about).replicas(about.key)
+    replicas = ring_asked(listener, about).replicas(about.key)
     owner = replicas[0] if replicas else None
     token = str(key_token(about.key))
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas)
@@ -219,8 +221,8 @@ RESOURCES: Final = (
     ),
     Resource("/v1/members", Anything, responses.MembersAnswer, _of_members, _members, None),
     Resource("/v1/rings", Anything, responses.RingsAnswer, _of_rings, _rings, None),
-    Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, _ring_needs),
-    Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_ring, _owner, _ring_needs),
+    Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
+    Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_ring, _owner, ring_needs),
     Resource(
         "/v1/prometheus/targets",
         Anything,

@@ -20,8 +20,10 @@ from trex_paxos.core.metadata.commands import (
     ConfigEntry,
     Lease,
     Member,
+    NodeMember,
     Row,
 )
+from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.ring import Range, RingSettings
 
 PIECE_BYTES: Final = 64 << 10
@@ -57,9 +59,24 @@ class ConfigAnswer(msgspec.Struct, frozen=True):
     entries: tuple[Entry, ...]
 
 
+class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """A node of a store has had its `status` since the slot `since_slot`, at the time `since_ms`
+    (milliseconds since 1970). It last began to copy in the slot `epoch`, and last stopped being
+    current in the slot `current_until`. `listens` is false if it is held over HTTP."""
+
+    status: NodeStatus
+    since_ms: int
+    since_slot: int
+    epoch: int
+    current_until: int
+    has_data: bool
+    listens: bool
+    accepts_loss: bool
+
+
 class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
     """A member. `tokens` is null if they are derived from its id and weight. `lease` is null if the
-    member is not attached to a lease."""
+    member is not attached to a lease. `node` is present if it is a node of a store."""
 
     id: str
     address: str | None
@@ -71,6 +88,7 @@ class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
     lease: int | None
     joined_slot: int
     updated_slot: int
+    node: NodeFacts | UnsetType = UNSET
 
 
 class MemberAnswer(MemberRow, frozen=True, kw_only=True):
@@ -128,6 +146,31 @@ class OwnerAnswer(msgspec.Struct, frozen=True):
     token: Token
     owner: str | None
     replicas: tuple[str, ...]
+
+
+class NodeContact(msgspec.Struct, frozen=True):
+    """A live node. Name its `lease` in each request to it, so that no other process answers. It may
+    have lost what it got in an earlier `epoch`."""
+
+    id: str
+    address: str | None
+    lease: int
+    epoch: int
+
+
+class KeyNodesAnswer(msgspec.Struct, frozen=True):
+    """The `readers` of a key are its current owners, and its `writers` must all get a write. No
+    write may be acknowledged unless there are `enough` readers, which is at least `min_current`.
+    Else `why_too_few` names those that are missing."""
+
+    as_of: AsOf
+    key: str
+    token: Token
+    readers: tuple[NodeContact, ...]
+    writers: tuple[NodeContact, ...]
+    min_current: int
+    enough: bool
+    why_too_few: str
 
 
 class LeaseRow(msgspec.Struct, frozen=True):
@@ -252,6 +295,9 @@ def _member_fields(row: Member) -> dict[str, Any]:
     fields = msgspec.structs.asdict(row)
     fields["tokens"] = None if row.tokens is None else tuple(map(str, row.tokens))
     fields["lease"] = row.lease or None
+    fields["node"] = UNSET
+    if row.node is not None:
+        fields["node"] = NodeFacts(status=status_of(row), **msgspec.structs.asdict(row.node))
     return fields
 
 
@@ -308,6 +354,9 @@ def stored_change(
     for row in (old, new):
         if row is not None and row.get("tokens") is not None:
             row["tokens"] = list(map(str, row["tokens"]))
+        if row is not None and row.get("node") is not None:
+            stored = NodeMember(*(row[name] for name in NodeMember.__struct_fields__))
+            row["node"]["status"] = status_of(stored)
     fields = {"kind": kind, "key": key, "old": old, "new": new}
     return cast("ChangeShown", msgspec.convert(fields, _CHANGES.get(kind, ConfigChange)))
 

@@ -18,6 +18,8 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberRangeCompare,
     MemberUpdate,
+    NodeHold,
+    NodesCompare,
     Operation,
     Reason,
     RejectedResult,
@@ -26,6 +28,7 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     text_bytes,
 )
+from trex_paxos.listeners.http.parameters import SLOT_MAX
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.writes.parameters import (
     AnyWrite,
@@ -36,6 +39,7 @@ from trex_paxos.listeners.writes.parameters import (
     LeaseWrite,
     MemberFields,
     MemberWrite,
+    NodeFields,
     OnceHeaders,
     ValueWrite,
     WriteAnswer,
@@ -130,6 +134,16 @@ def delete_member(about: MemberWrite, headers: IfHeaders, _body: bytes) -> Order
     """Remove a member."""
     write = do.leave(about.id)
     return _if(headers, MemberRangeCompare, about.id, write) or Order(write)
+
+
+def hold_node(name: str, new: NodeFields) -> Order:
+    """Put a node on a lease, unless it is on that lease already."""
+    _check_name("id", name, NAME_BYTES_MAX)
+    listens = False  # so nobody waits for it, and each check of its program asks the voters
+    fields = new.address, new.zone, new.weight, new.attributes
+    hold = NodeHold(name, new.lease, new.has_data, listens, *fields)
+    is_held = when.member(name, lease=new.lease), NodesCompare((name,), SLOT_MAX)
+    return Order(Txn(is_held, (), (hold,)))
 
 
 def txn(_about: AnyWrite, _headers: OnceHeaders, body: bytes) -> Order:

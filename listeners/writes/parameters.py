@@ -6,7 +6,7 @@ The OpenAPI document is generated from them.
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -14,8 +14,9 @@ from starlette.requests import Request
 
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import MemberState
+from trex_paxos.core.metadata.nodes.status import NodeStatus
 from trex_paxos.listeners.http.parameters import SLOT_IN_TAG, SLOT_MAX, Level, Slot, converted
-from trex_paxos.listeners.http.responses import Token
+from trex_paxos.listeners.http.responses import AsOf, Token
 from trex_paxos.runtime.files import check_depth
 from trex_paxos.runtime.http.errors import Failure, RefusedError
 
@@ -59,7 +60,7 @@ class ValueWrite(KeyWrite, frozen=True, kw_only=True):
 
 
 class MemberWrite(AnyWrite, frozen=True, kw_only=True):
-    """The parameters for removing a member."""
+    """The parameters for a request about one member."""
 
     id: Annotated[str, Meta(min_length=1, description="The id of the member, percent-encoded.")]
 
@@ -124,8 +125,8 @@ class IfHeaders(OnceHeaders, frozen=True):
 
 
 class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All fields of a member. Those left out get their defaults. `id` and the slots are ignored, so
-    that the answer of a GET can be sent back."""
+    """All fields of a member. Those left out get their defaults. `id`, `node` and the slots are
+    ignored, so that the answer of a GET can be sent back."""
 
     address: Annotated[str, Meta(min_length=1)] | None = None
     zone: Annotated[str, Meta(min_length=1)] | None = None
@@ -139,7 +140,52 @@ class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id: str = ""
     joined_slot: int = 0
     updated_slot: int = 0
+    node: dict[str, Any] = {}
     as_of: int = 0
+
+
+class NodeFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A node on a `lease` that this process has just granted. `has_data` says whether the program
+    still has every write that it stored as this node. `zone` and `weight` count only for a new
+    node. Without `attributes`, one that returns keeps its own."""
+
+    lease: LeaseId
+    has_data: bool
+    address: Annotated[str, Meta(min_length=1)] | None = None
+    zone: Annotated[str, Meta(min_length=1)] | None = None
+    weight: Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)] = 1
+    attributes: dict[str, str] | None = None
+
+
+class WorkReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The node's `lease`, the `ticket` of the last answer, and the ids of the sources in that
+    answer from which all ranges are `copied` and stored durably."""
+
+    lease: LeaseId
+    ticket: str = ""
+    copied: Annotated[tuple[str, ...], Meta(max_length=limits.MEMBERS_MAX)] = ()
+
+
+class CopyWanted(msgspec.Struct, frozen=True):
+    """Copy the `ranges` from the node `id`, and name its `lease` in the request. Each range is a
+    first and a last token."""
+
+    id: str
+    address: str | None
+    lease: int
+    ranges: tuple[tuple[Token, Token], ...]
+
+
+class WorkAnswer(msgspec.Struct, frozen=True):
+    """What a node does next: it makes the `copies`, or deletes the ranges in `delete`, and then
+    sends the `ticket` back. `waits_for` tells people why nothing goes on."""
+
+    as_of: AsOf
+    status: NodeStatus
+    copies: tuple[CopyWanted, ...]
+    delete: tuple[tuple[Token, Token], ...]
+    waits_for: str
+    ticket: str
 
 
 class LeaseWanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

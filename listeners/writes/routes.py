@@ -25,6 +25,7 @@ from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
 from trex_paxos.listeners.writes.calls import ServiceCalls
+from trex_paxos.listeners.writes.node_routes import NodeRoutes
 from trex_paxos.listeners.writes.once import OnceOnly, keyed_request
 from trex_paxos.listeners.writes.orders import Order, Receipt
 from trex_paxos.listeners.writes.parameters import (
@@ -202,6 +203,7 @@ async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Wri
             once = OnceOnly(setup.sql.with_name(receipts.FILE))
             stack.push_async_callback(once.aclose)
             served = WriteService(sender, once, setup.cluster.cluster_id).served()
+            served += NodeRoutes(sender).served()
             writes = Writes(sender.watch, served, writer.state)
         calls = ServiceCalls(sender, once, reader.opened)
         yield writes._replace(calls=[(calls.operation(), calls.answer)], described=calls.described)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import itertools
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -11,10 +12,12 @@ import msgspec
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.metadata.awaited import awaited
 from trex_paxos.core.metadata.commands import (
     Command,
     Lease,
     LeaseRevoke,
+    Member,
     encode_command,
 )
 from trex_paxos.core.metadata.kv.commands import KvRevoke
@@ -36,6 +39,7 @@ from trex_paxos.voters.driver.errors import (
     TooLarge,
     TrexError,
     Unauthorized,
+    Unavailable,
 )
 
 APPLIED_S: Final = 1.0
@@ -74,6 +78,7 @@ class WriteSender:
         self.driver: Driver | None = None
         self.request_s: float = REQUEST_S
         self.watch: Final = WrittenWatch(listener)
+        self._turns = itertools.count()
 
     async def send(
         self, order: Order, caller: Grant | None, wait_s: float, *, has_key: bool
@@ -108,6 +113,27 @@ class WriteSender:
         call = submit_for(driver, caller, data, until_s - anyio.current_time())
         return await settled(call, goes_on=has_key)
 
+    def check(self, command: Command, caller: Grant | None) -> None:
+        """Refuse a ``caller`` that may not send ``command``, and any while nobody can write."""
+        command_for(caller, _encoded(command))
+        self._driver()
+
+    async def behind(self, slot: int, members: Iterable[Member], wait_s: float) -> tuple[str, ...]:
+        """Those of ``members`` that others wait for, and that are not known to have applied
+        ``slot`` within ``wait_s``. Each call asks another voter, since one may miss reports."""
+        asked, driver = awaited(members), self._driver()
+        if not asked.names:
+            return ()
+        voters = driver.cluster.voter_ids
+        voter = voters[next(self._turns) % len(voters)]
+        deadline_s = wait_s + REQUEST_S
+        try:
+            return await driver.behind(voter, slot, asked.names, wait_s, deadline_s, asked.holders)
+        except Unavailable:
+            return asked.names
+        except TrexError as error:
+            raise _refusal(error) from None
+
     async def renew(self, lease_id: int, wait_s: float) -> Lease:
         """Have the leader renew a lease, and return it."""
         until_s = anyio.current_time() + wait_s
@@ -118,7 +144,7 @@ class WriteSender:
         except TrexError as error:
             raise _refusal(error) from None
         if not alive:
-            raise _no_lease(lease_id)
+            raise no_lease(lease_id)
         return lease
 
     def _driver(self) -> Driver:
@@ -146,7 +172,7 @@ class WriteSender:
             except (DeadlineError, ListenerStoppedError) as error:
                 raise RefusedError(503, "unavailable", f"Nothing was done: {error}") from error
         if (lease := listener.state.leases.get(lease_id)) is None:
-            raise _no_lease(lease_id)
+            raise no_lease(lease_id)
         return lease
 
 
@@ -171,6 +197,7 @@ def _refusal(error: TrexError) -> RefusedError:
     return UnknownOutcomeError(str(error), READ_IT)
 
 
-def _no_lease(lease_id: int) -> RefusedError:
+def no_lease(lease_id: int) -> RefusedError:
+    """The error for a lease that is surely gone."""
     why = f"Lease {lease_id} has ended, or never existed. Grant a new one"
     return RefusedError(404, "lease_not_found", why)

@@ -251,7 +251,7 @@ async def test_without_the_option_the_error_names_it(web):
             for method in methods
             if method != "get" and path != "/v1/sql"
         ]
-        assert len(writes) == 8
+        assert len(writes) == 10
         for method, path in writes:
             answer = await reads.write(method, path)
             assert answer.error == (405, "method_not_allowed")

@@ -10,7 +10,17 @@ from urllib.parse import urlencode
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.commands import Change, Claim, Lease, Member, Row, RowKind, entry_of
+from trex_paxos.core.metadata.commands import (
+    Change,
+    Claim,
+    Lease,
+    Member,
+    NodeState,
+    Row,
+    RowKind,
+    entry_of,
+    with_node,
+)
 from trex_paxos.runtime.deliveries import Progress, SlotChanges
 from trex_paxos.voters.client.watch.exchange import PortExchange
 from trex_paxos.voters.client.watch.position import ANOTHER_CLUSTER, News, WatchPosition, WholeState
@@ -18,6 +28,18 @@ from trex_paxos.voters.client.watch.position import ANOTHER_CLUSTER, News, Watch
 SILENCE_S: Final = 35.0
 """After this many seconds without a byte the port is dead. It sends a heartbeat every 15 s, and a
 query of its history may take another 15."""
+
+
+class _SentNode(msgspec.Struct, gc=False):
+    """The fields of a ``NodeState``, which is itself encoded as an array."""
+
+    epoch: int
+    since_slot: int
+    since_ms: int
+    current_until: int
+    has_data: bool
+    listens: bool
+    accepts_loss: bool
 
 
 class _SentRow(msgspec.Struct, gc=False):
@@ -36,6 +58,7 @@ class _SentRow(msgspec.Struct, gc=False):
     tokens: tuple[str, ...] | None = None
     joined_slot: int = 0
     updated_slot: int = 0
+    node: _SentNode | None = None
     claim: int = 0
     kind: str = ""
     name: str = ""
@@ -53,7 +76,10 @@ class _SentRow(msgspec.Struct, gc=False):
             case "member":
                 tokens = None if self.tokens is None else tuple(map(int, self.tokens))
                 place = self.address, self.zone, self.weight, self.state, self.attributes or {}
-                return Member(key, *place, tokens, lease, self.joined_slot, self.updated_slot)
+                member = Member(key, *place, tokens, lease, self.joined_slot, self.updated_slot)
+                if self.node is None:
+                    return member
+                return with_node(member, NodeState(**msgspec.structs.asdict(self.node)))
             case "lease":
                 return Lease(self.ttl_ms, lease)
             case "claim":

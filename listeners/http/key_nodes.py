@@ -1,0 +1,71 @@
+"""Who is current for a key, for programs that have no listener of their own.
+
+Nobody waits until such a program has seen a change. So each answer is linearizable, and has no
+``ETag`` by which a cache could give it again.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import anyio
+from starlette.requests import Request
+from starlette.responses import Response
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.nodes.status import state_of_node
+from trex_paxos.core.metadata.ring import key_token
+from trex_paxos.listeners.http.openapi import Operation
+from trex_paxos.listeners.http.parameters import OfKeyNodes, OfRing, asked
+from trex_paxos.listeners.http.resources import ring_asked, ring_needs
+from trex_paxos.listeners.http.responses import KeyNodesAnswer, NodeContact, encode
+from trex_paxos.listeners.http.watch import Watch
+from trex_paxos.listeners.listener import replica_of
+from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
+from trex_paxos.runtime.http.sight import Sight
+
+
+async def key_nodes(watch: Watch, request: Request) -> Response:
+    """Find the nodes of a store that are current for a key, and those that must get its writes.
+
+    Ask before and after each write. Acknowledge it only if the second answer has `enough`, and no
+    writer that the first lacked in that `epoch`. An owner asks before and after each read, and
+    answers only if both have it as a reader, with its own `lease` and the same `epoch`.
+    """
+    listener, about = watch.listener, asked(request, OfKeyNodes)
+    await watch.reach(about, anyio.current_time() + about.wait_s)
+    key, ring = about.key, OfRing(ring=about.ring)
+    Sight(request.scope).need(*ring_needs(listener, ring))
+    owners = ring_asked(listener, ring).replicas(key)
+    view = replica_of(listener).node_ring(ring.name)
+    if not all(view.members[name].node for name in owners):
+        why = (
+            f"The members of the ring {ring.ring!r} are not nodes of a store, so it is not known "
+            "who is current. Name another ring, or use /v1/ring/owner"
+        )
+        raise RefusedError(409, "no_nodes", why)
+    too_few = view.why_too_few(key)
+    answer = KeyNodesAnswer(
+        as_of=listener.applied,
+        key=key,
+        token=str(key_token(key)),
+        readers=tuple(map(_contact, view.readers(key))),
+        writers=tuple(map(_contact, view.writers(key))),
+        min_current=view.min_current,
+        enough=not too_few,
+        why_too_few=too_few,
+    )
+    return uncached(encode(answer), answer.as_of)
+
+
+def uncached(body: bytes, slot: int, status: int = 200) -> Response:
+    """A response that reflects ``slot``, and holds only for its own request."""
+    headers = {**PLAIN, "cache-control": "no-store", "x-trex-slot": str(slot)}
+    return Response(body, status, headers, JSON)
+
+
+def _contact(member: Member) -> NodeContact:
+    return NodeContact(member.id, member.address, member.lease, state_of_node(member).epoch)
+
+
+KEY_NODES: Final = Operation("GET", "/v1/ring/nodes", key_nodes.__doc__, OfKeyNodes, KeyNodesAnswer)
