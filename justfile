@@ -86,6 +86,10 @@ bench *args:
 bench-peers *args:
     .venv/bin/python -m benchmarks.peers {{args}}
 
+# 300 nodes of a store: deaths, returns and joins; then 50 of them beside Serf, if that is installed
+bench-nodes *args:
+    .venv/bin/python -m benchmarks.nodes {{args}}
+
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
     .venv/bin/python -m tests.distribution
