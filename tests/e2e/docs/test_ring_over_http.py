@@ -31,5 +31,5 @@ def test_two_nodes_join_and_one_goes_down_and_returns(tmp_path):
             printed = run_block("\n".join(rest), tmp_path, **environment)
             assert [each.state for each in client.members(ring="store")] == ["up", "up"]
     lines = [bare(line) for line in re.sub(r'\{"slot":\d+\}', "", printed).splitlines()]
-    shown = bare("".join(blocks("json", GUIDE))).splitlines()
+    shown = bare("\n".join(blocks("json", GUIDE))).splitlines()
     assert lines[-len(shown) :] == shown, printed
