@@ -4,8 +4,8 @@
 
 ``ring``: 300 nodes in six processes and three zones each update an attribute every 10 s. Measured
 are a death until all listeners show it, a start until the node is current, a look-up, the loss and
-return of a zone, and 30 joins at once. A ``ratio`` above 1 misses its aim. ``process_s`` is the part
-of a start until Python has imported the program.
+return of a zone, and 30 joins at once. A ``ratio`` above 1 misses its aim. ``process_s`` is the
+part of a start until Python has imported the program.
 
 ``gossip``: 50 processes of TRex, then 50 agents of Serf, all on 127.0.0.1. It needs ``serf`` on the
 PATH. `apt-get download serf && dpkg -x serf_*.deb serf` puts Debian's into ``serf/usr/bin``, and

@@ -83,7 +83,7 @@ class Fleet:
         return [self.start(self.new_names(zone, 1)) for zone in zones]
 
     def kill(self, children: Sequence[Child]) -> float:
-        """Kill ``children``. Returns the seconds until all others know that their nodes are down."""
+        """Kill ``children``. Returns the seconds until all others show their nodes as down."""
         names = [name for child in children for name in self.names.pop(child)]
         watch = Stopwatch(self.names)
         for child in children:
