@@ -26,7 +26,7 @@ test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
 # the tests of users' SQL with the lowest DuckDB that pyproject.toml allows; or the tests named
-test-lowest-duckdb *args="tests/listeners/sql/test_allowed.py tests/listeners/sql/test_sql.py tests/listeners/store/test_time_travel.py tests/listeners/store/test_history_size.py":
+test-lowest-duckdb *args="tests/listeners/sql/test_allowed.py tests/listeners/sql/test_sql.py tests/listeners/store/test_time_travel.py tests/listeners/store/test_history_size.py tests/listeners/store/test_nodes.py":
     #!/usr/bin/env bash
     set -euo pipefail
     lowest=$(sed -n 's/^ *"duckdb>=\([0-9.]*\)".*/\1/p' pyproject.toml)

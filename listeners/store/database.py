@@ -55,6 +55,7 @@ from trex_paxos.listeners.store.file import (
     voters_changed,
 )
 from trex_paxos.listeners.store.load import Stored, load_cursor, load_state, load_voter_ids
+from trex_paxos.listeners.store.plans import PlanRows, concerns_plans
 from trex_paxos.listeners.store.rings import NO_RINGS_STORED, StoredRings
 from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,
@@ -186,6 +187,7 @@ class Store:
         """The slot of the last jump, or the slot of the file when it was opened. A :meth:`fill`
         that ends before this slot does not complete the history."""
         self._rings = NO_RINGS_STORED
+        self._plans = PlanRows()
         self._genesis: Genesis | None = None
         self._eras: Eras | None = None
         self._voter_ids: frozenset[int] = frozenset()
@@ -309,13 +311,17 @@ class Store:
                 + sum(statement.size_bytes for statement in session_statements)
                 + RANGE_BYTES * edits.ranges
             )
-            if garbage_bytes > max(GARBAGE_BYTES_MIN, GARBAGE_RATIO * size_bytes):
+            is_afresh = garbage_bytes > max(GARBAGE_BYTES_MIN, GARBAGE_RATIO * size_bytes)
+            if is_afresh:
                 statements.defer(partial(_whole_state, batch.metadata, rings, batch.sessions))
                 garbage_bytes = 0
             else:
                 statements.extend(session_statements)
                 statements.defer(partial(state_after, changes, batch.metadata.level))
                 statements.defer(edits.statements)
+            is_raised = batch.metadata.level > self._file.level
+            if is_afresh or is_raised or any(map(concerns_plans, changes)):
+                statements.extend(self._plans.statements(batch.metadata, rings.rings))
             for entry in batch.slots:
                 value = entry.value
                 if value.kind not in (Kind.GENESIS, Kind.ERA):
@@ -380,6 +386,7 @@ class Store:
         statements = Statements(self._raise_level(metadata))
         statements.extend(self._name_machine(machine))
         statements.defer(partial(_whole_state, metadata, rings, sessions))
+        statements.extend(self._plans.statements(metadata, rings.rings))
         statements.append(Statement(SET_GENESIS, (msgspec.msgpack.encode(genesis),)))
         statements.extend(self._skip_history(slot, format_number(format_of(metadata), eras)))
         cursor = (slot, chain, metadata.slot, slot, max(tip, slot))

@@ -15,6 +15,12 @@ Tables::
     ring_members  ring, and the columns of ``members``
     ring_shares   ring, member, ranges (that it owns), share (of the tokens, 0 .. 1), copies (the
               share of which it is any replica)
+    ring_nodes    ring, id, zone, status, since, since_slot, has_data: the nodes of stores. This
+              and the next three are there from feature level 7 on
+    ring_health   ring, min_current, and the shares with fewer current copies than wanted
+              (degraded), than a write needs (unwritable), and with none (unreadable)
+    ring_zone_loss  ring, zone, and the same shares if that zone failed now
+    ring_plans    ring, member, change, step, since, waits_for, why, stuck
     config    key, value (NULL: it is not text in UTF-8), slot, value_base64 (of such a value; the
               column is there from feature level 3 on), created, version (etcd's; from level 4 on)
     leases    lease, ttl_ms, granted_slot, alias (its id for etcd's clients; NULL: that is
@@ -201,6 +207,17 @@ RINGS: Final = _Table(
 )
 NAMED_RANGES: Final = _Table("internal.named_ranges", _column("ring", "VARCHAR"), *RING.columns)
 """The ranges of the named rings. Its ``delete`` removes whole rings."""
+PLANS: Final = _Table(
+    "main.ring_plans",
+    _column("ring", "VARCHAR"),
+    _column("member", "VARCHAR"),
+    _column("change", "VARCHAR"),
+    _column("step", "VARCHAR"),
+    _column("since", "TIMESTAMP", "BIGINT", "epoch_ms(r.{})"),
+    _column("waits_for", "VARCHAR[]", ["VARCHAR"]),
+    _column("why", "VARCHAR"),
+    _column("stuck", "BOOLEAN"),
+)
 DELETE_NAMED_RANGES: Final = """DELETE FROM internal.named_ranges
     WHERE ring = $1 AND end_token IN (SELECT unnest(from_json($2, '["UBIGINT"]')))"""
 CONFIG: Final = _Table(
@@ -482,6 +499,58 @@ _RING_VIEWS: Final = (
 )
 
 
+def _short_shares(copies: str) -> str:
+    """The columns of ``health.ShortShares``, for rows of ``internal.ring_copies`` that have so
+    many current ``copies``."""
+    needs = {"degraded": "replication_factor", "unwritable": "min_current", "unreadable": "1"}
+    return ", ".join(
+        f"coalesce(sum(tokens) FILTER ({copies} < {need}), 0) / 2::DOUBLE ** 64 AS {name}"
+        for name, need in needs.items()
+    )
+
+
+_NODE_VIEWS: Final = (
+    f"""CREATE OR REPLACE VIEW main.ring_nodes AS
+    SELECT ring, id, zone,
+        CASE WHEN state = 'up' THEN 'current' WHEN state != 'down' THEN 'joining'
+            WHEN lease IS NULL THEN 'down' ELSE 'returning' END AS status,
+        epoch_ms(least((node->>'since_ms')::HUGEINT, {TIME_MS_MAX})::BIGINT) AS since,
+        (node->>'since_slot')::BIGINT AS since_slot, (node->>'has_data')::BOOLEAN AS has_data
+    FROM main.ring_members WHERE node IS NOT NULL ORDER BY ring, id""",  # noqa: S608
+    # For each ring: how many tokens have their current copies in these zones (NULL: in none).
+    """CREATE OR REPLACE VIEW internal.ring_copies AS
+    WITH needs AS (
+        SELECT name AS ring, replication_factor, least(replication_factor, coalesce(
+            TRY_CAST(value AS BIGINT), if(replication_factor = 2, 1, replication_factor // 2 + 1)
+        )) AS min_current
+        FROM main.rings LEFT JOIN main.config
+            ON key = 'ring/' || if(prefix = '', '', name || '/') || 'min_current'
+    ), owners AS (
+        SELECT ring, end_token, end_token::HUGEINT - start_token + 1 AS tokens,
+            unnest(replicas) AS id FROM main.ring_ranges
+    ), ranges AS (
+        SELECT ring, any_value(owners.tokens) AS tokens,
+            coalesce(list_sort(list(zone) FILTER (state = 'up')), []) AS zones
+        FROM owners JOIN main.members USING (id) GROUP BY ring, end_token
+    )
+    SELECT ring, replication_factor, min_current, zones, sum(tokens) AS tokens
+    FROM needs LEFT JOIN ranges USING (ring) GROUP BY ALL""",
+    f"""CREATE OR REPLACE VIEW main.ring_health AS
+    SELECT ring, min_current, {_short_shares("len(zones)")}
+    FROM internal.ring_copies GROUP BY ring, min_current ORDER BY ring""",  # noqa: S608
+    f"""CREATE OR REPLACE VIEW main.ring_zone_loss AS
+    SELECT ring, zone, {_short_shares("copies")} FROM (
+        SELECT ring, zone, replication_factor, min_current, tokens,
+            len(list_filter(zones, lambda other: other IS DISTINCT FROM zone)) AS copies
+        FROM internal.ring_copies JOIN (
+            SELECT DISTINCT ring, zone FROM main.ring_members
+            WHERE zone IS NOT NULL AND state IN ('up', 'down')
+        ) USING (ring)
+    ) GROUP BY ring, zone ORDER BY ring, zone""",  # noqa: S608
+)
+"""The answers of ``core.metadata.nodes.health``, in SQL."""
+
+
 def _with_names(table: _Table, earlier: _Table, named: _Table) -> str:
     """The view that replaces ``table``. With ``*``, DuckDB could not list a query's tables."""
     columns = ", ".join(f'"{column.name}"' for column in table.columns)
@@ -536,9 +605,9 @@ LEVEL_STEPS: Final = {
         tuple(map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG)),
     ),
     7: LevelStep(
-        (MEMBERS_7,),
-        ("ALTER TABLE main.members ADD COLUMN node JSON",),
-        (_at("members_at", MEMBERS_7, "member"), *_RING_MEMBERS),
+        (MEMBERS_7, PLANS),
+        ("ALTER TABLE main.members ADD COLUMN node JSON", PLANS.create),
+        (_at("members_at", MEMBERS_7, "member"), *_RING_MEMBERS, *_NODE_VIEWS),
     ),
 }
 """The steps by level. A file gets a step only at its level, so that older versions can use it until

@@ -1,0 +1,113 @@
+"""Whom each plan of a ring waits for, and the rows of ``ring_plans`` that say so.
+
+That depends on the ring as it would be after the plan, which SQL cannot compute. So this is a
+table, and no view.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import (
+    MEMBER_TOKENS_MAX,
+    NODES_LEVEL,
+    WEIGHT_MAX,
+    Change,
+    Member,
+)
+from trex_paxos.core.metadata.nodes.health import PlanWait, plan_waits
+from trex_paxos.core.metadata.nodes.status import changes_node
+from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, named
+from trex_paxos.core.metadata.places import RingPlace
+from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key
+from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.store.schema import PLANS, TIME_MS_MAX, Statement, inserts
+
+
+class PlanRows:
+    """The rows of ``ring_plans`` for a changing state. It keeps what is slow to compute."""
+
+    def __init__(self) -> None:
+        self._plans, self._views = KeptPlans(), KeptViews()
+
+    def statements(self, state: MetadataState, rings: Mapping[str, Ring]) -> list[Statement]:
+        """Statements that replace all rows by those of ``state``, which has these ``rings``."""
+        if state.level < NODES_LEVEL:
+            return []
+        return [Statement(PLANS.clear, ()), *inserts(PLANS, self._lines(state, rings))]
+
+    def _lines(self, state: MetadataState, rings: Mapping[str, Ring]) -> Iterator[bytes]:
+        plans = self._plans.of(state)
+        with_nodes = {ring_name_of(state.rings, name) for name in state.nodes.since("")}
+        for name in sorted(with_nodes):
+            view = self._views.of(state, name, rings[name], plans)
+            yield from (_line(name, wait) for wait in checked_waits(view))
+        for plan in plans:
+            if not plan.of_nodes:
+                yield _line(ring_name_of(state.rings, plan.member), _ordinary_wait(state, plan))
+
+
+def concerns_plans(change: Change) -> bool:
+    """Whether ``change`` may alter whom a plan waits for. A member's attributes do not."""
+    old, new = change.old, change.new
+    if change.kind == "config":
+        return change.key.startswith(("ring/", "ring-"))
+    if isinstance(old, Member) and isinstance(new, Member):
+        return old.state != new.state or changes_node(change)
+    return change.kind == "member"
+
+
+def checked_waits(view: NodeRing) -> list[PlanWait]:
+    """``plan_waits`` for a listener. Any writer can put any text into the key of a plan, and that
+    must not stop the listener."""
+    try:
+        if all(_is_possible(place) for plan in view.plans for place in plan.places):
+            return plan_waits(view)
+    except Exception:  # noqa: BLE001, S110 - the answer below reports it
+        pass
+    why = "A plan of this ring is damaged. Delete its key below ring-plans/"
+    return [PlanWait(plan, (), why, is_stuck=True) for plan in view.plans]
+
+
+def _is_possible(place: RingPlace) -> bool:
+    """Whether a member could have ``place``. A huge weight would take all memory."""
+    return 1 <= place.weight <= WEIGHT_MAX and len(place.tokens or ()) <= MEMBER_TOKENS_MAX
+
+
+def _ordinary_wait(state: MetadataState, plan: Plan) -> PlanWait:
+    """The wait of a plan whose member is no node. A client takes it through its steps."""
+    if plan.member not in state.members:
+        return PlanWait(plan, (), "Its member is gone", is_stuck=True)
+    owners = {move.before for move in plan.moves if move.gained}
+    down = sorted({name for each in owners if _all_down(state, each) for name in each})
+    if down and not plan.accepts_loss:
+        why = f"Some ranges have no source. All their owners are down: {named(down)}"
+        return PlanWait(plan, tuple(down), why, is_stuck=True)
+    if plan.step == "prepared":
+        return PlanWait(plan, (), "Waiting to be started")
+    if missing := [name for name in plan.gainers if fetched_key(plan, name) not in state.config]:
+        return PlanWait(plan, tuple(missing), f"Waiting for {named(missing)} to fetch ranges")
+    return PlanWait(plan, (), "Waiting to be finished")
+
+
+def _all_down(state: MetadataState, names: tuple[str, ...]) -> bool:
+    return all(name in state.members and state.members[name].state == "down" for name in names)
+
+
+def _line(ring: str, wait: PlanWait) -> bytes:
+    plan = wait.plan
+    row = {
+        "ring": ring or "default",
+        "member": plan.member,
+        "change": plan.change,
+        "step": plan.step,
+        "since": plan.time_ms if 0 < plan.time_ms <= TIME_MS_MAX else None,
+        "waits_for": wait.members,
+        "why": wait.why,
+        "stuck": wait.is_stuck,
+    }
+    return msgspec.json.encode(row)
