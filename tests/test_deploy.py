@@ -12,14 +12,14 @@ import pytest
 import yaml
 
 from tests.versions import REQUIRED
-from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, SERVICE, VOTER
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.version import VERSION
 
 DEPLOY = Path(__file__).parent.parent / "deploy"
 UNITS = sorted(DEPLOY.glob("*.service"))
 EXPOSED_MAX = 2.5
 """Of 10, as ``systemd-analyze security`` counts."""
-_NAMES = {metric.name: metric for metric in (*VOTER, *SERVICE, *LISTENER, *ETCD)}
+_NAMES = {metric.name: metric for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD)}
 _PROCESS = re.compile(r"process_(cpu_seconds_total|resident_memory_bytes|start_time_seconds)")
 
 

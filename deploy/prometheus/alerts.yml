@@ -160,6 +160,48 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} loses packets
           description: It keeps up by repairs. Run `trex doctor` on its machine.
+  # Every listener reports every ring. Only those that are ready count, since the others may be behind.
+  - name: trex-rings
+    rules:
+      - alert: TrexRingUnreadable
+        expr: max by (ring) (trex_ring_short_share{lack="unreadable"} and on (job, instance) trex_ready == 1) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the keys of ring {{ $labels.ring }} cannot be read'
+          description: They have no current copy. `trex doctor` names the nodes to start.
+      - alert: TrexRingUnwritable
+        expr: max by (ring) (trex_ring_short_share{lack="unwritable"} and on (job, instance) trex_ready == 1) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the keys of ring {{ $labels.ring }} cannot be written'
+          description: They have too few current copies. `trex doctor` says what to do.
+      - alert: TrexNodeDown
+        expr: time() - max by (ring, node) (trex_ring_node_since_timestamp_seconds{status="down"} and on (job, instance) trex_ready == 1) > 600
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.node }} has been down for {{ $value | humanizeDuration }}
+          description: Its keys have one copy less. Start it again, or replace it. `trex doctor` says how.
+      - alert: TrexPlanStuck
+        expr: max by (ring) (trex_ring_stuck_plans and on (job, instance) trex_ready == 1) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A plan of ring {{ $labels.ring }} is stuck
+          description: '`trex doctor` says whom it waits for, and what to do.'
+      - alert: TrexNodeStuck
+        expr: max by (ring) (trex_ring_stuck_nodes and on (job, instance) trex_ready == 1) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node of ring {{ $labels.ring }} cannot become current
+          description: It has no source, or fails to copy. `trex doctor` says what to do.
   - name: trex-etcd
     rules:
       - alert: TrexEtcdNotReady

@@ -240,3 +240,84 @@ tests:
             exp_annotations:
               summary: The etcd endpoint of b refuses calls at its limit of quota
               description: The errors that its clients get name the limit. See docs/etcd.md.
+  - name: a ring loses its nodes, and a listener that is behind raises no alert
+    interval: 1m
+    input_series:
+      - series: trex_ready{job="trex-listeners", instance="a"}
+        values: 1x20
+      - series: trex_ready{job="trex-listeners", instance="b"}
+        values: 1x20
+      - series: trex_ready{job="trex-listeners", instance="behind"}
+        values: 0x20
+      - series: trex_ring_short_share{job="trex-listeners", instance="a", ring="s", lack="degraded"}
+        values: 1x20
+      - series: trex_ring_short_share{job="trex-listeners", instance="a", ring="s", lack="unwritable"}
+        values: 0 0 0.5x18
+      - series: trex_ring_short_share{job="trex-listeners", instance="b", ring="s", lack="unwritable"}
+        values: 0 0 0.5x18
+      - series: trex_ring_short_share{job="trex-listeners", instance="a", ring="s", lack="unreadable"}
+        values: 0 0 0 0 0.25x16
+      - series: trex_ring_short_share{job="trex-listeners", instance="behind", ring="s", lack="unwritable"}
+        values: 1x20
+      - series: trex_ring_short_share{job="trex-listeners", instance="behind", ring="s", lack="unreadable"}
+        values: 1x20
+      - series: trex_ring_node_since_timestamp_seconds{job="trex-listeners", instance="a", ring="s", node="s/1", status="down"}
+        values: 60x20
+      - series: trex_ring_node_since_timestamp_seconds{job="trex-listeners", instance="a", ring="s", node="s/2", status="returning"}
+        values: 60x20
+      - series: trex_ring_node_since_timestamp_seconds{job="trex-listeners", instance="behind", ring="s", node="s/3", status="down"}
+        values: 0x20
+      - series: trex_ring_stuck_plans{job="trex-listeners", instance="a", ring="s"}
+        values: 0 1x19
+      - series: trex_ring_stuck_plans{job="trex-listeners", instance="behind", ring="s"}
+        values: 1x20
+      - series: trex_ring_stuck_nodes{job="trex-listeners", instance="a", ring="s"}
+        values: 0 1x19
+      - series: trex_ring_stuck_nodes{job="trex-listeners", instance="behind", ring="s"}
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TrexRingUnwritable
+      - eval_time: 3m
+        alertname: TrexRingUnwritable
+        exp_alerts:
+          - exp_labels: {severity: critical, ring: s}
+            exp_annotations:
+              summary: 50% of the keys of ring s cannot be written
+              description: They have too few current copies. `trex doctor` says what to do.
+      - eval_time: 4m
+        alertname: TrexRingUnreadable
+      - eval_time: 5m
+        alertname: TrexRingUnreadable
+        exp_alerts:
+          - exp_labels: {severity: critical, ring: s}
+            exp_annotations:
+              summary: 25% of the keys of ring s cannot be read
+              description: They have no current copy. `trex doctor` names the nodes to start.
+      - eval_time: 11m
+        alertname: TrexNodeDown
+      - eval_time: 12m
+        alertname: TrexNodeDown
+        exp_alerts:
+          - exp_labels: {severity: warning, ring: s, node: s/1}
+            exp_annotations:
+              summary: Node s/1 has been down for 11m 0s
+              description: Its keys have one copy less. Start it again, or replace it. `trex doctor` says how.
+      - eval_time: 5m
+        alertname: TrexPlanStuck
+      - eval_time: 6m
+        alertname: TrexPlanStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, ring: s}
+            exp_annotations:
+              summary: A plan of ring s is stuck
+              description: '`trex doctor` says whom it waits for, and what to do.'
+      - eval_time: 5m
+        alertname: TrexNodeStuck
+      - eval_time: 6m
+        alertname: TrexNodeStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, ring: s}
+            exp_annotations:
+              summary: A node of ring s cannot become current
+              description: It has no source, or fails to copy. `trex doctor` says what to do.

@@ -34,6 +34,7 @@ from trex_paxos.listeners.children.etcd_launcher import (
     etcd_child,
 )
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
+from trex_paxos.listeners.children.ring_vitals import RingFigures
 from trex_paxos.listeners.listener import Listener, report_etcd, report_http, report_plain
 from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
@@ -75,6 +76,7 @@ class Ports:
         self._serve_here: ServeEtcd | None = None
         self._of_http: deque[bytes] = deque([b""], maxlen=1)
         """The newest line of the HTTP service."""
+        self._rings = RingFigures()
         if web.http or web.health:
             setup = HttpSetup(wanted.cluster, wanted.credentials, wanted.name, sql)
             if http_write:
@@ -112,6 +114,7 @@ class Ports:
                 tasks.start_soon(keep_running, self._endpoint.supervisor, listener)
             if self._service:
                 tasks.start_soon(keep_running, self._service, listener)
+                tasks.start_soon(self._rings.follow, listener)
             if self._service or self._endpoint:
                 tasks.start_soon(self._report, listener, until_s)
             yield
@@ -131,7 +134,8 @@ class Ports:
                 report_etcd(listener, state, etcd.address, etcd.group)
             if self._service:
                 report_http(listener, int(self._of_http[0] or 0))
-                self._service.report(encode_vitals(replace(listener.vitals(until_s()), etcd=etcd)))
+                vitals = replace(listener.vitals(until_s()), etcd=etcd, rings=self._rings.newest)
+                self._service.report(encode_vitals(vitals))
             await anyio.sleep(REPORT_S)
 
 

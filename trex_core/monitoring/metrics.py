@@ -13,7 +13,9 @@ from trex_paxos.core.monitoring.services import count_buckets
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, Durations, EtcdState, is_ready
 from trex_paxos.core.wire.messages import Divergence
 
-Value: TypeAlias = float | Durations | Mapping[str, float | Durations] | None
+Labelled: TypeAlias = Mapping[Any, float | Durations]
+"""A value for each label value. Values of several labels that may hold commas are a tuple."""
+Value: TypeAlias = float | Durations | Labelled | None
 """A number, a histogram, or one of them per label value. None if there is no value now."""
 
 
@@ -377,6 +379,74 @@ LISTENER: Final = (
     ),
 )
 
+RINGS: Final = (
+    Metric(
+        "trex_ring_nodes",
+        "gauge",
+        "Nodes that are `joining`, `current`, `down` or `returning`",
+        lambda rings, _: {(r.name, status): n for r in rings for status, n in r.nodes.items()},
+        "ring,status",
+    ),
+    Metric(
+        "trex_ring_node_since_timestamp_seconds",
+        "gauge",
+        "When a node that is not current got its status. At most 32 of a ring, those that are down "
+        "first",
+        lambda rings, _: {
+            (r.name, node.id, node.status): node.since_ms / 1000
+            for r in rings
+            for node in r.not_current
+        },
+        "ring,node,status",
+    ),
+    Metric(
+        "trex_ring_short_share",
+        "gauge",
+        "Share of the ring (0 to 1) with fewer current copies than wanted (`degraded`), than a "
+        "write needs (`unwritable`), or with none (`unreadable`)",
+        lambda rings, _: {(r.name, lack): part for r in rings for lack, part in r.short.items()},
+        "ring,lack",
+    ),
+    Metric(
+        "trex_ring_zone_loss_share",
+        "gauge",
+        "The highest that this share would be if one zone failed now; missing without zones",
+        lambda rings, _: {
+            (r.name, lack): part for r in rings for lack, part in r.zone_loss.items()
+        },
+        "ring,lack",
+    ),
+    Metric(
+        "trex_ring_plans",
+        "gauge",
+        "Plans that are under way, or wait for their turn",
+        lambda rings, _: {r.name: r.plans for r in rings},
+        "ring",
+    ),
+    Metric(
+        "trex_ring_plan_waits",
+        "gauge",
+        "1 if the plan of `member` waits for `node`. At most 32 of a ring",
+        lambda rings, _: {(r.name, *pair): 1 for r in rings for pair in r.waits},
+        "ring,member,node",
+    ),
+    Metric(
+        "trex_ring_stuck_plans",
+        "gauge",
+        "Plans that do not go on without an operator",
+        lambda rings, _: {r.name: r.stuck_plans for r in rings},
+        "ring",
+    ),
+    Metric(
+        "trex_ring_stuck_nodes",
+        "gauge",
+        "Joining or returning nodes that do not become current without an operator",
+        lambda rings, _: {r.name: r.stuck_nodes for r in rings},
+        "ring",
+    ),
+)
+"""The further metrics of a listener whose cluster has nodes, computed from its ``RingVitals``."""
+
 ETCD: Final = (
     Metric(
         "trex_etcd_ready",
@@ -448,6 +518,7 @@ def tables() -> str:
         ("voter", VOTER),
         ("voter with a service", SERVICE),
         ("listener", LISTENER),
+        ("listener, for each ring of nodes", RINGS),
         ("listener with `--etcd`", ETCD),
     ):
         rows = [f"| metric of a {who} | kind | meaning |", "| --- | --- | --- |"]

@@ -183,6 +183,33 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
         return EtcdState.SILENT if 1000 * (now_s - self.at_s) > ETCD_SILENT_MS else self.state
 
 
+class NodeVitals(msgspec.Struct, frozen=True):
+    """A node of a store, which has had its ``status`` from ``since_ms`` after 1970."""
+
+    id: str
+    status: str
+    since_ms: int
+
+
+class RingVitals(msgspec.Struct, frozen=True, kw_only=True):
+    """A ring of nodes, as a listener sees it."""
+
+    name: str
+    nodes: dict[str, int]
+    """How many have each status."""
+    short: dict[str, float]
+    """The shares of the ring that are degraded, unwritable and unreadable."""
+    zone_loss: dict[str, float]
+    """The highest that each of these would be if one zone failed; empty without zones."""
+    plans: int
+    stuck_plans: int
+    stuck_nodes: int
+    not_current: tuple[NodeVitals, ...]
+    """Some of the nodes that are not current. Those that have been down longest are first."""
+    waits: tuple[tuple[str, str], ...]
+    """Some pairs of a plan's member, and a node that the plan waits for."""
+
+
 class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """A listener's health report. ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored``
     is -1 without a store. ``heard_ms`` is the time since it last heard from a voter (-1: never).
@@ -218,6 +245,8 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """The newest report of its etcd endpoint, if it has one."""
     http: int = 0
     """The :class:`EtcdState` of its HTTP service, which sets this; 0: it has none."""
+    rings: tuple[RingVitals, ...] = ()
+    """Its rings that have nodes."""
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, SERVICE, VOTER, tables
+from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER, tables
 from trex_paxos.core.monitoring.vitals import (
     DEAD_MS,
     DURATIONS_US,
@@ -198,11 +198,11 @@ async def test_metrics_of_the_etcd_endpoint_have_their_labels():
 
 
 def test_names_follow_the_conventions_of_prometheus():
-    for metrics in (VOTER + SERVICE, LISTENER + ETCD):
+    for metrics in (VOTER + SERVICE, LISTENER + RINGS + ETCD):
         names = [metric.name for metric in metrics]
         assert len(set(names)) == len(names)
         assert all(m.name.endswith("_total") == (m.kind == "counter") for m in metrics)
-    assert all(metric.name in tables() for metric in (*VOTER, *SERVICE, *LISTENER, *ETCD))
+    assert all(metric.name in tables() for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD))
 
 
 async def test_before_the_first_report_no_other_process_is_taken_for_the_node():

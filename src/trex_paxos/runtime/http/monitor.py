@@ -31,7 +31,15 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, SERVICE, VOTER, Metric
+from trex_paxos.core.monitoring.metrics import (
+    ETCD,
+    LISTENER,
+    RINGS,
+    SERVICE,
+    VOTER,
+    Labelled,
+    Metric,
+)
 from trex_paxos.core.monitoring.vitals import (
     DURATIONS_US,
     Durations,
@@ -83,7 +91,9 @@ class Monitor:
             body = exposition(vitals.pid, (VOTER + SERVICE if vitals.service else VOTER, vitals))
         elif vitals is not None:
             etcd = ETCD if vitals.etcd is not None else ()
-            body = exposition(vitals.pid, (LISTENER, vitals), (etcd, vitals.etcd))
+            rings = RINGS if vitals.rings else ()
+            reports = (LISTENER, vitals), (rings, vitals.rings), (etcd, vitals.etcd)
+            body = exposition(vitals.pid, *reports)
         return Response(body, 200, PLAIN, CONTENT_TYPE_LATEST)
 
     async def status(self, _request: Request) -> Response:
@@ -137,11 +147,14 @@ def _families(metrics: Iterable[Metric], report: object, now_s: float) -> Iterat
             yield _family(metric, value if isinstance(value, Mapping) else {"": value})
 
 
-def _family(metric: Metric, values: Mapping[str, float | Durations]) -> Family:
+def _family(metric: Metric, values: Labelled) -> Family:
     labels = metric.label.split(",") if metric.label else []
     family = _KINDS[metric.kind](metric.name, metric.text, labels=labels)
     for key, value in values.items():
-        named = key.split(",", len(labels) - 1) if labels else []
+        if isinstance(key, tuple):
+            named = list(key)
+        else:
+            named = key.split(",", len(labels) - 1) if labels else []
         if isinstance(value, Durations):
             ends = [*(str(end / 1e6) for end in DURATIONS_US), "+Inf"]
             buckets = list(zip(ends, accumulate(value.counts), strict=True))

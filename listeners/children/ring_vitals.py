@@ -1,0 +1,101 @@
+"""The figures of a listener's rings of nodes, for its metrics.
+
+They take up to seconds for a large ring. So a thread computes them from the immutable state, and a
+scrape gets the last result.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import Final, get_args
+
+import anyio
+
+from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
+from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing
+from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.plans import KeptPlans
+from trex_paxos.core.metadata.ring import Ring
+from trex_paxos.core.metadata.rings import members_of, ring_name_of, ring_of, settings_in
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.monitoring.vitals import REPORT_S, NodeVitals, RingVitals
+from trex_paxos.listeners.listener import Listener
+from trex_paxos.listeners.store.plans import checked_waits
+
+NAMED_MAX: Final = 32
+"""Maximum number of nodes of a ring, and of waits of its plans, that get a series of their own."""
+REST_TIMES: Final = 20
+"""The thread shares the GIL with the listener's loop, so it rests this many times as long as it has
+computed."""
+
+
+class RingFigures:
+    """The ``newest`` figures of each ring that has nodes."""
+
+    def __init__(self) -> None:
+        self.newest: tuple[RingVitals, ...] = ()
+        self._plans, self._views = KeptPlans(), KeptViews()
+        self._rings: dict[str, tuple[object, Ring]] = {}
+
+    async def follow(self, listener: Listener) -> None:
+        """Keep ``newest`` up to date, until cancelled."""
+        seen = None
+        while True:
+            state, spent_s = listener.state, 0.0
+            if state is not seen and (state.nodes or self.newest):
+                self.newest, spent_s = await anyio.to_thread.run_sync(
+                    self._timed, state, abandon_on_cancel=True
+                )
+            seen = state
+            await anyio.sleep(max(REPORT_S, REST_TIMES * spent_s))
+
+    def of(self, state: MetadataState) -> tuple[RingVitals, ...]:
+        """The figures of ``state``."""
+        names = sorted({ring_name_of(state.rings, name) for name in state.nodes.since("")})
+        self._rings = {name: self._ring(state, name) for name in names}
+        plans = self._plans.of(state)
+        return tuple(
+            _vitals(self._views.of(state, name, ring, plans))
+            for name, (_, ring) in self._rings.items()
+        )
+
+    def _timed(self, state: MetadataState) -> tuple[tuple[RingVitals, ...], float]:
+        began_s = time.thread_time()
+        return self.of(state), time.thread_time() - began_s
+
+    def _ring(self, state: MetadataState, name: str) -> tuple[object, Ring]:
+        """What places the data of a ring, and that ring. The listener's own would be built, and
+        then kept up to date, on its loop."""
+        places = settings_in(state, name), [*filter(None, map(place_of, members_of(state, name)))]
+        known = self._rings.get(name)
+        if known is not None and known[0] == places:
+            return known
+        return places, ring_of(state, name)
+
+
+def _vitals(view: NodeRing) -> RingVitals:
+    plans = checked_waits(view)
+    nodes = health.node_waits(view, plans)
+    nodes.sort(key=lambda each: (each.status != "down", not each.is_stuck, each.since_ms))
+    counts = Counter(map(status_of, view.nodes))
+    losses = health.zone_losses(view).values()
+    now = health.short_shares(view)
+    waits = [(wait.plan.member, name) for wait in plans for name in wait.members]
+    return RingVitals(
+        name=view.name or "default",
+        nodes={status: counts[status] for status in get_args(NodeStatus)},
+        short={lack: getattr(now, lack) for lack in now.__struct_fields__},
+        zone_loss={
+            lack: max(getattr(loss, lack) for loss in losses)
+            for lack in (now.__struct_fields__ if losses else ())
+        },
+        plans=len(plans),
+        stuck_plans=sum(wait.is_stuck for wait in plans),
+        stuck_nodes=sum(wait.is_stuck for wait in nodes),
+        not_current=tuple(
+            NodeVitals(each.id, each.status, each.since_ms) for each in nodes[:NAMED_MAX]
+        ),
+        waits=tuple(waits[:NAMED_MAX]),
+    )
