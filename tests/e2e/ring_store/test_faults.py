@@ -1,0 +1,180 @@
+"""The guide's store loses no acknowledged write and answers no stale read, whatever fails.
+
+Nine processes of ``examples/ring_store.py`` run in three zones, with three voters. Each fault below
+begins and ends with all nodes running, and then every owner's file is compared with the ledger.
+"""
+
+from __future__ import annotations
+
+import signal
+import time
+
+import pytest
+
+from tests.e2e.harness import kill_all
+from tests.e2e.ring_store.ledger import SOON_S
+from tests.e2e.ring_store.store import PROBES, PROGRAM, USERS, ZONES, running_store
+
+SOAK_S = 600
+
+
+def rolling_restart(store):
+    """Only ``why_not_stop`` says when the next node may stop."""
+    store.ledger.wait_for_more(USERS)
+    for port in store.ports.values():  # what an earlier fault has held up is not counted
+        store.balancer.drain(port)
+        store.balancer.add(port)
+    failed = len(store.ledger.failed_writes)
+    for name in store.rng.sample(list(store.ports), len(store.ports)):
+        store.process(name).wait_for_line(" serves on port ", SOON_S)
+        store.balancer.drain(store.ports[name])
+        ends_s = time.monotonic() + SOON_S
+        while why := store.client.plans.why_not_stop(name):
+            assert time.monotonic() < ends_s, why
+            store.ledger.wait_for_more(1)
+        store.process(name).send(signal.SIGTERM)
+        assert store.process(name).wait(SOON_S) == 0, store.process(name).output
+        store.start(name)
+    store.wait_whole()
+    assert store.ledger.failed_writes[failed:] == []
+
+
+def _die_and_return(store, names):
+    kill_all([store.process(name) for name in names])
+    store.wait_status("down", *names)
+    store.write_probes(without=names)
+    store.start(*names)
+
+
+def kill_9(store):
+    _die_and_return(store, [store.any_node()])
+
+
+def zone_down(store):
+    _die_and_return(store, store.in_zone(store.rng.choice(ZONES)))
+
+
+def pause_past_the_lease(store):
+    """The node wakes with an old view and old values, and finds reads of them waiting."""
+    name = store.any_node()
+    store.process(name).pause()
+    store.wait_status("down", name)
+    store.write_probes(without=[name])
+    reads = [store.ledger.begin_read(store.ports[name], key) for key in PROBES]
+    store.process(name).resume()
+    answered = [end() for end in reads]
+    assert all(answered)
+
+
+def cut_from_the_voters(store):
+    with store.network.cut():
+        store.wait_status("down", *store.ports)
+
+
+def power_failure(store):
+    """One node has missed writes before. The others may start before it or after it."""
+    stale = store.any_node()
+    store.process(stale).send(signal.SIGTERM)
+    store.process(stale).wait(SOON_S)
+    store.wait_status("down", stale)
+    store.write_probes(without=[stale])
+    kill_all([child for child in store.cluster.children.values() if child.running])
+    store.start(*store.rng.sample(list(store.ports), len(store.ports)))
+    store.cluster.start_voters()
+
+
+def empty_disk(store):
+    """The new process has the address of the old one, which still counts as current."""
+    name = store.any_node()
+    store.process(name).kill()
+    for path in store.cluster.directory.glob(f"{store.file(name).name}*"):
+        path.unlink()
+    store.start(name)
+
+
+def three_join_and_three_leave(store):
+    with store.moving():
+        store.start(*[store.new_node(zone) for zone in ZONES])
+    store.check()
+    leavers = [store.rng.choice(store.in_zone(zone)) for zone in ZONES]
+    with store.moving():
+        for name in leavers:
+            store.client.plans.leave(name)
+        for name in leavers:
+            assert store.process(name).wait(SOON_S) == 0, store.process(name).output
+            store.forget(name)
+
+
+def replacement(store):
+    """The successor gets the address of the dead node."""
+    dead = store.any_node()
+    with store.moving():
+        store.process(dead).kill()
+        store.forget(dead)
+        successor = store.new_node(store.zone_of(dead))
+        store.client.plans.replace(dead, successor)
+        store.start(successor)
+
+
+MOVE_NOTHING = (
+    rolling_restart,
+    kill_9,
+    pause_past_the_lease,
+    zone_down,
+    cut_from_the_voters,
+    power_failure,
+    empty_disk,
+)
+FAULTS = (*MOVE_NOTHING, three_join_and_three_leave, replacement)
+
+
+def suffer(store, fault):
+    began_s, owners = time.monotonic(), store.owners()
+    print(fault.__name__, end=": ", flush=True)
+    fault(store)
+    store.check()
+    store.ledger.wait_for_more(2 * USERS)
+    if fault in MOVE_NOTHING:
+        assert store.owners() == owners
+    counts, failed = dict(store.ledger.counts), len(store.ledger.failed_writes)
+    print(f"{time.monotonic() - began_s:.1f} s; so far {counts}, and {failed} writes failed")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)  # some forty processes start, which takes minutes on a busy machine
+def test_each_fault_once(tmp_path, request):
+    with running_store(tmp_path, request.config.getoption("--seed")) as store:
+        for fault in FAULTS:
+            suffer(store, fault)
+
+
+@pytest.mark.long
+def test_ten_minutes_of_faults_in_random_order(tmp_path, request):
+    with running_store(tmp_path, request.config.getoption("--seed")) as store:
+        ends_s = time.monotonic() + SOAK_S
+        while time.monotonic() < ends_s:
+            suffer(store, store.rng.choice(FAULTS))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("right", "wrong", "fault", "noticed"),
+    [
+        ('store(call(source, "copy", list(ranges)))', "pass", kill_9, "writes are missing"),
+        ("with node.reading(body):", "if True:", pause_past_the_lease, "stale reads"),
+    ],
+    ids=["a copy that does nothing", "a read that is not checked"],
+)
+def test_a_broken_store_is_noticed(tmp_path, right, wrong, fault, noticed):
+    text = PROGRAM.read_text()
+    assert text.count(right) == 1
+    program = tmp_path / "broken.py"
+    program.write_text(text.replace(right, wrong))
+
+    def run():
+        with running_store(tmp_path, 0, program) as store:
+            for _ in range(5):  # a woken node may happen to catch up before it reads
+                suffer(store, fault)
+
+    with pytest.raises(AssertionError, match=noticed):
+        run()
