@@ -81,6 +81,7 @@ def is_refused(request, *, has_rows: bool = True) -> bool:
         lambda name: submit(c.Txn((c.ConfigCompare(name, True),))),
         lambda name: submit(c.Txn((c.BytesCompare(name, value=b"\xff"),))),
         lambda name: submit(c.Txn((c.MemberCompare(name, True),))),
+        lambda name: submit(c.Txn((c.NodesCompare(("shared/a", name), 1),))),
         lambda name: submit(c.Txn((), (c.ConfigPut("billing/a", ""), c.ConfigGet(name)))),
         lambda name: submit(c.Txn((), (), (c.ConfigGet(name),))),
         lambda name: submit(c.Txn((), (), (c.MemberGet(name),))),
@@ -130,7 +131,12 @@ def test_each_part_of_a_transaction_has_been_thought_of():
     checked = {c.ConfigCompare, c.BytesCompare, c.MemberCompare, c.ConfigGet, c.MemberGet}
     cut = {c.ConfigRangeCompare, c.MemberRangeCompare, c.ConfigRange, c.MemberRange}
     parts = {*get_args(c.Compare), *get_args(c.Operation)} - set(get_args(c.Write))
-    assert parts == {*checked, *cut, c.LeaseCompare, c.LeaseGet}
+    assert parts == {*checked, *cut, c.NodesCompare, c.PlacesCompare, c.LeaseCompare, c.LeaseGet}
+
+
+def test_a_digest_of_places_tells_nothing_of_members_outside_the_limit():
+    (compare,) = proposed(c.Txn((c.PlacesCompare("a", "c", b""),))).compare
+    assert (compare.start, compare.end) == ("billing/", "billing0")
 
 
 def test_a_limited_reader_calls_nothing_of_a_service():

@@ -1,0 +1,92 @@
+"""What an operator is told of a ring of nodes."""
+
+from __future__ import annotations
+
+from tests.core.metadata.nodes.logs import NodeLog
+from trex_paxos.core.metadata import commands as c
+from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes.health import ShortShares
+from trex_paxos.core.metadata.plans import failure_key, probe_key
+
+
+def plan_waits(log):
+    return [(each.members, each.why, each.is_stuck) for each in health.plan_waits(log.view)]
+
+
+def node_waits(log):
+    waits = health.node_waits(log.view, health.plan_waits(log.view))
+    return {each.id: (each.status, each.why, each.is_stuck) for each in waits}
+
+
+def test_the_shares_that_lack_copies():
+    log = NodeLog()
+    assert health.short_shares(log.view) == health.short_shares(NodeLog("").view) == ShortShares()
+    log.expire("a")
+    assert health.short_shares(log.view) == ShortShares(0.75, 0, 0)
+    assert health.short_shares(log.view, "bc") == ShortShares(1, 1, 0.25)
+    assert health.short_shares(NodeLog("ab").view) == ShortShares(1, 0, 0)
+
+
+def test_what_the_loss_of_each_zone_would_cost():
+    log = NodeLog("abcde", "xxyz")
+    log.expire("d")
+    zones = {"x": "ab", "y": "c", "z": "d"}
+    wanted = {zone: health.short_shares(log.view, names) for zone, names in zones.items()}
+    assert health.zone_losses(log.view) == wanted and len(set(wanted.values())) == 3
+    assert health.zone_losses(NodeLog().view) == {}
+
+
+def test_a_zone_is_crowded_only_if_it_holds_more_than_it_must():
+    assert health.crowded_share(NodeLog("abcd", "xxyz").view) == 0.5
+    assert health.crowded_share(NodeLog("abcd", "xxyy").view) == 0
+    assert health.crowded_share(NodeLog("abcd", "xxxy").view) == 0.25
+
+
+def test_nodes_may_stop_while_each_of_their_keys_can_be_written():
+    log = NodeLog()
+    assert not health.why_not_stop(log.view, "a")
+    assert health.why_not_stop(log.view, "ab").endswith("Stop fewer nodes at once, or start more")
+    assert health.why_not_stop(log.view, "a", silent="c").endswith("Wait for c")
+    log.expire("b")
+    assert health.relied_on(log.view, "a") == {"c", "d"}
+    assert health.why_not_stop(log.view, "a").endswith("Wait for b")
+
+
+def test_each_plan_says_whom_it_waits_for():
+    log = NodeLog()
+    log.ask("leave", "a")
+    assert plan_waits(log) == [((), "Waiting for its turn", False)]
+    log.step()
+    log.start("e")
+    log.report("bc")
+    assert plan_waits(log) == [
+        (("d",), "Waiting for d to copy", False),
+        (("a",), "Waiting for its turn", False),
+    ]
+    assert node_waits(log) == {"e": ("joining", "Waiting for its turn", False)}
+    log.must(c.ConfigPut(probe_key("d"), ""))
+    assert not plan_waits(log)[0][2]
+    log.must(c.ConfigPut(failure_key("d"), "disk full"))
+    assert plan_waits(log)[0] == (("d",), "d fails to copy: disk full", True)
+    log.report("d")
+    assert plan_waits(log)[0] == ((), "Waiting for all nodes to see it", False)
+    log.expire("abcde")
+    ((members, why, is_stuck),) = plan_waits(log)
+    assert members == tuple("bcd") and "too few current owners" in why and is_stuck
+    log.ask("leave", "a", accepts_loss=True)
+    assert plan_waits(log) == [
+        ((), "No node is running. Start them, or use `trex ring run a`", True)
+    ]
+
+
+def test_each_node_that_is_not_current_says_why():
+    log = NodeLog("abc")
+    log.expire("abc")
+    log.start("a")
+    no_source = "Some ranges have no source. Their newest writes are at b and c"
+    down = "down", "", False
+    assert node_waits(log) == {"a": ("returning", no_source, True), "b": down, "c": down}
+    log.event("a", "accept_loss")
+    assert node_waits(log)["a"] == ("returning", "Copying its ranges", False)
+    log.must(c.ConfigPut(failure_key("a"), "disk full"))
+    assert node_waits(log)["a"] == ("returning", "a fails to copy: disk full", True)
