@@ -12,16 +12,16 @@ import pytest
 
 import trex_paxos
 from tests.readme import blocks, run_block
-from tests.releases import FIRST, RELEASES, ROOT, SECOND, check_out, environment_of
+from tests.releases import FIRST, RELEASES, ROOT, SECOND, THIRD, check_out, environment_of
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = pytest.mark.slow
 VENV = Path(sys.executable).parent.parent
 PLAIN = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
 PUBLIC = """
-import importlib, inspect, json
+import importlib, inspect, json, sys
 found = {}
-for package in ("voters", "listeners", "voters.client"):
+for package in sys.argv[1:]:
     module = importlib.import_module(package)
     for name in getattr(module, "__all__", ()):
         thing = getattr(module, name)
@@ -35,6 +35,8 @@ for package in ("voters", "listeners", "voters.client"):
 print(json.dumps(found))
 """
 """Prints each public name and method, with the names of its parameters."""
+PACKAGES = {SECOND: ("voters", "listeners", "voters.client")}
+PACKAGES[THIRD] = (*PACKAGES[SECOND], "trex_paxos", "trex_paxos.service", "trex_paxos.testing")
 
 
 @pytest.fixture(scope="module")
@@ -60,19 +62,21 @@ def python(*arguments, cwd, **environment):
     return ran.stdout
 
 
-def test_public_names_and_their_parameters_are_still_there(releases, tmp_path):
-    then = json.loads(python("-c", PUBLIC, cwd=tmp_path, **environment_of(releases[SECOND])))
-    now = json.loads(python("-c", PUBLIC, cwd=tmp_path))
+@pytest.mark.parametrize("commit", [SECOND, THIRD])
+def test_public_names_and_their_parameters_are_still_there(releases, commit, tmp_path):
+    program = "-c", PUBLIC, *PACKAGES[commit]
+    then = json.loads(python(*program, cwd=tmp_path, **environment_of(releases[commit])))
+    now = json.loads(python(*program, cwd=tmp_path))
     assert "voters.Driver.hand_over" in then
     assert then.keys() - now.keys() == set()
     assert {name for name, takes in then.items() if now[name][: len(takes)] != takes} == set()
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", [FIRST, SECOND, pytest.param(THIRD, marks=pytest.mark.long)])
 def test_the_commands_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
-    (tmp_path / "engine.py").write_text(blocks("python", readme)[0])
+    (tmp_path / "engine.py").write_text(blocks("python", readme)[-1])
     output = run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
     assert output.count("green") >= 3 and "leads" in output
     assert commit == FIRST or "node-1 is the owner as of slot" in output

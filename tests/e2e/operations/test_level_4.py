@@ -1,4 +1,4 @@
-"""A cluster of the last release is raised to the levels 4 to 6, with real processes of both."""
+"""A cluster of a release that knows level 3 is raised beyond it, with real processes of both."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.e2e.harness import config_of
 from tests.e2e.operations.test_machines import run, trex
 from tests.e2e.operations.test_rolling_upgrade import DEADLINE_S, start
 from tests.releases import SECOND, check_out, environment_of
-from trex_paxos.core.metadata.commands import encode_command
+from trex_paxos.core.metadata.commands import LEVEL, encode_command
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.kv.commands import TTL_S_MAX, KvDelete, KvGrant, KvPut
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
@@ -21,6 +21,7 @@ from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
+from trex_paxos.listeners.store.file import FORMAT_MAX
 from trex_paxos.voters.client import Rejected, TooLarge, connect
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.anyio]
@@ -150,7 +151,8 @@ async def test_the_files_and_clients_of_the_last_release_go_on(tmp_path, tmp_pat
         said = (await anyio.run_process(program, env=cluster.environment | older)).stdout
         assert json.loads(said) == ["red", 1000 * TTL_S_MAX, "pink", sizes]
 
-        for folder, words in (("l", "has format 7"), ("older/l", "feature level 6")):
+        refusals = ("l", f"has format {FORMAT_MAX}"), ("older/l", f"feature level {LEVEL}")
+        for folder, words in refusals:
             listen = ("run", "--name", "l", "--dir", folder)
             code, said = run(cluster, "listeners", *listen, extra=older)
             assert code and words in said, said
