@@ -24,11 +24,13 @@ from trex_paxos.core.metadata.commands import (
     Compare,
     ConfigEntry,
     Lease,
+    Member,
     Operation,
     Txn,
     TxnDone,
     text_or_bytes,
 )
+from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.runtime.files import check_depth, check_toml, syntax_of
 from trex_paxos.voters import do, when
 
@@ -90,6 +92,14 @@ def rows_of(asked: TxnFile, done: TxnDone) -> Iterator[TxnRow]:
         yield TxnRow(f"{branch}[{at}]", name, done.slot, _plain(result))
 
 
+def member_fields(member: Member) -> dict[str, Any]:
+    """A member as it is given in JSON. Only a node of a store has ``status`` and ``node``."""
+    fields = {name: _plain(getattr(member, name)) for name in Member.__struct_fields__}
+    if member.node is not None:
+        fields |= {"status": status_of(member), "node": _plain(member.node)}
+    return fields
+
+
 def _plain(value: object) -> Any:  # noqa: ANN401
     match value:
         case BytesEntry(key=key, slot=slot, raw=raw):
@@ -103,6 +113,8 @@ def _plain(value: object) -> Any:  # noqa: ANN401
             return {"key": key, "value": text, "slot": slot}
         case Lease(ttl_ms=ttl_ms, granted_slot=slot):
             return {"ttl_ms": ttl_ms, "granted_slot": slot}
+        case Member():
+            return member_fields(value)
         case msgspec.Struct():
             return {name: _plain(each) for name, each in msgspec.structs.asdict(value).items()}
         case tuple():

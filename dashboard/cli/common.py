@@ -10,7 +10,7 @@ import functools
 import inspect
 import os
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, ParamSpec, TypeAlias
@@ -258,6 +258,14 @@ class Call(NamedTuple):
             self.kept.extend(rows)
         else:
             show(rows, self.as_json, empty)
+
+    def explain(self, paragraphs: Iterable[tuple[str, str]]) -> None:
+        """Print sentences below a table, each with its advice. JSON does not have them."""
+        from trex_paxos.dashboard.cli import tables
+
+        if not self.as_json:
+            with output():
+                tables.show_paragraphs(list(paragraphs))
 
     def run(
         self,

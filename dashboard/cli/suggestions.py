@@ -25,7 +25,7 @@ MEANT: Final = {
     "ls": ("config list", "members list", "lease list"),
     "list": ("config list", "members list", "lease list"),
     "add": ("members join", "config put", "voters add"),
-    "replace": ("voters replace",),
+    "replace": ("voters replace", "ring replace"),
     "voter": ("voters",),
     "join": ("members join", "ring join"),
     "leave": ("members leave", "ring leave"),

@@ -10,13 +10,14 @@ list of names and values. No value is cut. A pipe is not fitted to a screen: scr
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from trex_paxos.dashboard.fmt import json_line, visible
+from trex_paxos.dashboard.fmt import json_line, one_line, visible
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
@@ -86,6 +87,30 @@ def show(
 def show_json(value: object) -> None:
     """Print one JSON value on one line."""
     print(json_line(value, for_terminal=sys.stdout.isatty()), flush=True)
+
+
+def show_paragraphs(paragraphs: Sequence[tuple[str, str]]) -> None:
+    """Print sentences below a table, each with its advice indented under it."""
+    columns_max = _plain_width() or PIPE_COLUMNS
+    if paragraphs:
+        print()
+    for words, advice in paragraphs:
+        print(*_wrapped(f"{words}.", "", columns_max), sep="\n")
+        if advice:
+            print(*_wrapped(advice, "  ", columns_max), sep="\n")
+
+
+def _wrapped(text: str, indent: str, columns_max: int) -> Iterator[str]:
+    """The lines of ``text``. A command in backquotes stays on one, so that it can be copied."""
+    first, *rest = re.findall(r"(?:`[^`]*`|\S)+", one_line(text))
+    line = indent + first
+    for word in rest:
+        if _width(f"{line} {word}") > columns_max:
+            yield line
+            line = f"  {word}"
+        else:
+            line += f" {word}"
+    yield line
 
 
 def _plain_width() -> int:

@@ -20,7 +20,15 @@ from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, EtcdState
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, micros, plural, size
-from trex_paxos.dashboard.health import advice, feature_levels, rules, status_report, topics
+from trex_paxos.dashboard.health import (
+    advice,
+    feature_levels,
+    ring_words,
+    rules,
+    status_report,
+    topics,
+)
+from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Health, listed
 from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Facts, Finding, Level
 from trex_paxos.dashboard.health.view import View
@@ -133,6 +141,10 @@ class Evidence(msgspec.Struct, frozen=True):
     no_stream: str = ""
     """Why the certificate used here may not receive the stream. Then neither the stream nor the
     archives were probed."""
+    rings: tuple[RingReport, ...] = ()
+    """The rings that have nodes, plans or failing members."""
+    rings_unread: str = ""
+    """Why the rings, or some of them, could not be read."""
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -260,6 +272,9 @@ def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tup
     if seen.state == "healthy" and faults and all(each.subject == "here" for each in faults):
         text = words.removeprefix("healthy: ")
         words = f"the cluster is healthy; this machine is not. {text[:1].upper()}{text[1:]}"
+    elif seen.state == "healthy" and any(each.check == ring_words.CHECK for each in faults):
+        text = words.removeprefix("healthy: ")
+        words = f"the voters are healthy; a ring is not. {text[:1].upper()}{text[1:]}"
     if faults:
         words += f". Problems above: {', '.join(dict.fromkeys(each.check for each in faults))}"
     code = NO_LEADER
@@ -704,6 +719,16 @@ def _journal(evidence: Evidence) -> Iterator[Finding]:
         yield Finding("snapshots", "note", "cluster", "not known: no voter answers")
 
 
+def _rings(evidence: Evidence) -> Iterator[Finding]:
+    for report in evidence.rings:
+        yield from ring_words.findings(report, evidence.view.now_ms)
+    if evidence.rings_unread:
+        yield Finding(ring_words.CHECK, "note", "cluster", f"not checked: {evidence.rings_unread}")
+    nodes = sum(len(report.view.nodes) for report in evidence.rings)
+    words = f"{plural(nodes, 'node')}, all current" if nodes else "no nodes of a store"
+    yield Finding(ring_words.CHECK, "ok", "cluster", f"{words}; no plan waits")
+
+
 # --- listeners, versions, clocks, this process --------------------------------------------------
 
 
@@ -817,6 +842,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _disk_speed,
     _journal,
     _listeners,
+    _rings,
     _versions,
     _certificates,
     _clock,

@@ -22,7 +22,7 @@ SHOWN_MAX: Final = 5
 """Maximum number of steps named in one sentence."""
 
 
-class Node(msgspec.Struct, frozen=True):
+class NodeLevels(msgspec.Struct, frozen=True):
     """A voter or listener, with the highest level that it supports (None: it does not answer)."""
 
     kind: str
@@ -40,7 +40,7 @@ class Upgrade(msgspec.Struct, frozen=True):
 
     level: int
     newest: int
-    missing: tuple[Node, ...]
+    missing: tuple[NodeLevels, ...]
 
     @property
     def words(self) -> str:
@@ -87,24 +87,24 @@ class Upgrade(msgspec.Struct, frozen=True):
         return f"First {shown}. Then: {RAISE}."
 
 
-def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) -> list[Node]:
+def nodes_of(found: Mapping[int, object], listeners: Iterable[ListenerLevel]) -> list[NodeLevels]:
     """List the voters and ``listeners``. ``found`` has the ``Status`` of each voter that
     answered."""
     nodes = [
-        Node(
+        NodeLevels(
             "voter", str(voter), each.level_known or OLDEST, each.version, each.service_level_known
         )
         if isinstance(each, Status)
-        else Node("voter", str(voter), None, None)
+        else NodeLevels("voter", str(voter), None, None)
         for voter, each in found.items()
     ]
     return nodes + [
-        Node("listener", each.name, each.level_known, each.version, each.service_level_known)
+        NodeLevels("listener", each.name, each.level_known, each.version, each.service_level_known)
         for each in listeners
     ]
 
 
-def judge(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade:
+def judge(found: Mapping[int, object], nodes: Iterable[NodeLevels]) -> Upgrade:
     """Work out the state of the upgrade from the voters' answers and ``nodes``."""
     nodes = tuple(nodes)
     level = max((each.level for each in found.values() if isinstance(each, Status)), default=OLDEST)
@@ -113,7 +113,7 @@ def judge(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade:
     return Upgrade(level, newest, missing)
 
 
-def judge_service(found: Mapping[int, object], nodes: Iterable[Node]) -> Upgrade | None:
+def judge_service(found: Mapping[int, object], nodes: Iterable[NodeLevels]) -> Upgrade | None:
     """As :func:`judge`, for the level of the service; None if the cluster has no service. A
     listener without the class is never missing."""
     levels = [each.service_level for each in found.values() if isinstance(each, Status)]

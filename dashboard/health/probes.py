@@ -43,7 +43,9 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
 )
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
-from trex_paxos.dashboard.health.revoked import missed_revocations, revoked_voters
+from trex_paxos.dashboard.health.revoked import has_own_machine, missed_revocations, revoked_voters
+from trex_paxos.dashboard.health.ring_probe import active_rings, read_report
+from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Silence
 from trex_paxos.dashboard.health.status_report import silence_of, why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
@@ -63,8 +65,9 @@ from trex_paxos.runtime.net.sockets import (
 )
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_file
 from trex_paxos.runtime.process import product_version
+from trex_paxos.voters.client import connect
 from trex_paxos.voters.config import voter_paths
-from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.driver import Driver, grant_held_by
 from trex_paxos.voters.driver.errors import TrexError
 from trex_paxos.voters.storage.machine_file import read_machine
 
@@ -74,6 +77,8 @@ STATUS_S: Final = 1.5
 stream, it also waits for them."""
 PROBE_S: Final = 2.0
 """Time limit of each local probe, so that a hanging disk does not block the doctor."""
+RINGS_S: Final = 3.0
+"""Time limit for reading the rings."""
 SYNCS: Final = 32
 SYNC_BYTES: Final = 512
 SYNCING_S: Final = 0.3
@@ -193,6 +198,8 @@ async def gather(
         group.start_soon(measure)
     answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
     best = max(receivers, key=lambda each: len(each.heard))  # multicast, if it brought as much
+    # Last, since a large ring keeps the loop busy, which would make the voters look slow.
+    rings, rings_unread = await _rings(today, credentials, answers)
     return Evidence(
         cluster=today,
         source=source,
@@ -210,10 +217,35 @@ async def gather(
         multicast=receivers[0].heard,
         has_copy=any(each.counters[COPY_FOUND] for each in receivers),
         no_stream=no_stream,
+        rings=rings,
+        rings_unread=rings_unread,
         unfollowed="; ".join(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
     )
+
+
+async def _rings(
+    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
+) -> tuple[tuple[RingReport, ...], str]:
+    """The rings that may have a problem, and why the others could not be read ("": all were)."""
+    if has_own_machine(answers.values()):
+        return (), ""
+    if not any(each.role == "leader" for each in answers.values()):
+        return (), "no leader answers"
+    reports: list[RingReport] = []
+    unread = f"the voters did not send all rings in {RINGS_S:g} s"
+    try:
+        async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
+            with anyio.move_on_after(RINGS_S):
+                names = await active_rings(client)
+                for name in names:
+                    reports.append(await read_report(client, name))  # noqa: PERF401 - keep a part
+                is_blind = not names and grant_held_by(client.driver).read_prefixes
+                unread = "this certificate may read no ring" if is_blind else ""
+    except TrexError as error:
+        unread = str(error)
+    return tuple(reports), unread
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:

@@ -225,7 +225,8 @@ async def lease_renew(
 @lease_app.command("revoke")
 @on_cluster()
 async def lease_revoke(client: Client, lease: LeaseId) -> Rows:
-    """End a lease now. Members that depend on it leave."""
+    """End a lease now. Members that depend on it leave. The lease of a running node of a store
+    cannot be revoked: stop the node."""
     done = await client.revoke(lease)
     return [{"lease": lease, "slot": done.slot}]
 

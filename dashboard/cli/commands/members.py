@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -68,13 +70,20 @@ def _check_attributes(pairs: list[str] | None) -> list[str] | None:
     return pairs
 
 
-def _member(member: Member) -> dict[str, object]:
-    import msgspec
+def _rows(members: Sequence[Member], *, as_json: bool) -> Rows:
+    """A table has little space, so there a node's status stands in place of its state."""
+    from trex_paxos.dashboard.health.ring_words import status_cells
+    from trex_paxos.voters.client.plan_steps import now_ms
+    from trex_paxos.voters.txnfile import member_fields
 
-    row = msgspec.structs.asdict(member)
-    row["tokens"] = None if member.tokens is None else list(member.tokens)
-    row["lease"] = member.lease or None
-    return row
+    has_nodes = any(member.node for member in members)
+    rows = [member_fields(member) | {"lease": member.lease or None} for member in members]
+    if has_nodes and not as_json:
+        for member, row in zip(members, rows, strict=True):
+            row.update(status_cells(member, now_ms(), as_json=False))
+            row["state"] = row.pop("status")
+            row.pop("node", None)
+    return rows
 
 
 def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str, str] | None:
@@ -86,6 +95,18 @@ def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str
         if not equals or not key:
             raise typer.BadParameter(f"{pair!r} is not NAME=VALUE", param_hint=option)
     return {key: value for key, _, value in split}
+
+
+async def no_members(client: Client, name: str | None) -> str:
+    """The message for an empty ring, with the rings that the user may have meant."""
+    from trex_paxos.voters.driver.errors import TrexError
+
+    text = f"The ring {name} has no members" if name else "The default ring has no members"
+    with suppress(TrexError):  # it is only a hint
+        rings = await client.rings.list(linearizable=False)
+        if others := [each.name for each in rings if each.name and each.members]:
+            text += f". Choose one that has some with --ring: {', '.join(others)}"
+    return text
 
 
 async def check_ring(client: Client, member: str, name: str | None) -> None:
@@ -114,12 +135,16 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
 async def members_list(
     client: Client, call: Call, ring: RingName = None, local: Local = False
 ) -> None:
-    """List the members, of all rings or of one."""
+    """List the members, of all rings or of one.
+
+    A node of a store is joining, current, down or returning. In JSON that is its status, and
+    node.since_ms says since when.
+    """
     members = await client.members(ring=ring, linearizable=not local)
     nothing = f"The ring {ring} has no members" if ring else "The default ring has no members"
     if ring is None:
         nothing = if_readable(client, "There are no members")
-    call.show([_member(member) for member in members], nothing)
+    call.show(_rows(members.rows, as_json=call.as_json), nothing)
 
 
 @members_app.command("join")
@@ -294,7 +319,7 @@ async def members_update(
 @members_app.command("leave")
 @on_cluster()
 async def members_leave(client: Client, member: MemberId, ring: RingName = None) -> Rows:
-    """Remove MEMBER."""
+    """Remove MEMBER. For a node of a store, use `trex ring leave`."""
     await check_ring(client, member, ring)
     done = await client.leave(member)
     return [{"member": member, "slot": done.slot}]

@@ -18,7 +18,7 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.core.metadata.commands import ConfigPage, MemberPage, TxnDone
+    from trex_paxos.core.metadata.commands import ConfigPage, Member, MemberPage, TxnDone
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.txnfile import TxnFile
 
@@ -74,7 +74,7 @@ def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str,
     """A row for the comparison, and one for each operation that was done."""
     from msgspec.structs import asdict
 
-    from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, MemberPage
+    from trex_paxos.core.metadata.commands import ConfigEntry, ConfigPage, Member, MemberPage
     from trex_paxos.dashboard.fmt import entry_row
     from trex_paxos.voters.txnfile import rows_of
 
@@ -87,19 +87,32 @@ def _rows(asked: TxnFile, done: TxnDone, *, as_json: bool) -> Iterator[dict[str,
             yield row | {"result": _lines(result)}
         elif isinstance(result, ConfigEntry):
             yield row | {"result": entry_row(result, as_json)}
+        elif isinstance(result, Member) and result.node:
+            yield row | {"result": _fields(result)}
         else:
             yield row
 
 
 def _lines(page: ConfigPage | MemberPage) -> str:
     """A page of results as the text of one table cell, with a line for each row."""
-    import msgspec
-
     from trex_paxos.core.metadata.commands import ConfigPage
     from trex_paxos.dashboard.fmt import entry_row
 
     if isinstance(page, ConfigPage):
         fields = [entry_row(entry, as_json=False) for entry in page.entries]
     else:
-        fields = [msgspec.structs.asdict(member) for member in page.members]
+        fields = [_fields(member) for member in page.members]
     return "\n".join(" ".join(f"{name}={value}" for name, value in each.items()) for each in fields)
+
+
+def _fields(member: Member) -> dict[str, object]:
+    """A member for people: a node has its status in place of what the log knows of it."""
+    from msgspec.structs import asdict
+
+    from trex_paxos.dashboard.health.ring_words import status_cells
+    from trex_paxos.voters.client.plan_steps import now_ms
+
+    fields = asdict(member)
+    if fields.pop("node", None):
+        fields |= status_cells(member, now_ms(), as_json=False)
+    return fields

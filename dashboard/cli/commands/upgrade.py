@@ -18,7 +18,7 @@ from trex_paxos.dashboard.cli.groups import GroupResults, for_each_group
 
 if TYPE_CHECKING:
     from trex_paxos.core.wire.messages import Levels, Status
-    from trex_paxos.dashboard.health.feature_levels import Node, Upgrade
+    from trex_paxos.dashboard.health.feature_levels import NodeLevels, Upgrade
     from trex_paxos.voters.client import Client
 
 upgrade_app = typer.Typer(help="Show the feature level of the cluster, or raise it.")
@@ -49,7 +49,9 @@ def status(call: Call) -> None:
     for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))
 
 
-async def _judge(client: Client, call: Call) -> tuple[list[Node], int, Upgrade, Upgrade | None]:
+async def _judge(
+    client: Client, call: Call
+) -> tuple[list[NodeLevels], int, Upgrade, Upgrade | None]:
     """The nodes, how many more listeners there are, and the state of both levels."""
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health import feature_levels
@@ -78,7 +80,7 @@ async def _show(client: Client, call: Call) -> None:
     nodes, more, judged, service = await _judge(client, call)
     if call.as_json:
         name, newest = client.driver.cluster.name, service.newest if service else None
-        nodes.insert(0, feature_levels.Node("cluster", name, judged.newest, None, newest))
+        nodes.insert(0, feature_levels.NodeLevels("cluster", name, judged.newest, None, newest))
     rows = [msgspec.structs.asdict(each) for each in nodes]
     for row in rows:
         of_class = row.pop("service_level_known")

@@ -196,9 +196,14 @@ async def _print(
 
 
 def _change_json(slot: int, change: Change, writer: str | None, caller: str | None) -> str:
+    from trex_paxos.core.metadata.commands import Member
     from trex_paxos.dashboard.fmt import json_line, plain
+    from trex_paxos.voters.txnfile import member_fields
 
-    old, new = plain(change.old), plain(change.new)
+    old, new = (
+        member_fields(row) if isinstance(row, Member) else plain(row)
+        for row in (change.old, change.new)
+    )
     fields = {"slot": slot, "kind": change.kind, "key": change.key, "old": old, "new": new}
     return json_line(
         fields | {"writer": writer, "caller": caller}, for_terminal=sys.stdout.isatty()
@@ -214,6 +219,7 @@ def _change_words(slot: int, change: Change, writer: str | None, caller: str | N
 
 def _row(row: object) -> str:
     from trex_paxos.core.metadata.commands import BytesEntry, Claim, ConfigEntry, Lease, Member
+    from trex_paxos.core.metadata.nodes.status import status_of
     from trex_paxos.dashboard.fmt import not_text
 
     match row:
@@ -222,7 +228,7 @@ def _row(row: object) -> str:
         case ConfigEntry(value=value):
             return repr(value)
         case Member():
-            parts = [row.state, f"weight {row.weight}"]
+            parts = [status_of(row) if row.node else row.state, f"weight {row.weight}"]
             parts += [f"{key}={value}" for key, value in row.attributes.items()]
             return " ".join(parts)
         case Lease(ttl_ms=ttl_ms):

@@ -17,7 +17,8 @@ from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, named
 from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.dashboard.fmt import age, plural
+from trex_paxos.dashboard.fmt import age
+from trex_paxos.dashboard.health import ring_sentences
 from trex_paxos.dashboard.tui.placement import (
     NOTHING_PASSES,
     SPACE,
@@ -97,11 +98,8 @@ class RingExaminer:
 
 def _wait_of_members(plan: Plan, state: MetadataState) -> PlanWait:
     """What a plan of ordinary members waits for."""
-    if plan.step != "started":
-        return PlanWait(plan, (), "Waiting to be started")
     names = tuple(each for each in plan.gainers if fetched_key(plan, each) not in state.config)
-    why = f"Waiting for {named(names)} to copy" if names else "Waiting to be finished"
-    return PlanWait(plan, names, why)
+    return ring_sentences.ordinary_wait(plan, names)
 
 
 # --- in words ----------------------------------------------------------------------------------
@@ -130,16 +128,15 @@ def _copies_now(findings: RingFindings) -> Iterator[Piece]:
     placement, short = findings.placement, findings.copies.now
     if not placement.has_nodes and "down" not in placement.states:
         return  # ordinary members may be fewer than the copies on purpose
-    copies = plural(placement.ring.settings.replication_factor, "current copy", "current copies")
+    if not placement.ring.members:
+        return
+    wanted = placement.ring.settings.replication_factor
+    needed = findings.min_current if placement.has_nodes else None
+    words = ring_sentences.copies_now(short, wanted, needed, _percent)
     if short.degraded:
-        parts = [f"{_percent(short.degraded)} of the ring has fewer than {copies}"]
-        if placement.has_nodes and short.unwritable:
-            parts.append(f"{_percent(short.unwritable)} too few for a write")
-        if short.unreadable:
-            parts.append(f"{_percent(short.unreadable)} none")
-        yield ", ".join(parts), "bad" if len(parts) > 1 else "warn"
-    elif placement.has_nodes and placement.ring.members:
-        yield f"Every range has {copies}. A write needs {findings.min_current}", "ok"
+        yield words, "bad" if ring_sentences.stops_requests(short, placement.has_nodes) else "warn"
+    elif placement.has_nodes:
+        yield words, "ok"
 
 
 def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
@@ -156,19 +153,12 @@ def _waits(findings: RingFindings, now_ms: int) -> Iterator[Piece]:
     for (why, is_stuck), nodes in returns.items():
         yield f"Returning: {_with_times(nodes, now_ms)}. {why}", "bad" if is_stuck else "note"
     for wait in findings.plans:
-        yield f"{_title(wait.plan)}: {why_waiting(wait)}", "bad" if wait.is_stuck else "note"
+        title = ring_sentences.plan_title(wait.plan)
+        yield f"{title}: {why_waiting(wait)}", "bad" if wait.is_stuck else "note"
 
 
 def _with_times(nodes: Iterable[NodeWait], now_ms: int) -> str:
     return named(f"{each.id} for {lasted(each.since_ms, now_ms)}" for each in nodes)
-
-
-def _title(plan: Plan) -> str:
-    if plan.change == "replace":
-        return f"Replacement of {plan.member} by {plan.successor}"
-    if plan.change == "join" and plan.places:
-        return f"Join of {named(place.id for place in plan.places)}"
-    return f"{plan.change.capitalize()} of {plan.member}"
 
 
 def _zones(findings: RingFindings) -> Iterator[Piece]:
@@ -176,23 +166,10 @@ def _zones(findings: RingFindings) -> Iterator[Piece]:
     zones, has_nodes = findings.copies.zones, findings.placement.has_nodes
     if not zones:
         return
-    zone = max(zones, key=lambda name: (zones[name].unreadable, zones[name].unwritable))
-    lost, costs = zones[zone], []
-    if has_nodes and lost.unwritable:
-        costs.append(f"{_percent(lost.unwritable)} could not be written")
-    if lost.unreadable:
-        costs.append(f"{_percent(lost.unreadable)} would have no current copy")
-    if costs:
-        yield f"If zone {zone} failed, {' and '.join(costs)}", "note"
-    elif has_nodes:
-        yield "If any one zone failed, every range could still be written", "ok"
-    else:
-        yield "If any one zone failed, every range would still have a copy", "ok"
+    is_costly = any(ring_sentences.stops_requests(each, has_nodes) for each in zones.values())
+    yield ring_sentences.worst_zone(zones, has_nodes, _percent), "note" if is_costly else "ok"
     if crowded := findings.copies.crowded:
-        yield (
-            f"For {_percent(crowded)} of the ring, one zone holds more copies than it must",
-            "warn",
-        )
+        yield ring_sentences.crowded_zone(crowded, _percent), "warn"
 
 
 def _percent(part: float) -> str:

@@ -594,8 +594,10 @@ def test_every_flag_can_come_from_the_environment():
     skipped |= {"--all", "--file"}  # without them, `cert renew` and `config cas` do something else
     skipped |= {"--arg"}  # it is an argument of the method that `trex call` calls
     skipped |= {"--password-stdin"}  # from the environment, it would make a command wait unseen
+    skipped |= {"--accept-loss"}  # one that was left set would lose data unasked
     found = 0
     for path, option in options():
+        assert "--accept-loss" not in option.opts or not option.envvar, path
         if not skipped & set(option.opts):
             found += 1
             named = option.envvar

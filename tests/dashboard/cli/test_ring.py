@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.dashboard.cli.test_cli import Ran, patient
@@ -111,3 +113,36 @@ def test_an_empty_ring_names_those_with_members(client):  # noqa: F811 - the fix
     assert Ran("ring").err == f"The default ring {hint}"
     assert Ran("ring", "owner", "k").err == f"trex: The default ring {hint}"
     assert Ran("ring", "--ring", "empty").err == f"The ring empty {hint}"
+
+
+def test_a_ring_is_created_with_the_settings_for_nodes(client):  # noqa: F811 - the fixture
+    create = ("ring", "create", "s", "--prefix", "s/", "--spread", "balanced")
+    wrong = Ran(*create, "--min-current", "0")
+    assert wrong.code == 1 and "ring/s/min_current" in wrong.err and len(client.rings.list()) == 1
+    assert Ran(*create, "--min-current", "1", "--remove-after", "600").code == 0
+    assert {each.key: each.value for each in client.list("ring/s/")} == {
+        "ring/s/prefix": "s/",
+        "ring/s/spread": "balanced",
+        "ring/s/min_current": "1",
+        "ring/s/remove_after_s": "600",
+    }
+
+
+def test_a_crowded_zone_is_named_with_the_command_that_spreads_it(client):  # noqa: F811
+    client.put("ring/spread", "none")
+    for number in range(6):
+        client.join(f"n{number}", zone="abc"[number % 3])
+    out = Ran("ring").out
+    assert "one zone holds more copies than it must" in out
+    assert Ran(*re.search("`trex (config put .*?)`", out)[1].split()).code == 0
+    assert "than it must" not in Ran("ring").out
+
+
+def test_json_has_no_keys_of_nodes_in_a_ring_without_them(client):  # noqa: F811 - the fixture
+    for number in range(4):
+        client.join(f"n{number}")
+    client.plans.leave("n0")
+    assert list(Ran("ring", "--json").rows[0]) == ["member", "ranges", "share"]
+    (plan,) = Ran("ring", "plans", "--json").rows
+    assert list(plan) == ["member", "change", "step", "ranges", "fetching", "slot"]
+    assert not {"node", "status"} & Ran("members", "--json").rows[0].keys()

@@ -59,6 +59,11 @@ ring fetched X2 X
 ring cancel X2
 ring move X --zone X3
 ring leave X
+ring health
+ring may-stop X
+ring may-stop X X2
+ring replace X X2
+ring run --accept-loss --ring X
 lease grant 60
 lease list
 lease renew 1

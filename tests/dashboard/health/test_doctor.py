@@ -138,8 +138,8 @@ def said(found, check):
 ORDER = [
     "cluster file", "voters", "archives", "multicast stream", "multicast repair",
     "receive buffer", "quorum", "leader", "elections", "lag of voters", "replicas", "disk room",
-    "disk speed", "snapshots", "listeners", "versions", "certificates", "clock", "this machine",
-    "verdict",
+    "disk speed", "snapshots", "listeners", "rings", "versions", "certificates", "clock",
+    "this machine", "verdict",
 ]  # fmt: skip
 
 

@@ -1,0 +1,292 @@
+"""The commands of ``trex ring`` that show, judge, create and delete rings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.commands.members import (
+    RingName,
+    check_ring,
+    no_members,
+)
+from trex_paxos.dashboard.cli.common import (
+    REFUSED,
+    Call,
+    Key,
+    Local,
+    Rows,
+    end,
+    on_cluster,
+    output,
+    reader_may_leave,
+    say,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.nodes.view import NodeRing
+    from trex_paxos.voters.client import Client
+
+ring_app = typer.Typer(help="Show a ring's members and its health; create and change rings.")
+
+NewName = Annotated[str, typer.Argument(metavar="NAME")]
+EVEN: Final = 1.5
+"""Up to this ratio of the largest share to the smallest, a ring counts as even."""
+ASK_AGAIN_S: Final = 0.5
+"""The pause of `may-stop --wait` after a no."""
+
+
+@ring_app.callback(invoke_without_command=True)
+@on_cluster()
+async def ring(client: Client, call: Call, name: RingName = None) -> None:
+    """Show each member with its share of all keys, its zone and its status. Below that: how many
+    keys lack copies, what each plan waits for, and what the failure of a zone would cost.
+
+    The subcommands create rings, and change a ring in steps, so that data can move before its
+    owners change: join, leave or move prepares a plan, and run takes it through all steps. The
+    nodes of a store join by themselves, and carry out their plans without run.
+    """
+    from trex_paxos.dashboard.health import ring_words
+    from trex_paxos.dashboard.health.ring_probe import read_report
+    from trex_paxos.voters.client.plan_steps import now_ms
+
+    report = await read_report(client, name or "")
+    view = report.view
+    owned = ring_words.owned_ranges(view)
+    rows = ring_words.member_rows(view, owned, now_ms(), as_json=call.as_json)
+    call.show(rows, "" if rows else await no_members(client, name))
+    if call.as_json:
+        return
+    call.explain(ring_words.paragraphs(report, now_ms()))
+    shares = [
+        tokens / view.members[member].weight
+        for member, (_, tokens) in owned.items()
+        if tokens and view.members[member].tokens is None
+    ]
+    if len(shares) > 1:
+        with output():
+            typer.echo("\n" + _evenness(view, max(shares) / min(shares)))
+
+
+def _evenness(view: NodeRing, ratio: float) -> str:
+    """How uneven a ring is, and what evens it out."""
+    from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX, TOKENS_MAX
+    from trex_paxos.core.metadata.ring import TOKENS_PER_WEIGHT_MAX
+    from trex_paxos.core.metadata.rings.specs import key_of
+
+    name, placed = view.name, view.layout.ring
+    text = f"The shares differ by up to {ratio:.1f} to 1 for equal weight."
+    if view.nodes:  # the settings of their ring cannot change
+        return text
+    key, now = key_of(name, "tokens_per_weight"), placed.settings.tokens_per_weight
+    most = NAMED_TOKENS_PER_WEIGHT_MAX if name else TOKENS_PER_WEIGHT_MAX
+    most = min(most, now * TOKENS_MAX // placed.tokens)
+    text += f" {key} is {now}"
+    if now >= most:
+        other = "" if name else "\nA named ring has more tokens: see `trex ring create --help`."
+        return f"{text}, the most it can be.{other}"
+    if ratio <= EVEN:
+        return f"{text}; more would make them more even."
+    return (
+        f"{text}. To even them out:\n  trex config put {key} {most}\n"
+        "That moves data: most keys get other owners at once, without a plan."
+    )
+
+
+@ring_app.command("health")
+@on_cluster()
+async def ring_health(client: Client, call: Call, name: RingName = None) -> None:
+    """Show what share of the keys lacks copies: now, and if a zone failed.
+
+    degraded: fewer current copies than wanted. unwritable: too few for a write; only a ring of
+    nodes has this. unreadable: none. crowded: one zone holds more copies than it must. In JSON a
+    share is a number from 0 to 1, and the first row, whose failed_zone is null, is for now.
+    """
+    from trex_paxos.dashboard.health.ring_probe import read_report
+    from trex_paxos.dashboard.health.ring_words import percent, share_rows
+
+    report = await read_report(client, name or "")
+    if not report.view.layout.ring.members:  # shares of 0 would say that all is well
+        end(REFUSED, await no_members(client, name))
+    rows: Rows = []
+    for zone, shares in share_rows(report):
+        if call.as_json:
+            rows.append({"failed_zone": zone, **shares})
+        else:
+            shown = {key: None if each is None else percent(each) for key, each in shares.items()}
+            rows.append({"failed_zone": zone or "(none)", **shown})
+    call.show(rows)
+
+
+@ring_app.command("may-stop")
+@on_cluster()
+async def ring_may_stop(
+    client: Client,
+    call: Call,
+    members: Annotated[list[str], typer.Argument(metavar="MEMBER")],
+    wait: Annotated[
+        float,
+        typer.Option(
+            "--wait", envvar="TREX_RING_MAY_STOP_WAIT", min=0, help="Seconds to wait for a yes."
+        ),
+    ] = 0.0,
+    name: RingName = None,
+) -> None:
+    """Ask whether these members of one ring may be stopped together now.
+
+    They may if every key that they own can still be written without them. The answer reserves
+    nothing, so let only one script stop nodes at a time.
+
+    Exit code 0: yes; 1: no, or there is no such member; 4 or 5: too few voters answer.
+    """
+    for member in members:
+        await check_ring(client, member, name)
+    why = await _why_not_stop(client, members, wait)
+    row: dict[str, object] = {"members": members, "may_stop": not why}
+    if call.as_json:
+        row["why"] = why
+    with reader_may_leave():
+        call.show([row])
+    if why:
+        end(REFUSED, why)
+
+
+async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> str:
+    """Ask until the answer is yes, for ``wait_s`` at most. Returns the last answer."""
+    import anyio
+
+    from trex_paxos.voters.driver.errors import OutcomeUnknown, Unavailable
+
+    ends_s, said = anyio.current_time() + wait_s, ""
+    while True:
+        try:
+            why = await client.plans.why_not_stop(*members)
+        except (Unavailable, OutcomeUnknown) as error:  # a voter may be restarting too
+            if anyio.current_time() >= ends_s:
+                raise
+            why = f"No answer: {error}"
+        else:
+            if not why or anyio.current_time() >= ends_s:
+                return why
+        if why != said:
+            say(said := why)
+        await anyio.sleep(min(ASK_AGAIN_S, max(0, ends_s - anyio.current_time())))
+
+
+@ring_app.command("create")
+@on_cluster()
+async def ring_create(
+    client: Client,
+    name: NewName,
+    prefix: Annotated[
+        str,
+        typer.Option(
+            "--prefix", envvar="TREX_RING_PREFIX", help="How the ids of its members begin."
+        ),
+    ],
+    replicas: Annotated[
+        int | None,
+        typer.Option(
+            "--replicas",
+            envvar="TREX_RING_REPLICAS",
+            help="How many members hold each key (default: 3).",
+        ),
+    ] = None,
+    spread: Annotated[
+        str | None,
+        typer.Option(
+            "--spread",
+            envvar="TREX_RING_SPREAD",
+            help="How the copies of a key are spread over zones: zone (default), none, or "
+            "balanced, where no zone holds more than it must (from feature level 7).",
+        ),
+    ] = None,
+    min_current: Annotated[
+        int | None,
+        typer.Option(
+            "--min-current",
+            envvar="TREX_RING_MIN_CURRENT",
+            help="For nodes: the fewest current owners that a write needs (default: a majority of "
+            "the replicas, but 1 of 2).",
+        ),
+    ] = None,
+    remove_after_s: Annotated[
+        int | None,
+        typer.Option(
+            "--remove-after",
+            envvar="TREX_RING_REMOVE_AFTER",
+            help="For nodes: remove one that has been down for this many seconds (default: never).",
+        ),
+    ] = None,
+) -> Rows:
+    """Create the ring NAME. The members whose ids begin with --prefix form it, and are not in the
+    default ring. There must be no such member yet. It needs feature level 5, and the settings for
+    nodes need level 7."""
+    from trex_paxos.voters import do
+
+    settings = await _node_settings(
+        client, name, min_current=min_current, remove_after_s=remove_after_s
+    )
+    done = await client.rings.create(name, prefix=prefix, replicas=replicas, spread=spread)
+    slot = done.slot
+    if settings:
+        slot = (await client.txn(then=[do.put(*each) for each in settings.items()])).slot
+    return [{"ring": name, "prefix": prefix, "slot": slot}]
+
+
+async def _node_settings(client: Client, name: str, **given: int | None) -> dict[str, str]:
+    """The keys and values of the ``given`` settings. They are checked first, so that a wrong one
+    leaves no ring behind."""
+    from trex_paxos.core.metadata.commands import NODES_LEVEL
+    from trex_paxos.core.metadata.rings.specs import key_fault, key_of
+
+    values = {key_of(name, part): str(each) for part, each in given.items() if each is not None}
+    for key, value in values.items():
+        if fault := key_fault(key, value, NODES_LEVEL):
+            end(REFUSED, f"{key}: {fault}")
+    if values and (await client.driver.find_leader()).level < NODES_LEVEL:
+        why = f"The settings for nodes need feature level {NODES_LEVEL}"
+        end(REFUSED, f"{why}. `trex upgrade` shows how to get there")
+    return values
+
+
+@ring_app.command("list")
+@on_cluster()
+async def ring_list(client: Client, call: Call, local: Local = False) -> None:
+    """List the rings with their settings. The default ring has no name and no prefix."""
+    rows: Rows = [
+        {
+            "ring": info.name or ("" if call.as_json else "(default)"),
+            "prefix": info.prefix,
+            "members": info.members,
+            "replication_factor": info.replication_factor,
+            "spread": info.spread,
+            "tokens_per_weight": info.tokens_per_weight,
+        }
+        for info in await client.rings.list(linearizable=not local)
+    ]
+    call.show(rows, "There is no ring whose members this certificate may read")
+
+
+@ring_app.command("delete")
+@on_cluster()
+async def ring_delete(client: Client, name: NewName) -> Rows:
+    """Delete the ring NAME with its settings. It must have no members."""
+    return [{"ring": name, "slot": (await client.rings.delete(name)).slot}]
+
+
+@ring_app.command("owner")
+@on_cluster()
+async def ring_owner(client: Client, key: Key, name: RingName = None, local: Local = False) -> Rows:
+    """Show which member owns KEY, and which members hold its replicas."""
+    placed = await client.owner(key, ring=name or "", linearizable=not local)
+    if not placed.replicas:
+        end(REFUSED, await no_members(client, name))
+    row: dict[str, object] = {
+        "key": key,
+        "token": placed.token,
+        "owner": placed.replicas[0],
+        "replicas": list(placed.replicas),
+    }
+    return [row]

@@ -1,0 +1,186 @@
+"""The commands of ``trex ring`` that wait for the end of a plan: ``run`` and ``replace``."""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from trex_paxos.dashboard.cli.commands.members import (
+    RingName,
+    attributes,
+    check_ring,
+    no_members,
+)
+from trex_paxos.dashboard.cli.commands.ring.steps import AcceptLoss, after_step
+from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    USAGE,
+    Call,
+    Rows,
+    end,
+    on_cluster,
+    outcome_text,
+    say,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.plans import Plan
+    from trex_paxos.voters.client import Client
+
+app = typer.Typer()
+
+RunDeadline = Annotated[
+    float | None,
+    typer.Option(
+        "--deadline",
+        envvar="TREX_RING_DEADLINE",
+        min=0,
+        help="Stop after this many seconds (default: no limit).",
+    ),
+]
+
+
+@app.command("run")
+@on_cluster(deadline=None)
+def ring_run(
+    call: Call,
+    member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
+    where: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--where",
+            envvar="TREX_RING_WHERE",
+            help="NAME=VALUE: wait only for members with this attribute; can be repeated.",
+        ),
+    ] = None,
+    accept_loss: AcceptLoss = False,
+    deadline: RunDeadline = None,
+    name: RingName = None,
+) -> None:
+    """Take the plan for MEMBER through all remaining steps.
+
+    Between steps it waits until all members of the ring have applied the step, and until those that
+    gain ranges have fetched them. Each member needs a listener with its name. You can stop it at
+    any time, and run it again to continue, also on another machine.
+
+    For a node of a store it waits until its plan has finished, or until it has joined or returned.
+    With --accept-loss you may omit MEMBER: then it is for all of the ring that wait for a source.
+    """
+    if member is None and not accept_loss:
+        end(USAGE, "Name the MEMBER whose plan is to be run. `trex ring plans` lists the plans")
+    given = attributes(where, "--where")
+    again = "`trex ring` shows what still waits"
+    if member is not None:
+        again = f"`trex ring run {shlex.quote(member)}` goes on with the plan"
+
+    async def work(client: Client) -> Rows:
+        if member is not None:
+            await check_ring(client, member, name)
+        plans: Sequence[Plan | str] = ()
+        if accept_loss:
+            plans = await _accept_loss(client, member, name or "")
+        if member is not None and not plans:
+            plans = [member]
+        return await _run(client, call, plans, given, deadline, again)
+
+    call.run(work, lambda _: again)
+
+
+async def _accept_loss(client: Client, member: str | None, name: str) -> list[Plan]:
+    """Accept the loss for ``member``, or for all of the ring ``name``. Returns their plans."""
+    from trex_paxos.core.metadata.nodes.view import named
+    from trex_paxos.core.metadata.plans import Plan
+    from trex_paxos.voters.client.plan_steps import look, look_at_ring
+
+    if member is None:
+        view = await look_at_ring(client, name)
+        if not view.members:
+            end(REFUSED, await no_members(client, name))
+        accepted = await client.plans.accept_loss(ring=name)
+    else:
+        view = await look(client, member)
+        accepted = await client.plans.accept_loss(member)
+    if accepted:
+        say(f"Accepted the loss for {named(accepted)}")
+    else:
+        say(f"No loss was accepted: {member or 'the ring'} is not waiting for a source")
+    # A return has no plan of its own, and ends as a join does.
+    return [view.plans.get(each) or Plan("join", "started", (), member=each) for each in accepted]
+
+
+@app.command("replace")
+@on_cluster(deadline=None)
+def ring_replace(
+    call: Call,
+    old: Annotated[str, typer.Argument(metavar="OLD")],
+    new: Annotated[str, typer.Argument(metavar="NEW")],
+    accept_loss: AcceptLoss = False,
+    deadline: RunDeadline = None,
+    name: RingName = None,
+) -> None:
+    """Give the ranges of the node OLD to the node NEW, and remove OLD.
+
+    Run this first, and then start NEW without data. It copies the ranges from the nodes that have
+    them, so OLD may be dead. This command waits for the end. If you stop it, the plan goes on.
+    """
+    again = f"The plan goes on. `trex ring run {shlex.quote(old)}` waits for its end"
+    plan: Plan | None = None
+
+    async def work(client: Client) -> Rows:
+        nonlocal plan
+        await check_ring(client, old, name)
+        plan = await client.plans.replace(old, new, accept_loss=accept_loss)
+        return await _run(client, call, [plan], None, deadline, again)
+
+    call.run(work, lambda uncertain: outcome_text(uncertain) if plan is None else again)
+
+
+async def _run(
+    client: Client,
+    call: Call,
+    plans: Sequence[Plan | str],
+    where: dict[str, str] | None,
+    deadline_s: float | None,
+    again: str,
+) -> Rows:
+    """Run ``plans``, or those of these members, to their ends. ``again`` is the advice for the
+    deadline."""
+    import anyio
+
+    from trex_paxos.voters.driver.errors import Behind, Rejected
+
+    ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
+    rows: Rows = []
+    for plan in plans:
+        member = plan if isinstance(plan, str) else plan.member
+        left_s = max(0.0, ends_s - anyio.current_time())
+        try:
+            done = await client.plans.run(member, where=where, waits=say, deadline_s=left_s)
+        except Behind as error:
+            end(NO_QUORUM, f"{error}. {again}")
+        except Rejected as error:
+            if error.reason != "not_found" or isinstance(plan, str):
+                raise
+            if not await _has_finished(client, plan):
+                raise
+            done = plan  # the nodes were quicker than this command
+        rows += after_step(call, done, "finished")
+    return rows
+
+
+async def _has_finished(client: Client, plan: Plan) -> bool:
+    """Whether ``plan``, which is gone, has had its effect."""
+    from trex_paxos.core.metadata.places import place_of
+    from trex_paxos.core.metadata.plans import member_after
+
+    row = await client.member(plan.member)
+    if row is None:
+        return bool(plan.leavers)
+    if plan.change == "join":
+        return row.state == "up"
+    return place_of(member_after(row, plan.last)) == place_of(row)

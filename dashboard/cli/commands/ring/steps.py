@@ -1,0 +1,260 @@
+"""The commands of ``trex ring`` that list plans, or take one step of a plan."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.commands.members import (
+    MemberId,
+    RingName,
+    attributes,
+    check_ring,
+    flag,
+)
+from trex_paxos.dashboard.cli.common import (
+    Call,
+    Rows,
+    if_readable,
+    on_cluster,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.plans import Plan
+    from trex_paxos.dashboard.health.ring_report import RingWait
+    from trex_paxos.voters.client import Client
+    from trex_paxos.voters.client.plan_steps import RingView
+
+app = typer.Typer()
+
+PLANS: Final = "RING_"
+"""Part of the environment variables of the options that describe a plan."""
+Wait = Annotated[
+    float,
+    typer.Option(
+        "--wait",
+        envvar="TREX_RING_WAIT",
+        min=0,
+        help="Seconds to wait for conflicting plans to end.",
+    ),
+]
+# It has no environment variable: one that was left set would lose data unasked.
+AcceptLoss = Annotated[
+    bool,
+    typer.Option(
+        "--accept-loss",
+        help="Go on although ranges have no source. What only the missing members had is lost.",
+    ),
+]
+
+
+def _row(call: Call, plan: Plan, fetching: tuple[str, ...]) -> dict[str, object]:
+    from trex_paxos.core.metadata.nodes.view import named
+
+    names: object = list(fetching)
+    if fetching and plan.of_nodes and not call.as_json:  # there may be hundreds
+        names = named(fetching)
+    return {
+        "member": plan.member,
+        "change": plan.change,
+        "step": plan.step,
+        "ranges": len(plan.moves),
+        "fetching": names,
+        "slot": plan.slot,
+    }
+
+
+def after_step(call: Call, plan: Plan, ended: str = "") -> Rows:
+    """The row of a plan after one step. If the step ended the plan, ``ended`` says how."""
+    if ended:
+        return [{**_row(call, plan, ()), "step": ended}]
+    return [_row(call, plan, plan.gainers)]
+
+
+@app.command("plans")
+@on_cluster()
+async def ring_plans(
+    client: Client,
+    call: Call,
+    member: Annotated[str | None, typer.Argument(metavar="[MEMBER]")] = None,
+    name: RingName = None,
+) -> None:
+    """List the ring changes in progress, and whom each waits for and why. With MEMBER, list the
+    ranges that its plan moves."""
+    from trex_paxos.dashboard.health.ring_report import RingReport
+    from trex_paxos.voters.client.plan_steps import look
+
+    if member is None:
+        await _list_plans(client, call, name)
+        return
+    await check_ring(client, member, name)
+    view = await look(client, member)
+    waits = (each for each in RingReport(view.nodes, view).plans if member in each.members)
+    plan = next((each.plan for each in waits), None) or view.plan(member)
+    moves: list[dict[str, object]] = [
+        {
+            "start": move.start,
+            "end": move.end,
+            "before": list(move.before),
+            "after": list(move.after),
+        }
+        for move in view.with_moves(plan).moves
+    ]
+    call.show(moves, "This plan moves no ranges")
+
+
+async def _list_plans(client: Client, call: Call, name: str | None) -> None:
+    from trex_paxos.dashboard.health.ring_probe import active_rings
+    from trex_paxos.dashboard.health.ring_report import RingReport
+    from trex_paxos.voters.client.plan_steps import look_at_ring, now_ms
+
+    rings = await active_rings(client) if name is None else [name]
+    found: list[tuple[RingView, RingWait]] = []
+    for each in rings or [""]:  # a certificate that may read no ring is told so
+        view = await look_at_ring(client, each)
+        found += ((view, wait) for wait in RingReport(view.nodes, view).plans)
+    found.sort(key=lambda each: each[1].members)
+    nothing = "There are no plans"
+    if name is None:
+        nothing = if_readable(client, nothing, "ring-plans/")
+    call.show([_waiting_row(call, *each) for each in found], nothing)
+    call.explain((wait.words(now_ms()), wait.advice) for _, wait in found)
+
+
+def _waiting_row(call: Call, view: RingView, wait: RingWait) -> dict[str, object]:
+    from trex_paxos.core.metadata.nodes.steps import fetching
+
+    plan = wait.plan
+    assert plan is not None, "returns are not listed"
+    if not plan.of_nodes:
+        return _row(call, plan, view.waits_for(plan))
+    row = _row(call, view.with_moves(plan), fetching(view.nodes, plan))
+    if call.as_json:  # people get these in a sentence
+        row |= {
+            "members": list(wait.members),
+            "waits_for": list(wait.waits_for),
+            "why": wait.why,
+            "stuck": wait.is_stuck,
+            "since_ms": wait.since_ms or None,
+        }
+    return row
+
+
+@app.command("join")
+@on_cluster()
+async def ring_join(
+    client: Client,
+    call: Call,
+    member: MemberId,
+    address: Annotated[str | None, flag("address", PLANS)] = None,
+    zone: Annotated[str | None, flag("zone", PLANS)] = None,
+    weight: Annotated[int | None, flag("weight", PLANS)] = None,
+    attribute: Annotated[list[str] | None, flag("attribute", PLANS)] = None,
+    token: Annotated[list[int] | None, flag("token", PLANS)] = None,
+    lease: Annotated[int | None, flag("lease", PLANS)] = None,
+    wait: Wait = 0.0,
+    name: RingName = None,
+) -> Rows:
+    """Prepare a plan that gives MEMBER ranges of the ring. If there is no such member, it is added
+    in the state joining. A node of a store needs no such command: it joins when it is started."""
+    await check_ring(client, member, name)
+    return after_step(
+        call,
+        await client.plans.join(
+            member,
+            address=address,
+            zone=zone,
+            weight=weight,
+            attributes=attributes(attribute),
+            tokens=tuple(token) if token else None,
+            lease=lease or 0,
+            wait_s=wait,
+        ),
+    )
+
+
+@app.command("leave")
+@on_cluster()
+async def ring_leave(
+    client: Client,
+    call: Call,
+    member: MemberId,
+    wait: Wait = 0.0,
+    accept_loss: AcceptLoss = False,
+    name: RingName = None,
+) -> Rows:
+    """Prepare a plan that removes MEMBER. It keeps its ranges until others have fetched them.
+
+    The nodes of a store carry out the plan by themselves. `trex ring run` only waits for its end.
+    """
+    await check_ring(client, member, name)
+    return after_step(call, await client.plans.leave(member, wait_s=wait, accept_loss=accept_loss))
+
+
+@app.command("move")
+@on_cluster()
+async def ring_move(
+    client: Client,
+    call: Call,
+    member: MemberId,
+    zone: Annotated[str | None, flag("zone", PLANS)] = None,
+    weight: Annotated[int | None, flag("weight", PLANS)] = None,
+    token: Annotated[list[int] | None, flag("token", PLANS)] = None,
+    wait: Wait = 0.0,
+    name: RingName = None,
+) -> Rows:
+    """Prepare a plan that changes the weight, zone or tokens of MEMBER.
+
+    The nodes of a store carry out the plan by themselves. `trex ring run` only waits for its end.
+    """
+    await check_ring(client, member, name)
+    tokens = tuple(token) if token else None
+    return after_step(
+        call, await client.plans.move(member, zone=zone, weight=weight, tokens=tokens, wait_s=wait)
+    )
+
+
+@app.command("start")
+@on_cluster()
+async def ring_start(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
+    """Start the transfer: members that gain ranges in the plan for MEMBER begin to fetch them.
+    First make sure that all writers have applied the slot of the plan, or use `trex ring run`."""
+    await check_ring(client, member, name)
+    return after_step(call, await client.plans.start(member))
+
+
+@app.command("fetched")
+@on_cluster()
+async def ring_fetched(
+    client: Client,
+    call: Call,
+    member: MemberId,
+    by: Annotated[list[str] | None, typer.Argument(metavar="[BY]...")] = None,
+    name: RingName = None,
+) -> Rows:
+    """Record that the members BY (default: all) have fetched the ranges that they gain in the plan
+    for MEMBER."""
+    from trex_paxos.voters.client.plan_steps import look
+
+    await check_ring(client, member, name)
+    await client.plans.fetched(member, *(by or ()))
+    view = await look(client, member)
+    plan = view.plan(member)
+    return [_row(call, plan, view.waits_for(plan))]
+
+
+@app.command("finish")
+@on_cluster()
+async def ring_finish(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
+    """Apply the plan for MEMBER to the ring, once all members have fetched their ranges."""
+    await check_ring(client, member, name)
+    return after_step(call, await client.plans.finish(member), "finished")
+
+
+@app.command("cancel")
+@on_cluster()
+async def ring_cancel(client: Client, call: Call, member: MemberId, name: RingName = None) -> Rows:
+    """Cancel the plan for MEMBER. The ring stays unchanged."""
+    await check_ring(client, member, name)
+    return after_step(call, await client.plans.cancel(member), "cancelled")

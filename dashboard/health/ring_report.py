@@ -1,0 +1,189 @@
+"""What ``trex ring`` and ``trex doctor`` know of one ring: who waits for whom, and what to do.
+
+Pure: ``ring_probe`` reads the rings. ``core.metadata.nodes.health`` has the rules, and this module
+adds the plans of ordinary members, and the commands that end a wait.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.metadata.nodes import health, steps
+from trex_paxos.core.metadata.nodes.health import NodeWait, PlanWait
+from trex_paxos.core.metadata.nodes.status import state_of_node
+from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.metadata.plans import Plan, failure_key
+from trex_paxos.dashboard.fmt import age, one_line
+from trex_paxos.dashboard.health.ring_sentences import ordinary_wait, plan_title
+from trex_paxos.voters.client.plan_steps import RingView
+
+RETRIES: Final = "See its log, and remove the cause. It retries by itself."
+"""What to do about a member that fails to get its ranges."""
+
+
+class RingWait(msgspec.Struct, frozen=True):
+    """A ``plan`` of ``members``, or without one their return. It began its present step at
+    ``since_ms`` (0: unknown). It ``is_stuck`` if it does not go on without an operator."""
+
+    members: tuple[str, ...]
+    plan: Plan | None
+    since_ms: int
+    waits_for: tuple[str, ...]
+    why: str
+    is_stuck: bool = False
+    advice: str = ""
+
+    def words(self, now_ms: int) -> str:
+        """All but the advice, in a sentence or two."""
+        text = f"Return of {named(self.members)}" if self.plan is None else plan_title(self.plan)
+        if self.since_ms:
+            text += f", for {age(now_ms - self.since_ms)}"
+        if self.is_stuck:
+            text += ", stuck"
+        return one_line(f"{text}: {self.why}")
+
+
+class RingReport(msgspec.Struct, frozen=True, dict=True):
+    """The members of a ring (``view``). ``whole`` has its plans too, unless they could not be read:
+    then ``unread`` is the reason."""
+
+    view: NodeRing
+    whole: RingView | None
+    unread: str = ""
+    is_damaged: bool = False
+    """Whether that reason is a damaged plan, and no lack of rights."""
+
+    @property
+    def knows_writes(self) -> bool:
+        """Whether it is known how many current copies a write needs. Only nodes have that rule."""
+        return self.whole is not None and self.whole.has_nodes
+
+    @cached_property
+    def plans(self) -> list[RingWait]:
+        """The plans, with the joins of nodes that wait for their turn."""
+        if self.whole is None:
+            return []
+        others = [plan for plan in self.whole.plans.values() if not plan.of_nodes]
+        return [
+            *(_of_nodes(self.view, wait) for wait in health.plan_waits(self.view)),
+            *(_of_member(self.whole, plan) for plan in others),
+        ]
+
+    @cached_property
+    def returns(self) -> list[RingWait]:
+        """The returns of nodes. Those that wait for the same reason are one entry, since all nodes
+        of a ring may return at once."""
+        alike: dict[str, list[NodeWait]] = {}
+        for wait in health.node_waits(self.view, ()):
+            if wait.status == "returning":
+                alike.setdefault(wait.why, []).append(wait)
+        return [_of_returns(self.view, waits) for waits in alike.values()]
+
+    def failures(self) -> Iterator[str]:
+        """The notes of members that fail to get or delete ranges, unless a wait has them."""
+        shown = {wait.why for wait in (*self.plans, *self.returns)}
+        alike: dict[str | None, list[str]] = {}
+        for member in self.view.own_members:
+            note = self.view.config.get(failure_key(member.id))
+            if note is not None and not any(why.startswith(f"{member.id} fails") for why in shown):
+                alike.setdefault(note.value, []).append(member.id)
+        for text, names in alike.items():
+            fail = "fail" if names[1:] else "fails"
+            yield one_line(f"{named(names)} {fail} to move data: {text}")
+
+    def down(self, now_ms: int) -> tuple[str, str] | None:
+        """Which nodes are down, and what to do; None if none is."""
+        rows = [member for member in self.view.nodes if member.state == "down" and not member.lease]
+        if not rows:
+            return None
+        names = tuple(member.id for member in rows)
+        longest = age(now_ms - min(state_of_node(member).since_ms for member in rows))
+        words = f"{names[0]} has been down for {longest}"
+        if names[1:]:
+            words = f"{named(names)} are down, the first for {longest}"
+        return one_line(words), _bring_back(self.view, names)
+
+
+def command(ring: str, *words: str) -> str:
+    """A command of ``trex ring`` for ``ring``, as it is typed in a shell."""
+    return shlex.join(["trex", "ring", *words, *(("--ring", ring) if ring else ())])
+
+
+def _for(verb: str, *words: str) -> str:
+    """A command for a member, whose id decides the ring."""
+    return f"`{command('', verb, *words)}`"
+
+
+def _of_nodes(view: NodeRing, wait: PlanWait) -> RingWait:
+    plan = wait.plan
+    members: tuple[str, ...] = (plan.member,)
+    if plan.change == "join":
+        members = tuple(place.id for place in plan.places)
+    if not wait.is_stuck:
+        advice = ""
+    elif plan.successor and not plan.places:
+        advice = f"To give up instead: {_for('cancel', plan.member)}."
+    elif steps.obstacle_of(view, plan) is not None:
+        advice = _past_obstacle(view, plan.member, wait.members)
+    else:
+        advice = RETRIES if wait.members else ""
+    return RingWait(members, plan, plan.time_ms, wait.members, wait.why, wait.is_stuck, advice)
+
+
+def _of_returns(view: NodeRing, waits: list[NodeWait]) -> RingWait:
+    first = waits[0]
+    members = tuple(wait.id for wait in waits)
+    awaited = tuple(sorted({name for wait in waits for name in wait.members}))
+    if not first.is_stuck:
+        advice = ""
+    elif health.return_obstacle(view, view.members[first.id]) is None:
+        advice = RETRIES
+    else:
+        advice = _past_obstacle(view, "" if members[1:] else first.id, awaited)
+    since_ms = min(wait.since_ms for wait in waits)
+    return RingWait(members, None, since_ms, awaited, first.why, first.is_stuck, advice)
+
+
+def _of_member(view: RingView, plan: Plan) -> RingWait:
+    """The plan of an ordinary member. Nobody advances it but ``trex ring run``, or a program."""
+    head = (plan.member,), plan, plan.time_ms
+    run, cancel = _for("run", plan.member), _for("cancel", plan.member)
+    if plan.member not in view.members:
+        return RingWait(*head, (), "Its member is gone", True, f"Remove the plan: {cancel}.")
+    if not plan.accepts_loss and (down := view.without_source(plan)):
+        why = f"Some ranges have no source. All their owners are down: {named(down)}"
+        advice = f"Bring one of them back. {_accept_loss(view.name, plan.member)}"
+        return RingWait(*head, down, why, True, advice)
+    advice = f"Unless a program is running it: {run}, or {cancel}."
+    wait = ordinary_wait(plan, view.waits_for(plan))
+    return RingWait(*head, wait.members, wait.why, False, advice)
+
+
+def _past_obstacle(view: NodeRing, member: str, awaited: tuple[str, ...]) -> str:
+    """What to do if ``member`` ("": several) lacks a source, or current owners."""
+    loss = _accept_loss(view.name, member)
+    if down := tuple(name for name in awaited if not view.members[name].lease):
+        return f"{_bring_back(view, down)} {loss}"
+    return loss
+
+
+def _accept_loss(ring: str, member: str) -> str:
+    run = command(ring, "run", "--accept-loss")
+    if member:
+        run = command("", "run", member, "--accept-loss")
+    return f"To go on although data may be lost: `{run}`."
+
+
+def _bring_back(view: NodeRing, down: tuple[str, ...]) -> str:
+    """What to do about nodes that are ``down``. A replacement is advised only if it has sources."""
+    text = f"Start {named(down)} again."
+    planned = {plan.member for plan in view.plans}
+    name = next((each for each in down if each not in planned), None)
+    if name is None or health.return_obstacle(view, view.members[name]) is not None:
+        return text
+    return f"{text} If {name} is gone for good: {_for('replace', name, 'NEW')}."

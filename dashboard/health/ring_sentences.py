@@ -1,0 +1,71 @@
+"""The sentences on a ring that the dashboard, ``trex ring`` and ``trex doctor`` have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from trex_paxos.core.metadata.nodes.health import PlanWait, ShortShares
+from trex_paxos.core.metadata.nodes.view import named
+from trex_paxos.core.metadata.plans import Plan
+from trex_paxos.dashboard.fmt import plural
+
+PercentFormat: TypeAlias = Callable[[float], str]
+"""Writes a share from 0 to 1 as the table beside the sentence does."""
+
+
+def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: PercentFormat) -> str:
+    """How much of a ring lacks its ``wanted`` copies. A write has ``needed`` ones only in a ring of
+    nodes."""
+    copies = plural(wanted, "current copy", "current copies")
+    if not short.degraded:
+        words = f"Every range has {copies}"
+        return words if needed is None else f"{words}. A write needs {needed}"
+    parts = [f"{percent(short.degraded)} of the ring has fewer than {copies}"]
+    if needed is not None and short.unwritable:
+        parts.append(f"{percent(short.unwritable)} too few for a write")
+    if short.unreadable:
+        parts.append(f"{percent(short.unreadable)} none")
+    return ", ".join(parts)
+
+
+def worst_zone(zones: dict[str, ShortShares], has_nodes: bool, percent: PercentFormat) -> str:
+    """What the failure of the most expensive of ``zones`` would cost."""
+    zone = max(zones, key=lambda name: (zones[name].unreadable, zones[name].unwritable))
+    lost, costs = zones[zone], []
+    if has_nodes and lost.unwritable:
+        costs.append(f"{percent(lost.unwritable)} could not be written")
+    if lost.unreadable:
+        costs.append(f"{percent(lost.unreadable)} would have no current copy")
+    if costs:
+        return f"If zone {zone} failed, {' and '.join(costs)}"
+    if has_nodes:
+        return "If any one zone failed, every range could still be written"
+    return "If any one zone failed, every range would still have a copy"
+
+
+def stops_requests(short: ShortShares, has_nodes: bool) -> bool:
+    """Whether some keys cannot be read or written."""
+    return bool(short.unreadable or (has_nodes and short.unwritable))
+
+
+def crowded_zone(crowded: float, percent: PercentFormat) -> str:
+    """That the share ``crowded`` of a ring is badly spread."""
+    return f"For {percent(crowded)} of the ring, one zone holds more copies than it must"
+
+
+def plan_title(plan: Plan) -> str:
+    """What ``plan`` does, and to whom."""
+    if plan.change == "replace":
+        return f"Replacement of {plan.member} by {plan.successor}"
+    if plan.change == "join" and plan.places:
+        return f"Join of {named(place.id for place in plan.places)}"
+    return f"{plan.change.capitalize()} of {plan.member}"
+
+
+def ordinary_wait(plan: Plan, fetching: tuple[str, ...]) -> PlanWait:
+    """What a plan of ordinary members waits for. The gainers ``fetching`` have not reported."""
+    if plan.step != "started":
+        return PlanWait(plan, (), "Waiting to be started")
+    why = f"Waiting for {named(fetching)} to copy" if fetching else "Waiting to be finished"
+    return PlanWait(plan, fetching, why)

@@ -1,0 +1,183 @@
+"""A ring's report as rows and sentences for ``trex ring``, and as findings for ``trex doctor``."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Final
+
+from trex_paxos.core.metadata.commands import NODES_LEVEL, Member
+from trex_paxos.core.metadata.nodes import health
+from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, ShortShares
+from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.places import place_of
+from trex_paxos.core.metadata.rings.specs import key_of
+from trex_paxos.dashboard.fmt import age, plural
+from trex_paxos.dashboard.health import ring_sentences
+from trex_paxos.dashboard.health.ring_report import RETRIES, RingReport, RingWait, command
+from trex_paxos.dashboard.health.topics import Finding, Level
+
+CHECK: Final = "rings"
+LONG_MS: Final = 600_000
+"""The doctor warns of a plan that has not taken a step for this long."""
+
+
+def percent(share: float) -> str:
+    """A share from 0 to 1. It is rounded to "0%" or "100%" only if it is exactly that."""
+    if share in (0, 1):
+        return f"{share:.0%}"
+    if share < 0.001:
+        return "<0.1%"
+    return f"{min(share, 0.999):.1%}"
+
+
+def status_cells(member: Member, now_ms: int, *, as_json: bool) -> dict[str, object]:
+    """The status of a member, and since when. One that is no node has only its state."""
+    status = member.state if member.node is None else status_of(member)
+    since_ms = None if member.node is None else member.node.since_ms
+    if as_json:
+        return {"status": status, "since_ms": since_ms}
+    return {"status": status, "for": None if since_ms is None else age(now_ms - since_ms)}
+
+
+# --- trex ring ----------------------------------------------------------------------------------
+
+
+def owned_ranges(view: NodeRing) -> dict[str, list[int]]:
+    """For each node, and each other member with a place: how many ranges it is the first owner of,
+    and how many tokens these have."""
+    owned = {each.id: [0, 0] for each in view.own_members if each.node or place_of(each)}
+    for span in view.layout.ring.ranges():
+        if span.replicas:
+            sums = owned[span.replicas[0]]
+            sums[0] += 1
+            sums[1] += span.end - span.start + 1
+    return owned
+
+
+def member_rows(
+    view: NodeRing, owned: dict[str, list[int]], now_ms: int, *, as_json: bool
+) -> list[dict[str, object]]:
+    """The table of ``trex ring``. ``owned`` is from :func:`owned_ranges`."""
+    rows = []
+    for name, (count, tokens) in sorted(owned.items()):
+        member, share = view.members[name], f"{tokens / ALL_TOKENS:.4%}"
+        row: dict[str, object] = {"member": name, "ranges": count, "share": share}
+        if view.nodes:
+            row |= {"zone": member.zone, **status_cells(member, now_ms, as_json=as_json)}
+        elif not as_json:
+            row |= {"zone": member.zone, "status": member.state}
+        elif not count:  # scripts that know no nodes expect only the owners, with three keys
+            continue
+        rows.append(row)
+    return rows
+
+
+def share_rows(report: RingReport) -> Iterator[tuple[str | None, dict[str, float | None]]]:
+    """The shares of ``trex ring health``: now (None), and after the failure of each zone."""
+    view = report.view
+    for zone, short in [(None, health.short_shares(view)), *health.zone_losses(view).items()]:
+        yield zone, {
+            "degraded": short.degraded,
+            "unwritable": short.unwritable if report.knows_writes else None,
+            "unreadable": short.unreadable,
+            "crowded": health.crowded_share(view) if zone is None else None,
+        }  # fmt: skip
+
+
+def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
+    """What ``trex ring`` says below its table, each with its advice or ""."""
+    view = report.view
+    if view.layout.ring.members and (view.nodes or _has_down(view)):
+        yield _copies(report, health.short_shares(view)), _too_few_nodes(view)
+    if down := report.down(now_ms):
+        yield down
+    for wait in (*report.returns, *report.plans):
+        yield wait.words(now_ms), wait.advice
+    for failure in report.failures():
+        yield failure, RETRIES
+    if report.unread:
+        yield f"Plans are not shown: {report.unread}", ""
+    if zones := health.zone_losses(view):
+        yield ring_sentences.worst_zone(zones, report.knows_writes, percent), ""
+    if crowded := health.crowded_share(view):
+        yield ring_sentences.crowded_zone(crowded, percent), _balance(view)
+
+
+def _has_down(view: NodeRing) -> bool:
+    return any(member.state == "down" for member in view.own_members)
+
+
+def _copies(report: RingReport, short: ShortShares) -> str:
+    """How much of the ring lacks copies."""
+    view = report.view
+    wanted = view.layout.ring.settings.replication_factor
+    needed = view.min_current if report.knows_writes else None
+    return ring_sentences.copies_now(short, wanted, needed, percent)
+
+
+def _too_few_nodes(view: NodeRing) -> str:
+    ring = view.layout.ring
+    missing = ring.settings.replication_factor - ring.members
+    return f"Start {plural(missing, 'more node')}." if view.nodes and missing > 0 else ""
+
+
+def _balance(view: NodeRing) -> str:
+    """How to spread the copies better."""
+    if view.nodes:
+        return (
+            "The spread of a ring with nodes cannot change. Copy the data to a new ring from `trex "
+            "ring create NAME --prefix PREFIX --spread balanced`."
+        )
+    put = shlex.join(["trex", "config", "put", key_of(view.name, "spread"), "balanced"])
+    return (
+        f"`{put}` spreads them, from feature level {NODES_LEVEL} on. That moves data: keys get "
+        "other owners at once, without a plan."
+    )
+
+
+# --- trex doctor --------------------------------------------------------------------------------
+
+
+def findings(report: RingReport, now_ms: int) -> Iterator[Finding]:
+    """What is wrong with a ring, or worth knowing."""
+    name = report.view.name
+    subject = f"ring {name}" if name else "default ring"
+    for level, words, advice in _problems(report, now_ms):
+        yield Finding(CHECK, level, subject, words, advice)
+
+
+def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
+    view = report.view
+    # An ordinary member may hold no data at all, so only nodes are judged by their copies.
+    if view.nodes and (short := health.short_shares(view)).degraded:
+        advice = _too_few_nodes(view) or f"`{command(view.name)}` shows each node."
+        is_bad = ring_sentences.stops_requests(short, report.knows_writes)
+        yield "bad" if is_bad else "warn", _copies(report, short), advice
+    if down := report.down(now_ms):
+        yield "warn", *down
+    for wait in report.returns:
+        yield "warn", wait.words(now_ms), wait.advice
+    for wait in report.plans:
+        if wait.is_stuck:
+            yield "warn", wait.words(now_ms), wait.advice
+        elif _is_overdue(wait, now_ms):
+            advice = wait.advice or "Check that the nodes that it waits for make progress."
+            yield "warn", wait.words(now_ms), advice
+        else:
+            yield "note", wait.words(now_ms), ""
+    for failure in report.failures():
+        yield "warn", failure, RETRIES
+    if report.is_damaged:
+        yield "warn", report.unread, ""
+    elif report.unread:
+        yield "note", "its plans were not checked: this certificate may not read them", ""
+
+
+def _is_overdue(wait: RingWait, now_ms: int) -> bool:
+    """Whether a plan has been at its step for long. That of nodes may wait for its turn, though."""
+    plan = wait.plan
+    if plan is None or (plan.of_nodes and plan.step == "prepared"):
+        return False
+    return 0 < wait.since_ms <= now_ms - LONG_MS
