@@ -63,10 +63,17 @@ def task_of(view: NodeRing, name: str) -> CopyTask | None:
     member, plan = view.members[name], view.started
     if status_of(member) == "returning":
         return CopyTask(member, view.layout.ranges_of(name))
-    if plan is None or fetched_key(plan, name) in view.config:
+    if plan is None or has_fetched(view, plan, name):
         return None
     gains = view.layout.outcome(plan).gains(name)
     return CopyTask(member, gains, plan) if gains else None
+
+
+def has_fetched(view: NodeRing, plan: Plan, name: str) -> bool:
+    """Whether the node ``name`` has reported for ``plan`` in its present epoch. A node that has
+    stopped may be back before the lease of its earlier report ends, and has missed writes."""
+    report = view.config.get(fetched_key(plan, name))
+    return report is not None and report.slot > state_of_node(view.members[name]).epoch
 
 
 def accepts_loss(view: NodeRing, plan: Plan) -> bool:

@@ -34,7 +34,7 @@ from trex_paxos.core.metadata.commands import (
     prefix_end,
     range_of,
 )
-from trex_paxos.core.metadata.nodes.copying import Obstacle, accepts_loss, no_source
+from trex_paxos.core.metadata.nodes.copying import Obstacle, accepts_loss, has_fetched, no_source
 from trex_paxos.core.metadata.nodes.layout import Owners
 from trex_paxos.core.metadata.nodes.settings import remove_after_s_of
 from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
@@ -43,7 +43,6 @@ from trex_paxos.core.metadata.places import RingPlace, places_unchanged
 from trex_paxos.core.metadata.plans import (
     PLAN_PREFIX,
     Plan,
-    fetched_key,
     fetched_prefix,
     member_after,
     plan_text,
@@ -108,7 +107,7 @@ def fetching(view: NodeRing, plan: Plan) -> tuple[str, ...]:
     return tuple(
         name
         for name in view.layout.outcome(plan).gainers
-        if _will_be_current(view, name) and fetched_key(plan, name) not in view.config
+        if _will_be_current(view, name) and not has_fetched(view, plan, name)
     )
 
 
@@ -131,8 +130,7 @@ def obstacle_of(view: NodeRing, plan: Plan) -> Obstacle | None:
 
 def _will_be_current(view: NodeRing, name: str) -> bool:
     """Whether a node is current once the plan in which it gains ranges has finished."""
-    member = view.members.get(name)
-    return member is not None and member.state != "down"
+    return _is_node(view, name) and view.members[name].state != "down"
 
 
 def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
@@ -145,7 +143,8 @@ def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
 
 
 def _too_few(view: NodeRing, plan: Plan) -> Obstacle | None:
-    owners = {name for _, after in _short(view, plan) for name in after}
+    # A joining node of a started plan may be gone. The runner then puts that plan back.
+    owners = {name for _, after in _short(view, plan) for name in after if name in view.members}
     awaited = tuple(sorted(name for name in owners if not _will_be_current(view, name)))
     if not awaited:
         return None

@@ -174,6 +174,16 @@ def test_a_report_counts_only_in_its_epoch_and_on_its_lease():
     assert log.task("d") is not None, "it has missed writes since it fetched"
 
 
+def test_a_report_from_before_a_return_does_not_count_although_its_lease_lasts():
+    log = NodeLog()
+    log.begin("leave", "a")
+    log.fetch()
+    log.event("d", "down")
+    log.start("d")
+    log.report("d")
+    assert log.next() is None and log.task("d").plan == log.view.started
+
+
 def test_a_node_deletes_only_what_nobody_may_still_copy():
     log = NodeLog()
     others = TokenRanges([(QUARTER, 2 * QUARTER - 1)])

@@ -79,6 +79,15 @@ def test_each_plan_says_whom_it_waits_for():
     ]
 
 
+def test_a_started_plan_is_described_although_its_joining_node_is_gone():
+    log = NodeLog("abc", min_current=3)
+    log.start("e")
+    log.step()
+    log.expire("eabc")
+    ((members, _, is_stuck),) = plan_waits(log)
+    assert members and "e" not in members and is_stuck
+
+
 def test_each_node_that_is_not_current_says_why():
     log = NodeLog("abc")
     log.expire("abc")
