@@ -48,6 +48,8 @@ class Cluster:
         self.acknowledged: dict[str, set[int]] = {key: set() for key in KEYS}
         self.seen: Counter[str] = Counter()
         """How often each case has occurred."""
+        self.runs_plans = True
+        """Whether the runner among the nodes takes the steps of plans."""
         self.story: list[str] = []
         self._machine = MetadataMachine()
         self._machine.slot_time_ms = lambda: self.now_ms
@@ -105,6 +107,7 @@ class Cluster:
         self, slot: int, ring: str = "", only: Collection[str] | None = None
     ) -> None:
         """Wait until each live node has applied ``slot``, or is no longer on its lease."""
+        assert ring == self.view.name
         live = [each for each in self.view.nodes if is_awaited(each)]
         rows = [each for each in live if only is None or each.id in only]
 

@@ -30,7 +30,7 @@ class Lease:
 
 
 class Position(NodePosition):
-    async def while_live(self, member: c.Member, call: Callable[[], Awaitable]) -> object:
+    async def while_live(self, _member: c.Member, call: Callable[[], Awaitable]) -> object:
         """Needs no event loop. A call ends by itself, see :meth:`Process._reach`."""
         return await call()
 
@@ -53,7 +53,7 @@ class Process:
         self.name = name
         self.position = Position(name, cluster.view)
         self.is_cut_off = False
-        """Whether it gets no slots, although it may still renew its lease."""
+        """Whether it gets no news and no new lease. It may still renew the one that it has."""
         self.is_removed = False
         self.lease = Lease(0, held=False)
         self._cluster = cluster
@@ -98,7 +98,7 @@ class Process:
     async def _register(self) -> None:
         cluster, leases, has_owned = self._cluster, {0}, False
         while True:
-            await until(lambda: (row := self._row()) is None or row.lease in leases)
+            await until(lambda: self._may_register(leases))
             own = self._row()
             if own is None and has_owned:
                 self.is_removed = True
@@ -113,6 +113,10 @@ class Process:
                     await self._work_on(lease)
                     has_owned = has_owned or lease.held
             lease.held = False
+
+    def _may_register(self, leases: set[int]) -> bool:
+        row = self._row()
+        return not self.is_cut_off and (row is None or row.lease in leases)
 
     def _row(self) -> c.Member | None:
         return self._cluster.view.members.get(self.name)
@@ -132,7 +136,7 @@ class Process:
         work = NodeWork(cluster, position, lease.id, calls, self._caught_up)
         turns = work._copy_or_delete, self._run_plans
         tasks = [cluster.tasks.start(self._repeat(turn), self) for turn in turns]
-        await until(lambda: not lease.held or self._row() is None)
+        await until(lambda: not lease.held or (self._row() is None and not self.is_cut_off))
         for task in tasks:
             cluster.tasks.cancel(task)
         position.lease = None
@@ -148,7 +152,8 @@ class Process:
             await until(lambda again=has_worked, view=view: again or position.view is not view)
 
     async def _run_plans(self, view: NodeRing) -> bool:
-        if view.runner != self.name or not await take_step(self._cluster, view):
+        is_runner = self._cluster.runs_plans and view.runner == self.name
+        if not is_runner or not await take_step(self._cluster, view):
             return False
         await self.barrier(0)
         return True
@@ -195,11 +200,12 @@ class Process:
                 written[member.id] = member
             ended.append(member.id)
 
-        for _ in range(WRITE_ROUNDS):
+        for rounds_left in reversed(range(WRITE_ROUNDS)):
             missing, ended = self.position.view.missing(key, written.values()), []
             for member in missing:
-                cluster.tasks.start(send(member, ended))
-            wanted = len(missing) - (cluster.chance.random() < 0.1)
+                cluster.tasks.start(send(member, ended), f"writes to {member.id}")
+            is_hasty = rounds_left > 0 and cluster.chance.random() < 0.1
+            wanted = len(missing) - 1 if is_hasty else len(missing)
             await until(partial(_has_length, ended, wanted))
             if await self._node.may_acknowledge(key, list(written.values())):
                 cluster.acknowledged[key].add(number)

@@ -19,7 +19,7 @@ def until(is_ready: Callable[[], object] = lambda: True) -> Generator[object, No
 
 @dataclass(eq=False)
 class Task:
-    """A coroutine of the process ``owner``; None if it is in the network or at the voters."""
+    """A coroutine. Its ``owner`` is its process, or else a name by which a test can pause it."""
 
     coroutine: Coroutine
     owner: object
@@ -69,8 +69,17 @@ class Tasks:
         if may_idle and self._chance.random() > sum(speeds):
             return True
         (task,) = self._chance.choices(ready, speeds)
+        self._run(task)
+        return True
+
+    def step_each(self, owner: object) -> None:
+        """Run each ready task of ``owner`` up to its next wait."""
+        for task in list(self._all):
+            if task.owner is owner and task.is_ready():
+                self._run(task)
+
+    def _run(self, task: Task) -> None:
         try:
             task.is_ready = task.coroutine.send(None)
         except StopIteration:
             self._all.remove(task)
-        return True

@@ -197,12 +197,17 @@ def _pause(world: World, name: str) -> None:
 
 def _cut_off(world: World, name: str) -> None:
     world.running[name].is_cut_off = True
+    if world.chance.random() < 0.5:
+        _lose_lease(world, name)
 
 
-def _resume(world: World, _: str) -> None:
-    world.tasks.paused.clear()
+def _resume(world: World, name: str) -> None:
+    """Those that hold up the others go on sooner than those whose view only grows old."""
     for process in world.running.values():
-        process.is_cut_off = False
+        row = world.view.members.get(process.name)
+        if process.name == name or (row is not None and row.lease):
+            world.tasks.paused.discard(process)
+            process.is_cut_off = False
 
 
 def _leave(world: World, name: str) -> None:
