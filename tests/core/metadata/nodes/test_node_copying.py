@@ -125,6 +125,8 @@ def test_after_a_failure_of_all_the_nodes_return_in_order():
     log.start("b")
     assert copies(log, "b") == ({}, None)
     assert copies(log, "a") == ({"b": TokenRanges().rest()}, None)
+    log.start("c")
+    assert copies(log, "c") == ({}, None)
 
 
 def test_a_node_copies_what_it_lacks_and_tries_other_sources():

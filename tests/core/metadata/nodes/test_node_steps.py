@@ -12,7 +12,9 @@ from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 
 def obstacle(log):
     view = log.view
-    return steps.obstacle_of(view, view.started or steps.waiting(view)[0])
+    found = steps.obstacle_of(view, view.started or steps.waiting(view)[0])
+    assert found is not None, "nothing holds up the plan"
+    return found
 
 
 def test_all_that_wait_join_by_one_plan_once_they_have_fetched():
