@@ -382,8 +382,8 @@ MUTANTS = (
         "nodes-new-ring-waits",
         "a ring without owners has nothing to copy",
         COPYING,
-        "    lacking = []\n",
-        '    lacking = []\n    if not view.layout.ring.members:\n        return {}, Obstacle((), "")\n',
+        "lacking = []",
+        'lacking = []\n    if not view.layout.ring.members:\n        return {}, Obstacle((), "")',
         seed(0),
     ),
     one(
