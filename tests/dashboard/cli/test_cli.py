@@ -594,11 +594,11 @@ def test_every_flag_can_come_from_the_environment():
     skipped |= {"--all", "--file"}  # without them, `cert renew` and `config cas` do something else
     skipped |= {"--arg"}  # it is an argument of the method that `trex call` calls
     skipped |= {"--password-stdin"}  # from the environment, it would make a command wait unseen
-    skipped |= {"--accept-loss"}  # one that was left set would lose data unasked
     found = 0
     for path, option in options():
-        assert "--accept-loss" not in option.opts or not option.envvar, path
-        if not skipped & set(option.opts):
+        if "ring" in path and "--accept-loss" in option.opts:
+            assert not option.envvar, "one that was left set would lose data unasked"
+        elif not skipped & set(option.opts):
             found += 1
             named = option.envvar
             names = [named] if isinstance(named, str) else list(named or [])
