@@ -19,6 +19,7 @@ from types import SimpleNamespace
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import (
+    NODES_LEVEL,
     ConfigPut,
     LevelRaise,
     MemberJoin,
@@ -58,7 +59,7 @@ class Node:
 class Chaos:
     """One run. All randomness comes from ``seed``."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, level):
         self.random = random.Random(seed)
         self.names = [f"n{number}" for number in range(self.random.choice((5, 12, 24)))]
         self.zones = [f"z{number}" for number in range(self.random.choice((1, 3, 4)))]
@@ -79,7 +80,7 @@ class Chaos:
         """Of all ranges that there can be: each is held as a whole, or not at all."""
         self.written = dict.fromkeys(self.ends, 1)
         for command in (
-            LevelRaise(2),
+            LevelRaise(level),
             ConfigPut("ring/replication_factor", str(FACTOR)),
             ConfigPut("ring/tokens_per_weight", str(TOKENS_PER_WEIGHT)),
         ):
@@ -129,9 +130,13 @@ class Chaos:
                 query=self.query,
                 changed=self.changed,
                 behind=self.behind,
+                find_leader=self.find_leader,
             ),
             None,
         )
+
+    async def find_leader(self, *_):
+        return SimpleNamespace(level=self.machine.state.level)
 
     async def turn(self, ready=lambda: True):
         mine = asyncio.get_running_loop().create_future()
@@ -378,11 +383,12 @@ class Chaos:
             self.counts["in the end: again"] += 1
 
 
-def play(seed, turns=3000):
-    """One run. Returns the count of each kind of event."""
+def play(seed, turns=3000, level=None):
+    """One run. Returns the count of each kind of event. The last step of a plan compares other
+    things from NODES_LEVEL on, so by default every second seed has that level."""
 
     async def run():
-        chaos = Chaos(seed)
+        chaos = Chaos(seed, level or (NODES_LEVEL if seed % 2 else 2))
         await chaos.play(turns)
         return chaos.counts
 

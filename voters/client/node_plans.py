@@ -6,7 +6,6 @@ them, and may take their steps too, so that a plan can finish while no node runs
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -20,7 +19,7 @@ from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, probe_key
 from trex_paxos.voters import do
-from trex_paxos.voters.client.plan_steps import RingView, look, refused
+from trex_paxos.voters.client.plan_steps import RingView, look, now_ms, refused
 from trex_paxos.voters.client.wait_applied import wait_applied
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
@@ -31,11 +30,6 @@ LOOK_S: Final = 0.5
 """While a client waits for nodes, it reads their ring at this interval."""
 RUNNING_S: Final = 5.0
 """How long a node may take to show that it is running."""
-
-
-def now_ms() -> int:
-    """The time by this machine's clock, in milliseconds since 1970."""
-    return time.time_ns() // 1_000_000
 
 
 async def has_held(client: Client, txn: Txn, deadline_s: float | None = None) -> bool:

@@ -6,6 +6,7 @@ has to come first. ``plans`` carries the edits out.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Container, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -365,6 +366,11 @@ async def _view(
 # --- the steps ---------------------------------------------------------------------------------
 
 
+def now_ms() -> int:
+    """The time by this machine's clock, in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
 def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
     """The step that records which ranges ``asked`` moves. An existing plan is rewritten only if a
     change of the ring has outdated it. ``given`` has the fields of a joining member."""
@@ -400,6 +406,7 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
         made_member=made_member,
         lease=lease,
         ring=view.name,
+        time_ms=now_ms(),
         accepts_loss=may_lose,
     )
     text = plan_text(plan)
@@ -424,12 +431,9 @@ def started(view: RingView, given: Plan | str) -> Plan | Edit:
         return plan
     if isinstance(given, Plan) and given.slot != plan.slot:
         raise NotYetError(f"The plan for {plan.member} has changed meanwhile. Look at it again")
-    text = plan_text(msgspec.structs.replace(plan, step="started"))
-    return (
-        msgspec.structs.replace(plan, step="started"),
-        [when.config(plan.key, slot=plan.slot)],
-        [do.put(plan.key, text, lease=plan.lease)],
-    )
+    begun = msgspec.structs.replace(plan, step="started", time_ms=now_ms())
+    put = do.put(plan.key, plan_text(begun), lease=plan.lease)
+    return begun, [when.config(plan.key, slot=plan.slot)], [put]
 
 
 def finished(view: RingView, member: str) -> Edit:

@@ -23,7 +23,7 @@ from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters import do
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import FailureNote
-from trex_paxos.voters.client.node_plans import now_ms
+from trex_paxos.voters.client.plan_steps import now_ms
 from trex_paxos.voters.client.wait_applied import wait_applied
 
 LOG: Final = logging.getLogger("trex.node")

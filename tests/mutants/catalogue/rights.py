@@ -32,7 +32,7 @@ _EDITS = (
     ("service-is-called", "a limited reader calls no service", ROLES, "grant.readable or grant.prefixes", "grant.prefixes", RULE + "a_limited_reader_calls_nothing_of_a_service"),
     ("ring-as-a-probe", "it creates no ring", ROLES, "return _tells_of_members(grant, kind, name, end)", 'return ""', RULE + "who_cannot_read_all_members_cannot_probe_them_with_a_ring"),
     ("get-key", "a key outside is refused", READING, '_check(grant, "key", key)', "pass", NAMED),
-    ("get-member", "a member outside is refused", READING, '_check(grant, "member", name)', "pass", NAMED),
+    ("get-member", "a member outside is refused", READING, 'name):\n            _check(grant, "member", name)', "name):\n            pass", NAMED),
     ("await", "a watch outside is refused", READING, '_check(grant, "key" if request.table == "config" else "member", name)', "pass", NAMED),
     ("progress", "the progress of other members is refused", READING, '_check(grant, "progress of", name)', "pass", NAMED),
     ("txn-key", "a transaction reads and compares no key outside", READING, '_check(grant, "key", part.key)', "pass", NAMED),

@@ -16,6 +16,7 @@ from tests.credentials import folder
 from tests.voters import chaos
 from tests.voters.here import SOON_S, Here, some_cluster
 from tests.voters.server.test_voter import no_archive
+from trex_paxos.core.metadata.commands import LEVEL
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.frames import FrameError, decode_request
 from trex_paxos.core.wire.messages import AppliedWait
@@ -42,7 +43,7 @@ def test_each_range_is_held_by_all_its_owners_whatever_happens():
 def test_a_large_cluster_looks_at_the_members_near_by_only(monkeypatch):
     monkeypatch.setattr(plan_steps, "ALL_MAX", 0)
     for seed in (20060, 20115, 20116):
-        chaos.play(seed)
+        chaos.play(seed, level=2)
 
 
 @pytest.mark.long
@@ -276,7 +277,12 @@ async def test_who_dies_while_it_leaves_has_not_left_by_its_plan(here, monkeypat
     ],
     ids=["leave", "update", "factor", "spread"],
 )
-async def test_what_changes_the_ring_at_the_last_moment_is_noticed(here, monkeypatch, by_hand):
+@pytest.mark.parametrize("level", ["old", "new"])
+async def test_what_changes_the_ring_at_the_last_moment_is_noticed(
+    here, monkeypatch, by_hand, level
+):
+    if level == "old":
+        monkeypatch.setattr(plan_steps, "NODES_LEVEL", LEVEL + 1)
     async with client_of(here) as client:
         for number in range(4):
             await client.join(f"n{number}", tokens=(number * 100,), zone="ab"[number // 2])
@@ -294,6 +300,49 @@ async def test_what_changes_the_ring_at_the_last_moment_is_noticed(here, monkeyp
         with pytest.raises(Rejected, match="ring has changed"):
             await client.plans.finish("n4")
         assert (await client.member("n4")).state == "joining"
+
+
+async def started_and_fetched(client, prepare, member):
+    await prepare(member)
+    await client.plans.start(member)
+    await client.plans.fetched(member)
+
+
+@ANYIO
+async def test_what_places_no_data_does_not_hold_up_the_last_step(here, monkeypatch):
+    async with client_of(here) as client:
+        await client.txn(then=[do.join(f"n{number}") for number in range(5)])
+        await started_and_fetched(client, client.plans.join, "new")
+        write, lease, writes = client.txn, (await client.grant(60_000)).slot, []
+
+        async def after_others(**edit):
+            assert not writes, "the first attempt was void"
+            writes.append(edit)
+            await client.update("n0", attributes={"load": "1"}, address="elsewhere:1")
+            await client.update("n1", lease=lease)
+            await client.update("n2", state="down")
+            await client.join("next", state="joining")
+            return await write(**edit)
+
+        monkeypatch.setattr(client, "txn", after_others)
+        await client.plans.finish("new")
+        assert (await client.member("new")).state == "up"
+
+
+@ANYIO
+async def test_a_plan_without_a_source_is_finished_only_if_the_loss_is_accepted(here):
+    async with client_of(here) as client:
+        await client.txn(then=[do.join(name, state="down") for name in "abc"])
+        await started_and_fetched(client, client.plans.join, "new")
+        with pytest.raises(Rejected, match=r"no source .* \(a, b and c\).* --accept-loss"):
+            await client.plans.finish("new")
+        with pytest.raises(Behind, match="no source"):
+            await client.plans.run("new", where={"role": "nobody"}, deadline_s=0)
+        assert await client.plans.accept_loss("new") == ("new",)
+        assert await client.plans.waits_for("new") == ("new",)
+        await client.plans.fetched("new")
+        await client.plans.finish("new")
+        assert (await client.member("new")).state == "up"
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import LeaseGrant, Txn
+from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.voters import (
     Fenced,
@@ -346,6 +347,29 @@ async def test_bad_input_is_refused_and_an_error_in_the_block_leaves(here):
                 async with client.registered(member, **{"ttl_ms": LONG_MS} | given):
                     _ = 1 / 0
         assert not await client.members()
+
+
+async def test_a_joining_member_whose_callback_fails_shows_that_and_tries_again(here, monkeypatch):
+    monkeypatch.setattr(registration, "AGAIN_S_MAX", 0.01)
+    is_mended, has_fetched = False, anyio.Event()
+
+    def fetch(_kept):
+        if not is_mended:
+            raise OSError("the disk is full")
+        has_fetched.set()
+
+    async with (
+        client_of(here) as client,
+        client.registered(ID, ttl_ms=LONG_MS, state="joining", on_joined=fetch) as kept,
+    ):
+        version = await client.wait_changed(failure_key(ID), 0, deadline_s=SOON_S)
+        assert (await client.get(failure_key(ID))).value == "OSError: the disk is full"
+        assert isinstance(kept.failure, OSError)
+        is_mended = True
+        with anyio.fail_after(SOON_S):
+            await has_fetched.wait()
+        await client.wait_changed(failure_key(ID), version, deadline_s=SOON_S)
+        assert await client.get(failure_key(ID)) is None and kept.failure is None
 
 
 async def test_a_plain_lease_logs_its_loss_and_nothing_else(here, caplog, clock):

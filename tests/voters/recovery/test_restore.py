@@ -7,6 +7,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.dashboard.admin.test_restore_machines import diary
+from tests.listeners.nodes import NodeFeed
 from tests.voters.here import Here, some_cluster
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.metadata.calls import split_state
@@ -68,6 +69,17 @@ def test_a_new_life_has_no_revision_of_the_old_one(cluster, service):
     state = state_from(parts[1])
     assert (state.revision, state.compacted, state.deleted) == (LIFE_SLOTS, LIFE_SLOTS, ())
     assert (state.config["a"].created, state.config["a"].version, *parts[::2]) == (2, 2, head, own)
+
+
+def test_after_a_restore_no_node_is_current_or_a_source(cluster):
+    feed, machine = NodeFeed(), MetadataMachine()
+    names = feed.form("abc")
+    assert all(map(feed.view().is_current, names))
+    machine.state = feed.metadata
+    seed = b"".join(encode_life(Replica(machine, chain_start(b"old")), LIFE_SLOTS, cluster))
+    state = state_from(decode_seed("life", seed).snapshot.machine)
+    rows = [state.members[name] for name in names]
+    assert {(row.state, row.lease, row.node.has_data) for row in rows} == {("down", 0, False)}
 
 
 def colour_at(voter):

@@ -56,23 +56,47 @@ def short_shares(view: NodeRing, without: Collection[str] = ()) -> ShortShares:
     """What lacks copies now, or would ``without`` these members. It also works for a ring that has
     no nodes: there a member counts as current while it is up."""
     ring = view.layout.ring
-    wanted = ring.settings.replication_factor
-    current = {each.id for each in view.own_members if each.state == "up"}.difference(without)
-    if len(current) == ring.members >= wanted or not ring.members:
+    current = _current(view).difference(without)
+    if len(current) == ring.members >= ring.settings.replication_factor or not ring.members:
         return ShortShares()
-    tokens: Counter[int] = Counter()
-    for owners, count in view.layout.shares.items():
-        tokens[len(owners & current)] += count
-
-    def below(copies: int) -> float:
-        return sum(tokens[have] for have in range(copies)) / ALL_TOKENS
-
-    return ShortShares(below(wanted), below(view.min_current), below(1))
+    return _shares_of(view, _tokens_by_copies(view, current))
 
 
 def zone_losses(view: NodeRing) -> dict[str, ShortShares]:
     """For each zone, ascending: what would lack copies if it failed now."""
-    return {zone: short_shares(view, names) for zone, names in sorted(_zones(view).items())}
+    zones, current = _zones(view), _current(view)
+    if not zones:
+        return {}
+    zone_of = {name: zone for zone, names in zones.items() for name in names}
+    now = _tokens_by_copies(view, current)
+    tokens = {zone: now.copy() for zone in sorted(zones)}
+    # One pass for all zones: a range changes only for the zones that hold it.
+    for owners, count in view.layout.shares.items():
+        holders = owners & current
+        for zone, lost in Counter(zone_of[name] for name in holders if name in zone_of).items():
+            tokens[zone][len(holders)] -= count
+            tokens[zone][len(holders) - lost] += count
+    return {zone: _shares_of(view, each) for zone, each in tokens.items()}
+
+
+def _current(view: NodeRing) -> set[str]:
+    return {each.id for each in view.own_members if each.state == "up"}
+
+
+def _tokens_by_copies(view: NodeRing, current: set[str]) -> Counter[int]:
+    """For each number of ``current`` owners, how many tokens have so many."""
+    tokens: Counter[int] = Counter()
+    for owners, count in view.layout.shares.items():
+        tokens[len(owners & current)] += count
+    return tokens
+
+
+def _shares_of(view: NodeRing, tokens: Counter[int]) -> ShortShares:
+    def below(copies: int) -> float:
+        return sum(tokens[have] for have in range(copies)) / ALL_TOKENS
+
+    wanted = view.layout.ring.settings.replication_factor
+    return ShortShares(below(wanted), below(view.min_current), below(1))
 
 
 def crowded_share(view: NodeRing) -> float:

@@ -170,8 +170,8 @@ MUTANTS = (
         "lease-leaves-its-members",
         "a lease that ends takes its members along in one slot",
         ROWS,
-        "    gone = tuple(state.members[name] for name in state.held.get(lease, ()))\n",
-        "    gone: tuple[Member, ...] = ()\n",
+        "    on_it = [state.members[name] for name in state.held.get(lease, ())]\n",
+        "    on_it: list[Member] = []\n",
         "core/metadata/test_metadata.py::test_a_lease_takes_its_members_along_in_one_slot",
     ),
     one(
@@ -200,8 +200,8 @@ MUTANTS = (
                 "    if old is not None and not old.id:\n        raise Rejection(Reason.EXISTS",
             ),
             (
-                "    return _member_written(state, None, new)\n",
-                "    return _member_written(state, old, new)\n",
+                "_member_written(state, None, _new_member(state, command))",
+                "_member_written(state, state.members.get(command.id), _new_member(state, command))",
             ),
         ),
         "tests/core/metadata/test_metadata.py::test_members_are_refused_with_a_reason",

@@ -10,6 +10,14 @@ BACKUP = "dashboard/admin/backup.py"
 
 MUTANTS = (
     one(
+        "restored-nodes-are-sources",
+        "a backup cannot know which node has every write",
+        RESTORE,
+        "without_sources(state, time.time_ns() // 1_000_000)",
+        "state",
+        "voters/recovery/test_restore.py::test_after_a_restore_no_node_is_current_or_a_source",
+    ),
+    one(
         "chain-does-not-name-the-data",
         "voters that begin with different data have different chains",
         RESTORE,
