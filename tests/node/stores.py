@@ -113,7 +113,8 @@ async def open_stores(cluster, name, replicas=3):
     try:
         await client.rings.create(name, prefix=f"{name}/", replicas=replicas, tokens_per_weight=8)
     except Rejected as error:
-        assert error.reason == "exists", error
+        if error.reason != "exists":
+            raise
     stores = Stores(cluster, client, name)
     try:
         yield stores

@@ -142,7 +142,9 @@ async def test_nodes_leave_move_and_are_replaced_by_plans_that_wait_their_turn(s
     await stores.until(lambda: stores.nodes["a"].listener.state.members[stores.id("a")].weight == 3)
     await stores.settle()
     assert stores.values() == {"value"}
-    await stores.until(lambda: sum(len(stores.disks[stores.id(x)]) for x in "abcf") == 3 * len(KEYS))
+    await stores.until(
+        lambda: sum(len(stores.disks[stores.id(x)]) for x in "abcf") == 3 * len(KEYS)
+    )
     assert not await client.list(f"ring-plans/{stores.name}/")
 
 
@@ -219,7 +221,8 @@ async def test_a_start_that_could_lose_data_is_refused(stores, cluster):
 
 @pytest.mark.slow
 @pytest.mark.trex(voters=1)
-def test_nodes_with_threads(trex_cluster, trex_client):
+@pytest.mark.usefixtures("trex_cluster")
+def test_nodes_with_threads(trex_client):
     trex_client.put("ring/replication_factor", "1")
     disks, threads = {"a": {}, "b": {}}, set()
 

@@ -132,7 +132,6 @@ def test_a_node_that_is_down_is_shown_and_replaced(portal, stores):
     assert stores.values() == {"old"}
 
 
-@pytest.mark.xfail(reason="decode_result drops the state of a node")
 def test_a_transaction_shows_the_status_of_nodes(stores, tmp_path):
     (tmp_path / "txn.json").write_text('{"then": [{"members": {}}]}')
     assert said("txn", str(tmp_path / "txn.json")).count("status=current") == len(stores.nodes)

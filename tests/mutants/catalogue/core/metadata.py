@@ -200,8 +200,8 @@ MUTANTS = (
                 "    if old is not None and not old.id:\n        raise Rejection(Reason.EXISTS",
             ),
             (
-                "_member_written(state, None, _new_member(state, command))",
-                "_member_written(state, state.members.get(command.id), _new_member(state, command))",
+                "None, _new_member(state, command))",
+                "state.members.get(command.id), _new_member(state, command))",
             ),
         ),
         "tests/core/metadata/test_metadata.py::test_members_are_refused_with_a_reason",
