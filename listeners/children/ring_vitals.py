@@ -22,7 +22,6 @@ from trex_paxos.core.metadata.rings import members_of, ring_name_of, ring_of, se
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import REPORT_S, NodeVitals, RingVitals
 from trex_paxos.listeners.listener import Listener
-from trex_paxos.listeners.store.plans import checked_waits
 
 NAMED_MAX: Final = 32
 """Maximum number of nodes of a ring, and of waits of its plans, that get a series of their own."""
@@ -76,7 +75,7 @@ class RingFigures:
 
 
 def _vitals(view: NodeRing) -> RingVitals:
-    plans = checked_waits(view)
+    plans = health.plan_waits(view)
     nodes = health.node_waits(view, plans)
     nodes.sort(key=lambda each: (each.status != "down", not each.is_stuck, each.since_ms))
     counts = Counter(map(status_of, view.nodes))

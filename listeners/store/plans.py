@@ -10,17 +10,10 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from trex_paxos.core.metadata.commands import (
-    MEMBER_TOKENS_MAX,
-    NODES_LEVEL,
-    WEIGHT_MAX,
-    Change,
-    Member,
-)
+from trex_paxos.core.metadata.commands import NODES_LEVEL, Change, Member
 from trex_paxos.core.metadata.nodes.health import PlanWait, plan_waits
 from trex_paxos.core.metadata.nodes.status import changes_node
-from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, named
-from trex_paxos.core.metadata.places import RingPlace
+from trex_paxos.core.metadata.nodes.view import KeptViews, named
 from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key
 from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.rings.specs import ring_name_of
@@ -45,7 +38,7 @@ class PlanRows:
         with_nodes = {ring_name_of(state.rings, name) for name in state.nodes.since("")}
         for name in sorted(with_nodes):
             view = self._views.of(state, name, rings[name], plans)
-            yield from (_line(name, wait) for wait in checked_waits(view))
+            yield from (_line(name, wait) for wait in plan_waits(view))
         for plan in plans:
             if not plan.of_nodes:
                 yield _line(ring_name_of(state.rings, plan.member), _ordinary_wait(state, plan))
@@ -59,23 +52,6 @@ def concerns_plans(change: Change) -> bool:
     if isinstance(old, Member) and isinstance(new, Member):
         return old.state != new.state or changes_node(change)
     return change.kind == "member"
-
-
-def checked_waits(view: NodeRing) -> list[PlanWait]:
-    """``plan_waits`` for a listener. Any writer can put any text into the key of a plan, and that
-    must not stop the listener."""
-    try:
-        if all(_is_possible(place) for plan in view.plans for place in plan.places):
-            return plan_waits(view)
-    except Exception:  # noqa: BLE001, S110 - the answer below reports it
-        pass
-    why = "A plan of this ring is damaged. Delete its key below ring-plans/"
-    return [PlanWait(plan, (), why, is_stuck=True) for plan in view.plans]
-
-
-def _is_possible(place: RingPlace) -> bool:
-    """Whether a member could have ``place``. A huge weight would take all memory."""
-    return 1 <= place.weight <= WEIGHT_MAX and len(place.tokens or ()) <= MEMBER_TOKENS_MAX
 
 
 def _ordinary_wait(state: MetadataState, plan: Plan) -> PlanWait:

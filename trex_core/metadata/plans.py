@@ -164,7 +164,9 @@ def plan_of(entry: ConfigEntry) -> Plan:
     """The plan that a configuration key holds. Raises :class:`PlanError`."""
     try:
         plan = _decoded(entry.raw)
-    except (ValueError, IndexError, RecursionError) as error:
+        if plan.of_nodes:
+            _check_places(plan)
+    except (ValueError, IndexError, OverflowError, RecursionError) as error:
         raise PlanError(
             f"{entry.key!r} holds no plan that this version can read ({error}). Upgrade, or delete "
             "the key"
@@ -187,6 +189,17 @@ def _decoded(text: bytes) -> Plan:
     )
     plan = msgspec.json.decode(msgspec.json.encode({**fields, "moves": ()}), type=Plan)
     return msgspec.structs.replace(plan, moves=moves)
+
+
+def _check_places(plan: Plan) -> None:
+    """Raise unless members could have the places that ``plan`` gives. Any writer can put any text
+    into its key, and every node and listener builds the ring after it."""
+    for place in plan.places:
+        join = MemberJoin(place.id, zone=place.zone, weight=place.weight, tokens=place.tokens)
+        member_after(None, join)
+    if plan.change == "move":
+        anyone = member_after(None, MemberJoin("any"))
+        member_after(anyone, msgspec.structs.replace(plan, member="any").last)
 
 
 def plan_text(plan: Plan) -> str:

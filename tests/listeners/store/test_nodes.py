@@ -168,21 +168,18 @@ def test_the_plan_of_an_ordinary_member_is_shown_from_the_raise_on(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "fields",
+    ("fields", "wanted"),
     [
-        {"step": "prepared", "weight": -1, "time_ms": 1 << 62},
-        {"step": "started", "places": [["s/a0", None, 1 << 40, None]]},
+        ({"step": "prepared", "weight": -1}, []),
+        ({"step": "started", "places": [["s/a0", None, 1 << 40, None]]}, []),
+        ({"step": "prepared", "weight": 2, "time_ms": 1 << 62}, [("s/a0", None)]),
     ],
 )
-def test_a_damaged_plan_does_not_stop_the_store(tmp_path, fields):
+def test_a_damaged_plan_does_not_stop_the_store(tmp_path, fields, wanted):
     feed = NodeFeed()
     feed.form("abc")
     text = json.dumps({"change": "move", "of_nodes": True, **fields})
     with opened(tmp_path) as store:
         feed.accepted(ConfigPut("ring-plans/s/a0", text))
         feed.store_in(store)
-        damaged = "SELECT member FROM ring_plans WHERE stuck AND why LIKE '%damaged%'"
-        assert rows(store, damaged) == [("s/a0",)]
-        feed.accepted(ConfigDelete("ring-plans/s/a0"))
-        feed.store_in(store)
-        assert rows(store, "FROM ring_plans") == []
+        assert rows(store, "SELECT member, since FROM ring_plans") == wanted
