@@ -48,11 +48,14 @@ class Rings:
         replicas: int | None = None,
         spread: str | None = None,
         tokens_per_weight: int | None = None,
+        min_current: int | None = None,
+        remove_after_s: int | None = None,
         deadline_s: float | None = None,
     ) -> Done:
-        """Create a ring of the members whose ids begin with ``prefix``. Rejected: level (below
-        feature level 5, or 7 for the spread "balanced"), exists, invalid (also while there are such
-        members), quota."""
+        """Create a ring of the members whose ids begin with ``prefix``. ``min_current`` and
+        ``remove_after_s`` are settings for the nodes of a store. Rejected: level (below feature
+        level 5, or 7 for those two and the spread "balanced"), exists, invalid (also while there
+        are such members), quota."""
         _check_name(name)
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {prefix!r:.100}")
@@ -61,6 +64,8 @@ class Rings:
             "replication_factor": replicas,
             "spread": spread,
             "tokens_per_weight": tokens_per_weight,
+            "min_current": min_current,
+            "remove_after_s": remove_after_s,
         }
         values = {key_of(name, part): str(each) for part, each in given.items() if each is not None}
         for key, value in values.items():
@@ -75,14 +80,18 @@ class Rings:
             )
         except Rejected as error:
             level, subject = RINGS_LEVEL, "Named rings need"
+            why = "would name other owners"
             if spread == "balanced":
                 level, subject = NODES_LEVEL, 'The spread "balanced" needs'
+            elif min_current is not None or remove_after_s is not None:
+                level, subject = NODES_LEVEL, "The settings for nodes need"
+                why = "do not know them"
             if await self._lacks_level(level, ends_s):
                 raise Rejected(
                     Reason.LEVEL,
-                    f"{subject} feature level {level}, because older nodes would name other "
-                    "owners. Upgrade all voters and listeners (`trex upgrade` lists them), then "
-                    "run `trex upgrade raise`",
+                    f"{subject} feature level {level}, because older nodes {why}. Upgrade all "
+                    "voters and listeners (`trex upgrade` lists them), then run "
+                    "`trex upgrade raise`",
                 ) from error
             raise _of_ring(error, f"The ring {name} was not created") from error
         if not result.held:

@@ -85,6 +85,26 @@ async def test_a_lower_level_says_how_to_raise_it(here):  # noqa: F811 - the fix
             assert caught.value.reason == "level"
 
 
+async def test_a_ring_is_created_with_the_settings_for_nodes_or_not_at_all(here):  # noqa: F811
+    settings = {"min_current": 1, "remove_after_s": 600}
+    async with client_of(here) as client:
+        done = await client.rings.create("store", prefix="store/", **settings)
+        written = [(each.key, each.value, each.slot) for each in await client.list("ring/")]
+        assert written == [
+            ("ring/store/min_current", "1", done.slot),
+            ("ring/store/prefix", "store/", done.slot),
+            ("ring/store/remove_after_s", "600", done.slot),
+        ]
+        (voter,) = here.running.values()
+        machine = voter.replica.machine
+        machine.state = replace(machine.state, level=6)
+        for part, value in settings.items():
+            with pytest.raises(Rejected, match="settings for nodes need feature level 7") as caught:
+                await client.rings.create("other", prefix="other/", **{part: value})
+            assert caught.value.reason == "level"
+            assert not list(await client.list("ring/other/"))
+
+
 async def test_a_balanced_ring_needs_level_7(here):  # noqa: F811 - the fixture
     async with client_of(here) as client:
         await client.rings.create("store", prefix="store/", spread="balanced")

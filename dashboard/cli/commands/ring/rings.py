@@ -223,32 +223,15 @@ async def ring_create(
     """Create the ring NAME. The members whose ids begin with --prefix form it, and are not in the
     default ring. There must be no such member yet. It needs feature level 5, and the settings for
     nodes need level 7."""
-    from trex_paxos.voters import do
-
-    settings = await _node_settings(
-        client, name, min_current=min_current, remove_after_s=remove_after_s
+    done = await client.rings.create(
+        name,
+        prefix=prefix,
+        replicas=replicas,
+        spread=spread,
+        min_current=min_current,
+        remove_after_s=remove_after_s,
     )
-    done = await client.rings.create(name, prefix=prefix, replicas=replicas, spread=spread)
-    slot = done.slot
-    if settings:
-        slot = (await client.txn(then=[do.put(*each) for each in settings.items()])).slot
-    return [{"ring": name, "prefix": prefix, "slot": slot}]
-
-
-async def _node_settings(client: Client, name: str, **given: int | None) -> dict[str, str]:
-    """The keys and values of the ``given`` settings. They are checked first, so that a wrong one
-    leaves no ring behind."""
-    from trex_paxos.core.metadata.commands import NODES_LEVEL
-    from trex_paxos.core.metadata.rings.specs import key_fault, key_of
-
-    values = {key_of(name, part): str(each) for part, each in given.items() if each is not None}
-    for key, value in values.items():
-        if fault := key_fault(key, value, NODES_LEVEL):
-            end(REFUSED, f"{key}: {fault}")
-    if values and (await client.driver.find_leader()).level < NODES_LEVEL:
-        why = f"The settings for nodes need feature level {NODES_LEVEL}"
-        end(REFUSED, f"{why}. `trex upgrade` shows how to get there")
-    return values
+    return [{"ring": name, "prefix": prefix, "slot": done.slot}]
 
 
 @ring_app.command("list")
