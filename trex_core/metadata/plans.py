@@ -194,9 +194,8 @@ def _decoded(text: bytes) -> Plan:
 def _check_places(plan: Plan) -> None:
     """Raise unless members could have the places that ``plan`` gives. Any writer can put any text
     into its key, and every node and listener builds the ring after it."""
-    for place in plan.places:
-        join = MemberJoin(place.id, zone=place.zone, weight=place.weight, tokens=place.tokens)
-        member_after(None, join)
+    for zone, weight, tokens in {(each.zone, each.weight, each.tokens) for each in plan.places}:
+        member_after(None, MemberJoin("any", zone=zone, weight=weight, tokens=tokens))
     if plan.change == "move":
         anyone = member_after(None, MemberJoin("any"))
         member_after(anyone, msgspec.structs.replace(plan, member="any").last)

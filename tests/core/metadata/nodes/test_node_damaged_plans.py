@@ -62,7 +62,7 @@ def test_no_rule_raises_whomever_a_plan_names(change):
     log.must(c.MemberJoin("plain", state="joining"))
     before = log.state
     names = ("a", "b", "e", "plain", "nobody")
-    placed = [(), ("a", "a"), *zip(names)]
+    placed = [(), ("a", "a"), ("",), *zip(names)]
     cases = product(names, ("prepared", "started"), placed, ("", "a", "e", "nobody"))
     for member, step, ids, successor in cases:
         places = [[name, None, 1, [at]] for at, name in enumerate(ids)]
