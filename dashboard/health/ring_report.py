@@ -19,7 +19,7 @@ from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, failure_key
 from trex_paxos.dashboard.fmt import age, one_line
-from trex_paxos.dashboard.health.ring_sentences import ordinary_wait, plan_title
+from trex_paxos.dashboard.health.ring_sentences import plan_title
 from trex_paxos.voters.client.plan_steps import RingView
 
 RETRIES: Final = "See its log, and remove the cause. It retries by itself."
@@ -151,17 +151,16 @@ def _of_returns(view: NodeRing, waits: list[NodeWait]) -> RingWait:
 
 def _of_member(view: RingView, plan: Plan) -> RingWait:
     """The plan of an ordinary member. Nobody advances it but ``trex ring run``, or a program."""
-    head = (plan.member,), plan, plan.time_ms
+    wait = health.ordinary_wait(plan, view.members, view.fetched)
     run, cancel = _for("run", plan.member), _for("cancel", plan.member)
-    if plan.member not in view.members:
-        return RingWait(*head, (), "Its member is gone", True, f"Remove the plan: {cancel}.")
-    if not plan.accepts_loss and (down := view.without_source(plan)):
-        why = f"Some ranges have no source. All their owners are down: {named(down)}"
+    if not wait.is_stuck:
+        advice = f"Unless a program is running it: {run}, or {cancel}."
+    elif wait.members:
         advice = f"Bring one of them back. {_accept_loss(view.name, plan.member)}"
-        return RingWait(*head, down, why, True, advice)
-    advice = f"Unless a program is running it: {run}, or {cancel}."
-    wait = ordinary_wait(plan, view.waits_for(plan))
-    return RingWait(*head, wait.members, wait.why, False, advice)
+    else:
+        advice = f"Remove the plan: {cancel}."
+    members = (plan.member,)
+    return RingWait(members, plan, plan.time_ms, wait.members, wait.why, wait.is_stuck, advice)
 
 
 def _past_obstacle(view: NodeRing, member: str, awaited: tuple[str, ...]) -> str:

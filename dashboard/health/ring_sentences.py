@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from trex_paxos.core.metadata.nodes.health import PlanWait, ShortShares
+from trex_paxos.core.metadata.nodes.health import ShortShares
 from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.dashboard.fmt import plural
@@ -61,11 +61,3 @@ def plan_title(plan: Plan) -> str:
     if plan.change == "join" and plan.places:
         return f"Join of {named(place.id for place in plan.places)}"
     return f"{plan.change.capitalize()} of {plan.member}"
-
-
-def ordinary_wait(plan: Plan, fetching: tuple[str, ...]) -> PlanWait:
-    """What a plan of ordinary members waits for. The gainers ``fetching`` have not reported."""
-    if plan.step != "started":
-        return PlanWait(plan, (), "Waiting to be started")
-    why = f"Waiting for {named(fetching)} to copy" if fetching else "Waiting to be finished"
-    return PlanWait(plan, fetching, why)

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from trex_paxos.core.metadata.commands import NODES_LEVEL, Change, Member
-from trex_paxos.core.metadata.nodes.health import PlanWait, plan_waits
+from trex_paxos.core.metadata.nodes.health import PlanWait, ordinary_wait, plan_waits
 from trex_paxos.core.metadata.nodes.status import changes_node
-from trex_paxos.core.metadata.nodes.view import KeptViews, named
-from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key
+from trex_paxos.core.metadata.nodes.view import KeptViews
+from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.ring import Ring
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
@@ -41,7 +41,8 @@ class PlanRows:
             yield from (_line(name, wait) for wait in plan_waits(view))
         for plan in plans:
             if not plan.of_nodes:
-                yield _line(ring_name_of(state.rings, plan.member), _ordinary_wait(state, plan))
+                wait = ordinary_wait(plan, state.members, state.config)
+                yield _line(ring_name_of(state.rings, plan.member), wait)
 
 
 def concerns_plans(change: Change) -> bool:
@@ -52,26 +53,6 @@ def concerns_plans(change: Change) -> bool:
     if isinstance(old, Member) and isinstance(new, Member):
         return old.state != new.state or changes_node(change)
     return change.kind == "member"
-
-
-def _ordinary_wait(state: MetadataState, plan: Plan) -> PlanWait:
-    """The wait of a plan whose member is no node. A client takes it through its steps."""
-    if plan.member not in state.members:
-        return PlanWait(plan, (), "Its member is gone", is_stuck=True)
-    owners = {move.before for move in plan.moves if move.gained}
-    down = sorted({name for each in owners if _all_down(state, each) for name in each})
-    if down and not plan.accepts_loss:
-        why = f"Some ranges have no source. All their owners are down: {named(down)}"
-        return PlanWait(plan, tuple(down), why, is_stuck=True)
-    if plan.step == "prepared":
-        return PlanWait(plan, (), "Waiting to be started")
-    if missing := [name for name in plan.gainers if fetched_key(plan, name) not in state.config]:
-        return PlanWait(plan, tuple(missing), f"Waiting for {named(missing)} to fetch ranges")
-    return PlanWait(plan, (), "Waiting to be finished")
-
-
-def _all_down(state: MetadataState, names: tuple[str, ...]) -> bool:
-    return all(name in state.members and state.members[name].state == "down" for name in names)
 
 
 def _line(ring: str, wait: PlanWait) -> bytes:

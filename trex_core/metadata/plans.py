@@ -25,7 +25,7 @@ their ring, so such a plan records only the new places of its members, and no mo
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from operator import attrgetter
 from typing import Annotated, Final, Literal, TypeAlias
 
@@ -229,6 +229,18 @@ def fetched_prefix(plan: Plan) -> str:
 def fetched_key(plan: Plan, member: str) -> str:
     """The key with which ``member`` reports that it has fetched its ranges."""
     return fetched_prefix(plan) + member
+
+
+def unreported(plan: Plan, keys: Container[str]) -> tuple[str, ...]:
+    """The gainers of a plan of ordinary members whose :func:`fetched_key` is not among ``keys``."""
+    return tuple(each for each in plan.gainers if fetched_key(plan, each) not in keys)
+
+
+def lost_sources(plan: Plan, members: Mapping[str, Member]) -> tuple[str, ...]:
+    """The owners of those ranges of ``plan`` that nobody could fetch, because all are down."""
+    down = {name for name, member in members.items() if member.state == "down"}
+    lacking = (move for move in plan.moves if move.gained and down.issuperset(move.before))
+    return tuple(sorted({name for move in lacking for name in move.before}))
 
 
 def failure_key(member: str) -> str:

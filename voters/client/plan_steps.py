@@ -7,7 +7,7 @@ has to come first. ``plans`` carries the edits out.
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
@@ -39,11 +39,12 @@ from trex_paxos.core.metadata.plans import (
     PLAN_PREFIX,
     Plan,
     PlanError,
-    fetched_key,
     fetched_prefix,
+    lost_sources,
     member_after,
     plan_of,
     plan_text,
+    unreported,
 )
 from trex_paxos.core.metadata.ring import (
     REPLICATION_FACTOR_KEY,
@@ -176,7 +177,7 @@ class RingView(msgspec.Struct, frozen=True):
             return next(
                 each.members for each in plan_waits(self.nodes) if each.plan.key == plan.key
             )
-        return _waits_for(plan, self.fetched)
+        return unreported(plan, self.fetched)
 
     def with_moves(self, plan: Plan) -> Plan:
         """``plan`` with its moves. Those of a plan of nodes are not recorded."""
@@ -187,9 +188,7 @@ class RingView(msgspec.Struct, frozen=True):
 
     def without_source(self, plan: Plan) -> tuple[str, ...]:
         """The owners of those ranges of ``plan`` that nobody could fetch, because all are down."""
-        down = {name for name, member in self.members.items() if member.state == "down"}
-        lacking = (move for move in plan.moves if move.gained and down.issuperset(move.before))
-        return tuple(sorted({name for move in lacking for name in move.before}))
+        return lost_sources(plan, self.members)
 
     def effect(self, plan: Plan) -> Effect:
         """How the ring would change if ``plan`` were finished now. Raises Rejected."""
@@ -256,7 +255,7 @@ async def read_plans(
     view: RingView | None = None
     for plan in _plans(entries):
         if not plan.of_nodes:
-            found.append((plan, _waits_for(plan, fetched)))
+            found.append((plan, unreported(plan, fetched)))
             continue
         if view is None or view.name != plan.ring:
             view = await look(client, plan.member, deadline_s)
@@ -285,10 +284,6 @@ def _plans(entries: Iterable[ConfigEntry]) -> list[Plan]:
         return [plan_of(entry) for entry in entries]
     except PlanError as error:
         raise Rejected("malformed", str(error)) from error
-
-
-def _waits_for(plan: Plan, fetched: Container[str]) -> tuple[str, ...]:
-    return tuple(each for each in plan.gainers if fetched_key(plan, each) not in fetched)
 
 
 def _places(members: Iterable[Member]) -> list[RingPlace]:

@@ -14,7 +14,7 @@ import msgspec
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import NodeWait, PlanWait, ShortShares
 from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, named
-from trex_paxos.core.metadata.plans import KeptPlans, Plan, fetched_key
+from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.dashboard.fmt import age
@@ -80,7 +80,7 @@ class RingExaminer:
         nodes = {each.id: each for each in health.node_waits(view, waits)}
         for plan in plans:
             if not plan.of_nodes and ring_name_of(state.rings, plan.member) == name:
-                waits.append(_wait_of_members(plan, state))
+                waits.append(health.ordinary_wait(plan, state.members, state.config))
         planned = NOTHING_PASSES
         if view.started is not None and view.started.change != "join":
             planned = passing_of(view.layout.outcome(view.started).moves)
@@ -94,12 +94,6 @@ class RingExaminer:
             return last.copies
         now, zones = health.short_shares(view), health.zone_losses(view)
         return CopyShares(now, zones, health.crowded_share(view))
-
-
-def _wait_of_members(plan: Plan, state: MetadataState) -> PlanWait:
-    """What a plan of ordinary members waits for."""
-    names = tuple(each for each in plan.gainers if fetched_key(plan, each) not in state.config)
-    return ring_sentences.ordinary_wait(plan, names)
 
 
 # --- in words ----------------------------------------------------------------------------------

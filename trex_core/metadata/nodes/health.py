@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Container, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -14,7 +14,7 @@ from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, sta
 from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.places import place_of
-from trex_paxos.core.metadata.plans import Plan, failure_key
+from trex_paxos.core.metadata.plans import Plan, failure_key, lost_sources, unreported
 
 ALL_TOKENS: Final = 1 << 64
 
@@ -30,8 +30,8 @@ class ShortShares(msgspec.Struct, frozen=True):
 
 
 class PlanWait(msgspec.Struct, frozen=True):
-    """A plan of nodes, the ``members`` that it waits for, and ``why`` in words. It ``is_stuck`` if
-    no running node will end that wait."""
+    """A plan, the ``members`` that it waits for, and ``why`` in words. It ``is_stuck`` if no
+    running node will end that wait."""
 
     plan: Plan
     members: tuple[str, ...]
@@ -179,6 +179,21 @@ def _wait_of(view: NodeRing, plan: Plan) -> PlanWait:
             plan, names, failure or f"Waiting for {named(names)} to copy", bool(failure)
         )
     return PlanWait(plan, (), "Waiting for all nodes to see it")
+
+
+def ordinary_wait(plan: Plan, members: Mapping[str, Member], keys: Container[str]) -> PlanWait:
+    """The wait of a plan whose member is no node, so that a client takes it through its steps.
+    ``keys`` has at least those below ``ring-fetched/``."""
+    if plan.member not in members:
+        return PlanWait(plan, (), "Its member is gone", is_stuck=True)
+    if not plan.accepts_loss and (down := lost_sources(plan, members)):
+        why = f"Some ranges have no source. All their owners are down: {named(down)}"
+        return PlanWait(plan, down, why, is_stuck=True)
+    if plan.step != "started":
+        return PlanWait(plan, (), "Waiting to be started")
+    if names := unreported(plan, keys):
+        return PlanWait(plan, names, f"Waiting for {named(names)} to copy")
+    return PlanWait(plan, (), "Waiting to be finished")
 
 
 def node_waits(view: NodeRing, plans: Collection[PlanWait]) -> list[NodeWait]:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tests.core.metadata.nodes.logs import NodeLog
+from tests.core.metadata.test_ring import member
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import ShortShares
-from trex_paxos.core.metadata.plans import failure_key, probe_key
+from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, probe_key
+from trex_paxos.core.metadata.ring import Move
 
 
 def plan_waits(log):
@@ -99,3 +103,22 @@ def test_each_node_that_is_not_current_says_why():
     assert node_waits(log)["a"] == ("returning", "Copying its ranges", False)
     log.must(c.ConfigPut(failure_key("a"), "disk full"))
     assert node_waits(log)["a"] == ("returning", "a fails to copy: disk full", True)
+
+
+def test_whom_a_plan_of_ordinary_members_waits_for():
+    moves = Move(0, 9, ("a", "b"), ("a", "c")), Move(10, 19, ("b", "d"), ("d", "b"))
+    plan = Plan("move", "started", moves, member="c")
+
+    def wait(plan, names="abcd", down="", keys=()):
+        members = {each: member(each, state="down" if each in down else "up") for each in names}
+        found = health.ordinary_wait(plan, members, keys)
+        return found.members, found.why, found.is_stuck
+
+    copying = ("c",), "Waiting for c to copy", False
+    assert wait(replace(plan, step="prepared")) == ((), "Waiting to be started", False)
+    assert wait(plan) == wait(plan, down="bd") == copying
+    assert wait(plan, keys={fetched_key(plan, "c")}) == ((), "Waiting to be finished", False)
+    lost = "Some ranges have no source. All their owners are down: a and b"
+    assert wait(plan, down="ab") == (("a", "b"), lost, True)
+    assert wait(replace(plan, accepts_loss=True), down="ab") == copying
+    assert wait(plan, names="abd") == ((), "Its member is gone", True)
