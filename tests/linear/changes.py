@@ -11,8 +11,9 @@ from contextlib import suppress
 import anyio
 import anyio.lowlevel
 
+from tests.linear.machines import Machines
 from tests.linear.nemesis import WAIT_S, Field, Harm
-from trex_paxos.core.wire.messages import Eras
+from trex_paxos.core.wire.messages import Era, Eras
 from trex_paxos.voters.client.change_voters import change_voters
 from trex_paxos.voters.driver.errors import TrexError
 
@@ -53,14 +54,27 @@ async def _change(f: Field, add: int, remove: tuple[int, ...]) -> None:
                 await anyio.lowlevel.checkpoint()
         machines.voter(leader).kill()
     f.faults[f"kill -9 of the leader, {len(was)} to {len(eras[0].now.voters)} voters"] += 1
-    for voter in remove:
-        machines.voter(voter).kill()
-    machines.voter_ids = eras[0].now.voters
-    if leader in machines.voter_ids:
-        machines.start_voter(leader)
+    finish_change(machines, eras[0].now, killed=leader)
     f.load.config = f.load.config.with_seats(eras[0].now.seats)
     f.load.reader.config, f.load.reader.eras = f.load.config, eras[0]
     await f.serves()
+
+
+def finish_change(machines: Machines, era: Era, killed: int) -> None:
+    """Kill the voters that ``era`` has removed, and start ``killed`` again if it still votes.
+
+    A leader shows a change in its status before its own journal has it as fixed. So ``killed`` may
+    not know the added voters, and all that it knows may be removed before it has started. Then it
+    finds the cluster only through a new cluster file (docs/changing-voters.md).
+    """
+    before, now = set(machines.voter_ids), set(era.voters)
+    for voter in before - now:
+        machines.voter(voter).kill()
+    machines.voter_ids = era.voters
+    if killed in now:
+        if now - before:
+            machines.give_cluster_file(killed, era)
+        machines.start_voter(killed)
 
 
 CHANGES: tuple[Harm, ...] = (grow, grow, shrink)

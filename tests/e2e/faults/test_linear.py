@@ -12,8 +12,9 @@ from tests.e2e.harness import config_of, kill_all, put
 from tests.linear import changes, clock, hosts, nemesis
 from tests.linear.machines import Machines
 from tests.linear.promises import Broken
-from tests.linear.trial import run_trial
+from tests.linear.trial import all_applied, run_trial
 from trex_paxos.listeners.sql.unix_socket import query_socket
+from trex_paxos.voters.client.change_voters import change_voters
 from trex_paxos.voters.driver.driver import open_driver
 
 SLOW_ELECTIONS = {"election_ticks_min": 150, "election_ticks_max": 250}
@@ -56,6 +57,23 @@ async def test_voters_that_come_and_go_while_leaders_are_killed(tmp_path):
         "kill -9 of the leader, 7 to 3 voters",
     }
     _checked_enough(figures)
+
+
+@pytest.mark.slow
+async def test_a_killed_voter_catches_up_though_all_voters_that_it_knew_are_gone(tmp_path):
+    """The worst order of events in the trial above, which chance brings about only rarely."""
+    with Machines(tmp_path, 3, listeners=()) as machines:
+        machines.start_voters()
+        places = [machines.client_address(machines.add_voter()) for _ in range(2)]
+        machines.voter_ids = (1, 2, 3)  # the others do not vote yet
+        config = config_of(machines)
+        async with open_driver(config, machines.credentials(), deadline_s=60) as driver:
+            await all_applied(machines, config, await put(driver, "before", "yes"))
+            machines.voter(3).kill()
+            era = (await change_voters(driver, places, (1, 2), deadline_s=60)).now
+        changes.finish_change(machines, era, killed=3)
+        statuses = await all_applied(machines, config.with_seats(era.seats), era.first)
+    assert [status.voter for status in statuses] == [3, 4, 5]
 
 
 @pytest.mark.slow
