@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 import anyio
+from anyio.lowlevel import RunVar
 
 from trex_paxos.core.metadata.commands import Member, Txn
 from trex_paxos.core.metadata.nodes import copying, steps
@@ -34,6 +35,9 @@ PAUSE_S_MIN: Final = 0.1
 PAUSE_S_MAX: Final = 5.0
 REMOVAL_S: Final = 1.0
 """While a ring removes dead nodes by itself, its runner looks at their times at this interval."""
+
+_COMPUTING: Final = RunVar[anyio.Lock]("computing")
+"""The nodes of one event loop compute one at a time. More threads would starve that loop."""
 
 Copy: TypeAlias = Callable[[Member, TokenRanges], Awaitable[object]]
 Delete: TypeAlias = Callable[[TokenRanges], Awaitable[object]]
@@ -77,12 +81,14 @@ class NodeWork:
         """What it has deleted, unless it may have got writes for that since."""
         self._tidied: RingLayout | None = None
         self._waits = ""
+        self._computed: tuple[RingLayout, int, str] | None = None
+        """The layout, the started plan's slot and the node's state for which it has its ranges."""
 
     async def run(self) -> None:
         """Work until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._repeat, self._run_plans, None)
-            await self._repeat(self._copy_or_delete, self._note)
+            await self._repeat(self._tend_ranges, self._note)
 
     async def _repeat(
         self, turn: Callable[[NodeRing], Awaitable[bool]], note: FailureNote | None
@@ -135,6 +141,26 @@ class NodeWork:
         return True
 
     # --- copying ----------------------------------------------------------------------------
+
+    async def _tend_ranges(self, view: NodeRing) -> bool:
+        plan_slot = 0 if view.started is None else view.started.slot
+        wanted = view.layout, plan_slot, view.members[self._name].state
+        if wanted == self._computed:
+            return await self._copy_or_delete(view)
+        lock = _COMPUTING.get(None) or anyio.Lock()
+        _COMPUTING.set(lock)
+        async with lock:
+            if view.layout is self._position.view.layout:  # else the result is of no use any more
+                await call_aside(partial(self._compute_ranges, view))
+                self._computed = wanted
+        return True
+
+    def _compute_ranges(self, view: NodeRing) -> None:
+        """Let the layout compute and keep what :meth:`_copy_or_delete` needs. That takes up to a
+        second, in which the event loop must renew the lease."""
+        copying.task_of(view, self._name)
+        if self._calls.delete is not None:
+            view.layout.ranges_of(self._name)
 
     async def _copy_or_delete(self, view: NodeRing) -> bool:
         """Both are in one task, so that a copy never begins before a deletion has ended."""

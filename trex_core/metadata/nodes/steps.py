@@ -50,8 +50,8 @@ from trex_paxos.core.metadata.plans import (
 from trex_paxos.core.metadata.ring import member_tokens
 from trex_paxos.core.metadata.rings.specs import spans_of
 
-JOINS_MAX: Final = 256
-"""Maximum number of nodes that join by one plan."""
+JOINS_MAX: Final = 64
+"""Maximum number of nodes that join by one plan. If one of them stops, all begin again."""
 
 
 class PlanStep(msgspec.Struct, frozen=True):
