@@ -45,8 +45,9 @@ def store(rows: list[Any]) -> None:
 
 def call(member: Member, what: str, body: object) -> list[Any]:
     """Send a request to another node, or to this one. Raises if it fails or is refused."""
+    meant = {"Node": member.id, "Lease": str(member.lease)}  # a node over HTTP checks the lease
     with closing(HTTPConnection(member.address or "", timeout=5)) as connection:
-        connection.request("POST", f"/{what}", json.dumps(body).encode(), {"Node": member.id})
+        connection.request("POST", f"/{what}", json.dumps(body).encode(), meant)
         response = connection.getresponse()
         if response.status != 200:
             raise ConnectionError(f"{member.id}: {response.read().decode()}")

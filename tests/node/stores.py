@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import anyio
 
@@ -72,6 +72,13 @@ class Stores:
             del self.nodes[short]
             await self.blocks.pop(short).__aexit__(None, None, None)
         await self.settle()
+
+    async def remove(self, short):
+        """Ask for the leave of a node, and wait for its end."""
+        await self.client.plans.leave(self.id(short))
+        with suppress(Rejected):  # the nodes may have finished it already
+            await self.client.plans.run(self.id(short), deadline_s=SOON_S)
+        assert self.id(short) not in [each.id for each in await self.client.members(ring=self.name)]
 
     async def put(self, at, key, value, deadline_s=SOON_S):
         row = next(self._versions), value

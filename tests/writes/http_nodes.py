@@ -15,6 +15,7 @@ import anyio
 
 from tests.node.stores import KEYS, SOON_S
 
+REFUSED = "refused"
 _versions = itertools.count(1_000_000)
 
 
@@ -84,12 +85,12 @@ class HttpStore:
         self.stores, self.web, self.disks = stores, web, stores.disks
         self.nodes = {}
 
-    async def start(self, short, *, has_data=False, web=None):
+    async def start(self, short, *, has_data=False, web=None, address=None):
         """Hold a node. It works only when the test says so."""
         name = self.stores.id(short)
         self.disks[name] = self.disks[name] if has_data else {}
         node = self.nodes[name] = HttpNode(self, name, web or self.web)
-        answer = await node.hold(has_data=has_data, address=f"{short}:1")
+        answer = await node.hold(has_data=has_data, address=address or f"{short}:1")
         assert answer.status == 200, answer.body
         return node
 
@@ -153,6 +154,20 @@ class HttpStore:
     async def put_all(self, value):
         for key in KEYS:
             assert await self.put(key, value)
+
+    async def epoch_as_reader(self, node, key):
+        """The epoch in which the process ``node`` may read ``key``; None if it must refuse."""
+        readers = (await self.look(key))["readers"]
+        own = (each for each in readers if (each["id"], each["lease"]) == (node.name, node.lease))
+        return next((each["epoch"] for each in own), None)
+
+    async def read(self, node, key):
+        """What the process ``node`` answers to a read."""
+        epoch = await self.epoch_as_reader(node, key)
+        if epoch is None:
+            return REFUSED
+        _, value = self.disks[node.name].get(key, (0, None))
+        return value if await self.epoch_as_reader(node, key) == epoch else REFUSED
 
     async def values(self):
         """The values of all keys at all their readers."""

@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
-from tests.node.stores import KEYS, SOON_S, open_stores
-from tests.writes.http_nodes import HttpNode, HttpStore, is_in
+from tests.node.stores import KEYS, open_stores
+from tests.writes.http_nodes import REFUSED, HttpNode, HttpStore, is_in
 from tests.writes.served import holding, issued, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import NodeHold
@@ -74,7 +74,7 @@ async def test_a_node_goes_down_with_its_lease_and_returns_with_what_it_missed(s
     assert await store.values() == {"new"} and await store.stores.owners() == owners
 
 
-async def test_a_join_and_a_leave_copy_first_and_delete_afterwards(store, client):
+async def test_a_join_and_a_leave_copy_first_and_delete_afterwards(store):
     await store.serve(*"abc")
     await store.put_all("kept")
     await store.serve("d")
@@ -82,7 +82,7 @@ async def test_a_join_and_a_leave_copy_first_and_delete_afterwards(store, client
     assert await store.values() == {"kept"}
     leaver = store.kill("a")
     await store.web.delete(f"leases/{leaver.lease}")
-    await client.plans.leave(leaver.name, deadline_s=SOON_S)
+    await store.stores.remove("a")
     assert await store.values() == {"kept"}
     assert (await leaver.ask(lease=await store.web.grant(), ticket="")).error == (404, "not_found")
 
@@ -139,6 +139,38 @@ async def test_a_write_is_not_acknowledged_if_an_owner_has_begun_a_return_since(
     found = await store.look("k")
     assert back.name in [each["id"] for each in found["writers"]]
     assert back.name not in [each["id"] for each in found["readers"]]
+
+
+async def test_only_the_process_that_is_current_answers_a_read(store, cluster):
+    a, _, c = await store.serve(*"abc")
+    assert await store.put("k", "old") and await store.read(c, "k") == "old"
+    store.kill("c")
+    restarted = HttpNode(store, c.name, store.web)
+    assert (await restarted.hold(has_data=True)).error == (409, "exists")
+    assert await store.read(restarted, "k") == REFUSED, "its predecessor counts as the reader"
+    await cluster.end_lease(c.lease)
+    assert await store.put("k", "new") and await store.read(a, "k") == "new"
+    assert await store.read(c, "k") == REFUSED, "as if it had only been paused"
+    back = await store.start("c", has_data=True)
+    assert await store.read(back, "k") == REFUSED
+    await back.turns_until(is_current)
+    assert await store.read(back, "k") == "new"
+
+
+@pytest.mark.parametrize("gets_it_back", [False, True])
+async def test_a_read_is_refused_if_the_key_was_given_away_meanwhile(store, gets_it_back):
+    node, *_ = await store.serve(*"abc")
+    await store.put_all("kept")
+    before = {key: await store.epoch_as_reader(node, key) for key in KEYS}
+    await store.serve("d")
+    await store.until(lambda: sum(map(len, store.disks.values())) == 3 * len(KEYS))
+    key = next(key for key in KEYS if key not in store.disks[node.name])
+    if gets_it_back:
+        await store.stop("d")
+        await store.stores.remove("d")
+        assert await store.read(node, key) == "kept"
+    assert before[key] is not None
+    assert await store.epoch_as_reader(node, key) != before[key], "step 3 must differ from step 1"
 
 
 async def test_nothing_is_answered_without_the_voters(store, web, monkeypatch):
