@@ -209,7 +209,7 @@ def _batches(
     total, in_batch = 0, STEP_TOKENS
     for change in changes:
         tokens = 1
-        if change.kind == "member":
+        if change.kind == "member" and not ring.keeps_place(change.key, change.new):
             weights, given = token_counts(change.new if isinstance(change.new, Member) else None)
             new = weights * settings.tokens_per_weight + given
             tokens = max(1, new, ring.tokens_held(change.key))
