@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Member, NodesCompare, NodeUpdate, Txn
 from trex_paxos.core.metadata.nodes import health, steps
-from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, PlanError, member_after, probe_key
 from trex_paxos.voters import do
@@ -90,9 +90,23 @@ def _check_change(view: NodeRing, member: Member, asked: Plan) -> None:
             f"{ring.settings.replication_factor} copies. Use `trex ring replace {member.id} NEW`. "
             "To go on with fewer copies, add --accept-loss"
         )
+    if asked.successor in view.members:
+        _check_successor(member, view.members[asked.successor])
     others = (plan for plan in view.plans if plan.member != member.id)
     if asked.successor and any(plan.successor == asked.successor for plan in others):
         raise refused(f"{asked.successor} is to replace another node already. Choose another id")
+
+
+def _check_successor(member: Member, successor: Member) -> None:
+    """Refuse a successor that has ranges, unless it was started after ``member`` went down. The
+    replacement is then only a leave, so a mistyped name would cost the ring a node."""
+    if successor.node is None or status_of(successor) == "joining":
+        return
+    if status_of(member) != "down" or successor.joined_slot < state_of_node(member).since_slot:
+        raise refused(
+            f"{successor.id} has ranges already, so it cannot take the place of {member.id}. Name "
+            f"a new node. To go on with one node less, use `trex ring leave {member.id}`"
+        )
 
 
 def consent(view: NodeRing, names: Collection[str]) -> tuple[tuple[str, ...], Txn] | None:
