@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import secrets
 import signal
 import sqlite3
 import sys
@@ -19,6 +20,7 @@ parser.add_argument("name")
 parser.add_argument("port", type=int)
 parser.add_argument("--zone")
 parser.add_argument("--file", default=":memory:", help="keep the data in this SQLite file")
+parser.add_argument("--restored", action="store_true", help="the file was put back from a copy")
 parser.add_argument("--ttl-ms", type=int, default=10_000, help="it is down after this much silence")
 args = parser.parse_args()
 
@@ -114,6 +116,10 @@ class Handler(BaseHTTPRequestHandler):
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so the node goes down at once
 sql("CREATE TABLE IF NOT EXISTS data (key TEXT PRIMARY KEY, version INTEGER, value TEXT)")
+if args.restored:
+    sql("PRAGMA user_version = 0")
+((kept_id,),) = sql("PRAGMA user_version")
+disk_id = kept_id or 1 + secrets.randbits(30)
 ThreadingHTTPServer.request_queue_size = 128
 server = ThreadingHTTPServer(("127.0.0.1", args.port), Handler)
 with open_node_blocking(
@@ -121,13 +127,14 @@ with open_node_blocking(
     address=f"127.0.0.1:{server.server_port}",
     zone=args.zone,
     ttl_ms=args.ttl_ms,
-    has_data=sql("PRAGMA user_version") == [(1,)],
+    has_data=kept_id != 0,
+    disk=str(disk_id),
     copy=copy,
     delete=delete,
 ) as node:
     threading.Thread(target=server.serve_forever, daemon=True).start()
     node.wait_current()
-    sql("PRAGMA user_version = 1")  # only from now on is this file the node's data
+    sql(f"PRAGMA user_version = {disk_id}")  # only from now on is this file the node's data
     keys = sorted(key for (key,) in sql("SELECT key FROM data LIMIT 20"))
     print(args.name, "serves on port", server.server_port, "with", keys, flush=True)
     node.wait_removed()

@@ -72,6 +72,7 @@ class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
     has_data: bool
     listens: bool
     accepts_loss: bool
+    disk: str
 
 
 class MemberRow(msgspec.Struct, frozen=True, kw_only=True):

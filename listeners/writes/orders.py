@@ -140,7 +140,7 @@ def hold_node(name: str, new: NodeFields) -> Order:
     """Put a node on a lease, unless it is on that lease already."""
     _check_name("id", name, NAME_BYTES_MAX)
     listens = False  # so nobody waits for it, and each check of its program asks the voters
-    fields = new.address, new.zone, new.weight, new.attributes
+    fields = new.address, new.zone, new.weight, new.attributes, new.disk
     hold = NodeHold(name, new.lease, new.has_data, listens, *fields)
     is_held = when.member(name, lease=new.lease), NodesCompare((name,), SLOT_MAX)
     return Order(Txn(is_held, (), (hold,)))

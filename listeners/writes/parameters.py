@@ -146,11 +146,13 @@ class MemberFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class NodeFields(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A node on a `lease` that this process has just granted. `has_data` says whether the program
-    still has every write that it stored as this node. `zone` and `weight` count only for a new
-    node. Without `attributes`, one that returns keeps its own."""
+    still has every write that it stored as this node. It does not count if the node has since run
+    on another `disk`, which is a random id that the program keeps with its data. `zone` and
+    `weight` count only for a new node. Without `attributes`, one that returns keeps its own."""
 
     lease: LeaseId
     has_data: bool
+    disk: str = ""
     address: Annotated[str, Meta(min_length=1)] | None = None
     zone: Annotated[str, Meta(min_length=1)] | None = None
     weight: Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)] = 1

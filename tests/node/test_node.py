@@ -12,6 +12,7 @@ from tests.node.stores import KEYS, SOON_S, open_stores
 from trex_paxos import open_node, open_node_blocking
 from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.node import NotAcknowledged, NotCurrent
+from trex_paxos.node.registrar import NodeRegistrar
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected
 from trex_paxos.voters.client import node_plans
@@ -58,6 +59,57 @@ async def test_a_lost_lease_is_followed_by_a_return_in_the_same_block(stores, cl
     await stores.current("c")
     member = await stores.client.member(node.name)
     assert member.lease > lease and member.attributes == {"load": "7"}
+
+
+@pytest.mark.slow
+async def test_an_old_disk_is_no_source_after_the_node_has_run_on_a_new_one(stores, caplog):
+    await stores.serve(*"ab")
+    await stores.serve("c", disk="first")
+    await stores.put_all("a", "old")
+    await stores.stop("c")
+    first = stores.disks[stores.id("c")]
+    await stores.serve("c", has_data=False, disk="second")
+    await stores.put_all("a", "new")
+    await stores.stop("a", "b", "c")
+    stores.disks[stores.id("c")] = first
+    await stores.start("c", has_data=True, disk="first")
+    with pytest.raises(Behind, match=r"newest writes are at \S+b$"):
+        await stores.client.plans.run(stores.id("c"), deadline_s=0)
+    assert "node.disk.outdated" in caplog.text
+    await stores.serve("b", "a")
+    await stores.current("c")
+    assert stores.values() == {"new"}
+
+
+@pytest.mark.slow
+async def test_a_paused_process_is_no_source_after_another_has_been_the_node(
+    stores, cluster, monkeypatch
+):
+    await stores.serve(*"ab")
+    await stores.serve("c", ttl_ms=6000)
+    name, resumed = stores.id("c"), anyio.Event()
+    await stores.put_all("a", "old")
+    look = NodeRegistrar._own_or_none
+
+    async def paused(registrar):
+        if registrar.has_joined.is_set():
+            await resumed.wait()
+        return await look(registrar)
+
+    monkeypatch.setattr(NodeRegistrar, "_own_or_none", paused)
+    await cluster.end_lease((await stores.client.member(name)).lease)
+    first = stores.nodes.pop("c"), stores.blocks.pop("c"), stores.disks[name]
+    await stores.serve("c", has_data=False)
+    await stores.put_all("a", "new")
+    await stores.stop("a", "b", "c")
+    stores.nodes["c"], stores.blocks["c"], stores.disks[name] = first
+    resumed.set()
+    await stores.until(lambda: stores.nodes["c"].status != "down")
+    with pytest.raises(Behind, match=r"newest writes are at \S+b$"):
+        await stores.client.plans.run(name, deadline_s=0)
+    await stores.serve("b", "a")
+    await stores.current("c")
+    assert stores.values() == {"new"}
 
 
 @pytest.mark.slow
@@ -123,6 +175,9 @@ async def test_nodes_leave_move_and_are_replaced_by_plans_that_wait_their_turn(s
     await stores.serve(*"abcde")
     await stores.put_all("a", "value")
     await stores.stop("d")
+    for old in "de":
+        with pytest.raises(Rejected, match="has ranges already"):
+            await plans.replace(stores.id(old), stores.id("a"))
     replacing = await plans.replace(stores.id("d"), stores.id("f"))
     assert (await plans.replace(stores.id("d"), stores.id("f"))).slot == replacing.slot
     assert await plans.waits_for(stores.id("d")) == (stores.id("f"),)

@@ -302,6 +302,8 @@ def _updated(state: MetadataState, old: Member, command: MemberUpdate) -> Member
 
 def _node_hold(state: MetadataState, hold: NodeHold) -> Applied:
     _check_lease(state, hold.lease)
+    if hold.disk:
+        _check_text("disk", hold.disk, limits.NAME_BYTES_MAX)
     old = state.members.get(hold.id)
     if old is not None:
         new = nodes.returned(old, hold, state.slot)

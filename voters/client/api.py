@@ -419,7 +419,8 @@ class Client:
         ring: str | None = None,
     ) -> None:
         """Wait until all live members that match ``where`` have applied ``slot``. The keys of
-        ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped.
+        ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped,
+        and so are nodes over HTTP. A node that returns is live.
         A member's progress is reported by the listener of the same name. With ``ring``, only the
         members of that ring count.
 

@@ -261,6 +261,7 @@ async def open_node(
     *,
     copy: Callable[[Member, TokenRanges], Awaitable[object]],
     has_data: bool,
+    disk: str = "",
     delete: Callable[[TokenRanges], Awaitable[object]] | None = None,
     address: str | None = None,
     zone: str | None = None,
@@ -280,7 +281,9 @@ async def open_node(
     there is one. ``delete(ranges)`` is called when the keys in ``ranges`` belong to others.
 
     ``has_data`` says whether the program still has every write that it stored as this node. False
-    is always safe while another copy survives. ``zone`` and ``weight`` count only for a new node.
+    is always safe while another copy survives. ``disk`` is a random id that the program keeps with
+    its data. With it, ``has_data`` does not count if the node has run on another disk since.
+    ``zone`` and ``weight`` count only for a new node.
 
     ``cluster`` is as for :func:`connect`. ``credentials`` must be a writer's with the stream; by
     default it uses those of ``connect`` and ``open_listener``. The start waits ``deadline_s`` for
@@ -289,9 +292,11 @@ async def open_node(
     """
     if not isinstance(has_data, bool):
         raise TypeError(f"has_data must be True or False, not {has_data!r:.100}")
+    if not isinstance(disk, str):
+        raise TypeError(f"disk must be a text, not {disk!r:.100}")
     calls = StoreCalls(_awaited("copy", copy), delete and _awaited("delete", delete))
     given = None if attributes is None else dict(attributes)
-    hold = NodeHold(name, 0, has_data, True, address, zone, weight, given)
+    hold = NodeHold(name, 0, has_data, True, address, zone, weight, given, disk)
     async with (
         open_listener(cluster, credentials, name=name) as listener,
         connect(cluster, credentials) as client,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -17,6 +18,7 @@ from trex_paxos.core.metadata.commands import (
     Operation,
     Reason,
 )
+from trex_paxos.core.metadata.nodes.status import state_of_node
 from trex_paxos.node.position import NodePosition
 from trex_paxos.node.work import LOG, NodeWork, StoreCalls
 from trex_paxos.runtime.logs import log_event
@@ -57,10 +59,10 @@ class NodeRegistrar(Registrar):
         self._has_owned = self._has_owned or seen.state != "joining"
 
     def _writes(self, lease: int, own: Member | None) -> list[Operation]:
+        if not self._hold.disk:
+            self._hold = replace(self._hold, disk=self._unnamed_disk(own))
         hold = replace(self._hold, lease=lease)
-        if (
-            self.has_joined.is_set()
-        ):  # the process has kept its data, and its attributes may be newer
+        if self.has_joined.is_set():  # it has kept its data, and its attributes may be newer
             hold = replace(hold, has_data=True, attributes=None if own else hold.attributes)
         elif own is None:
             self._check_new()
@@ -70,7 +72,17 @@ class NodeRegistrar(Registrar):
             log_event(LOG, logging.WARNING, "node.place.kept", {"node": own.id, **kept, "why": why})
         if own is None and self._has_owned:
             raise RemovedError(self._id)
+        if own is not None and hold.has_data and hold.disk != state_of_node(own).disk:
+            why = "the node has run on another disk since, so it copies all its ranges again"
+            log_event(LOG, logging.WARNING, "node.disk.outdated", {"node": own.id, "why": why})
         return [NodeUpdate(self._id, "down"), hold] if own and own.lease else [hold]
+
+    def _unnamed_disk(self, own: Member | None) -> str:
+        """An id for a disk that the program has not named. By it this process finds out, after a
+        pause, that another one has been the node with other data."""
+        if own is not None and self._hold.has_data:
+            return state_of_node(own).disk
+        return secrets.token_hex(8)
 
     def _check_new(self) -> None:
         """Refuse to found a ring with data. The first node would count as having all keys, and the

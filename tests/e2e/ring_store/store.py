@@ -124,7 +124,7 @@ class Store:
     def process(self, name):
         return self.cluster.children[name]
 
-    def start(self, *names):
+    def start(self, *names, options=()):
         for name in names:
             port = self.ports[name]
 
@@ -134,7 +134,7 @@ class Store:
 
             command = [*self.network.python, self._program, name, str(port)]
             command += ["--zone", self.zone_of(name), "--file", self.file(name)]
-            command += ["--ttl-ms", str(TTL_MS)]
+            command += ["--ttl-ms", str(TTL_MS), *options]
             log = self.cluster.directory / "logs" / f"{name}.log"
             environment = {"TREX_CONFIG": str(self.network.cluster_file)}
             self.cluster.children[name] = Child(name, command, log, environment, on_line=on_line)

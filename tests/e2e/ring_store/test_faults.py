@@ -7,7 +7,9 @@ begins and ends with all nodes running, and then every owner's file is compared 
 from __future__ import annotations
 
 import signal
+import sqlite3
 import time
+from contextlib import closing
 
 import pytest
 
@@ -92,6 +94,23 @@ def empty_disk(store):
     store.start(name)
 
 
+def restored_disk(store):
+    """All nodes stop together, so the restored one would count as a source."""
+    name = store.any_node()
+    copy = store.cluster.directory / "copy.sqlite"
+    copy.unlink(missing_ok=True)
+    with closing(sqlite3.connect(store.file(name), timeout=SOON_S)) as database:
+        database.execute("VACUUM INTO ?", (str(copy),))
+    store.write_probes()
+    kill_all([store.process(each) for each in store.ports])
+    store.wait_status("down", *store.ports)
+    for path in store.cluster.directory.glob(f"{store.file(name).name}*"):
+        path.unlink()
+    copy.rename(store.file(name))
+    store.start(name, options=["--restored"])
+    store.start(*(each for each in store.ports if each != name))
+
+
 def three_join_and_three_leave(store):
     with store.moving():
         store.start(*[store.new_node(zone) for zone in ZONES])
@@ -124,6 +143,7 @@ MOVE_NOTHING = (
     cut_from_the_voters,
     power_failure,
     empty_disk,
+    restored_disk,
 )
 FAULTS = (*MOVE_NOTHING, three_join_and_three_leave, replacement)
 

@@ -59,7 +59,8 @@ def joined(state: MetadataState, member: Member, hold: NodeHold) -> Member:
             "this ring has members that are not nodes of a store, and would not copy for its "
             "plans; give the nodes a ring of their own (trex ring create)",
         )
-    return with_node(member, NodeState(state.slot, state.slot, listens=hold.listens))
+    node = NodeState(state.slot, state.slot, listens=hold.listens, disk=_new_disk(hold))
+    return with_node(member, node)
 
 
 def returned(old: Member, hold: NodeHold, slot: int) -> Member:
@@ -71,8 +72,17 @@ def returned(old: Member, hold: NodeHold, slot: int) -> Member:
     if hold.lease <= node.epoch:  # so one lease never stands for two lives of a node
         raise Rejection(Reason.INVALID, "lease: must be newer than the node's last; grant one")
     has_data = node.has_data and hold.has_data  # what a return has begun to copy is not all
+    is_same_disk = hold.disk == node.disk or (hold.has_data and not hold.disk)
+    if not is_same_disk:  # the other disk has got writes that this one lacks (rule 5)
+        has_data = False
+        node = replace(node, disk=_new_disk(hold))
     node = replace(node, epoch=slot, has_data=has_data, listens=hold.listens)
     return in_status(old, slot, "down", hold.lease, node)
+
+
+def _new_disk(hold: NodeHold) -> str:
+    """A disk that its program does not name is named after its first lease."""
+    return hold.disk or f"lease-{hold.lease}"
 
 
 def after_event(old: Member, event: NodeEvent, slot: int) -> Member | None:

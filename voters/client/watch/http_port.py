@@ -40,6 +40,7 @@ class _SentNode(msgspec.Struct, gc=False):
     has_data: bool
     listens: bool
     accepts_loss: bool
+    disk: str
 
 
 class _SentRow(msgspec.Struct, gc=False):

@@ -51,6 +51,31 @@ def test_lost_data_stay_lost_until_the_node_is_current():
     assert log.state.members["a"].node.has_data
 
 
+@pytest.mark.parametrize(
+    ("starts", "has_data"),
+    [
+        ([(False, "old"), (True, "old")], True),
+        ([(False, "old"), (True, ""), (True, "old")], True),
+        ([(False, "old"), (False, "new"), (True, "old")], False),
+        ([(False, "old"), (False, ""), (True, "old")], False),
+        ([(False, "old"), (False, "new"), (True, "old"), (True, "new")], False),
+    ],
+)
+def test_a_disk_that_another_has_followed_is_no_source(starts, has_data):
+    log = NodeLog()
+    for says_so, disk in starts:
+        log.expire("a")
+        log.start("a", has_data=says_so, disk=disk)
+        counted = log.state.members["a"].node.has_data
+        log.report("a")
+    assert counted is has_data
+
+
+def test_the_id_of_a_disk_has_a_limit():
+    log = NodeLog()
+    assert "disk" in log.why_not(c.NodeHold("e", log.grant(), False, True, disk="x" * 1000))
+
+
 def test_a_consent_to_a_loss_is_for_one_return():
     log = NodeLog()
     log.expire("a")

@@ -346,6 +346,14 @@ MUTANTS = (
         seed(10),
     ),
     one(
+        "nodes-old-disk",
+        "a disk that another has followed is no source",
+        TRANSITIONS,
+        "        has_data = False\n",
+        "",
+        ROWS + "a_disk_that_another_has_followed_is_no_source",
+    ),
+    one(
         "nodes-loss-forgotten",
         "lost data stay lost until the node is current",
         TRANSITIONS,
