@@ -25,6 +25,7 @@ from benchmarks.nodes.fleet import (
 )
 from benchmarks.nodes.host import copy_nothing
 from trex_paxos import open_node, open_node_blocking
+from trex_paxos.dashboard.local import Child
 from trex_paxos.listeners import BlockingListener
 
 DEATH_S = 1.0
@@ -36,12 +37,19 @@ KEYS = [f"key-{number}" for number in range(2000)]
 LOOK_UP_ROUNDS = 15
 
 
-def found_ring(fleet: Fleet, nodes: int, processes: int) -> None:
-    """Start all nodes at once, in ``processes`` for each zone."""
-    watch, count = Stopwatch(()), processes * len(ZONES)
-    for number in range(count):
+def start_new(fleet: Fleet, nodes: int, processes: int) -> list[Child]:
+    """Start new nodes at once, in up to ``processes`` for each zone."""
+    count = min(nodes, processes * len(ZONES))
+    return [
         fleet.start(fleet.new_names(ZONES[number % len(ZONES)], (nodes + number) // count))
-    watch.add(fleet.names)
+        for number in range(count)
+    ]
+
+
+def found_ring(fleet: Fleet, nodes: int, processes: int) -> None:
+    """Start all nodes of an empty ring."""
+    watch = Stopwatch(())
+    watch.add(start_new(fleet, nodes, processes))
     show("all start", nodes=nodes, seconds=watch.until("^serves$"))
 
 
@@ -86,9 +94,12 @@ def zone_down_and_back(fleet: Fleet) -> None:
 
 
 def join_at_once(fleet: Fleet, count: int) -> None:
-    """Start new nodes, each in a process of its own."""
+    """Start new nodes in one process for each zone.
+
+    With a process for each node, a small machine would only show how many listeners it can run.
+    """
     watch = Stopwatch(())
-    watch.add(fleet.start_singly(count))
+    watch.add(start_new(fleet, count, 1))
     process_s = watch.until("^imported$")
     seconds = watch.until("^serves$")
     show("joins", nodes=count, seconds=seconds, process_s=process_s, **against(seconds, JOINS_S))
