@@ -64,6 +64,11 @@ class StateUnwritable(ValueError):  # noqa: N818 - reports a failure of the user
     """A service's state gives no snapshot that could be loaded. The message names the attribute."""
 
 
+class StateOvertaken(StateUnwritable):
+    """The state had to be read a second time for a snapshot, but a command has changed it since it
+    was captured. Capture it again: the next capture does not raise this."""
+
+
 class Machine(Protocol):
     """A deterministic state machine. The same commands in the same slots must give the same results
     and the same snapshot bytes, regardless of host, time and hash seed.

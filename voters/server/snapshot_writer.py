@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.machine import StateOvertaken, StateUnwritable
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.voters.logs import log
@@ -44,6 +44,8 @@ LONG_REST_S: Final = 2.0
 for a snapshot that is likely to be skipped."""
 SKIPPED_MAX: Final = 3
 """Maximum number of consecutive snapshots that are skipped during a rest."""
+OVERTAKEN_MAX: Final = 3
+"""How often in a row a state is captured again because a command has overtaken its snapshot."""
 STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
 WHY_BYTES_MAX: Final = 2000
@@ -131,6 +133,10 @@ class SnapshotWriter:
         self._may_pause = False
         self._rest_until_s = 0.0
         self._deferred: Capture | None = None
+        self._again: Waiting | None = None
+        """The requests of an overtaken snapshot, until the state is captured again."""
+        self._overtaken = 0
+        """The number of consecutive snapshots that were overtaken."""
 
     def add(self, replica: Replica, due: Due) -> None:
         """Queue the current state, because the schedule asks for it. During a rest a newer state
@@ -178,9 +184,15 @@ class SnapshotWriter:
         for reply in waiting:
             reply(False, f"the snapshot could not be written: {why}")
 
-    def start(self) -> asyncio.Task[None] | None:
+    def start(self, replica: Replica) -> asyncio.Task[None] | None:
         """Start writing if a state is queued and no write is running. Returns the new task or
         None."""
+        if self._again is not None:
+            # The queued states were captured in the same way as the overtaken one.
+            waiting = self._again + [reply for _, replies in self._captures for reply in replies]
+            self._captures.clear()
+            self._again = self._deferred = None
+            self.add_now(replica, waiting)
         if self._deferred is not None and time.monotonic() >= self._rest_until_s:
             if self._deferred.slot > self._report.snapshot_slot:  # else a newer one was installed
                 self._captures.append((self._deferred, []))
@@ -200,7 +212,9 @@ class SnapshotWriter:
         self._deferred, self._may_pause = None, False
         if await self._ends(until_s):
             self.add_now(replica, [lambda *_: None])  # a request is written without pauses
-            self.start()
+            self.start(replica)
+        while await self._ends(until_s) and self._again is not None:
+            self.start(replica)
         if not await self._ends(until_s):
             self._is_late = True
             log(
@@ -231,9 +245,15 @@ class SnapshotWriter:
                 started_s, self._may_pause = time.monotonic(), not waiting
                 hashed = StateHash(capture.sessions, capture.machine)
                 capture = replace(capture, machine=hashed.chunks())
-                oldest, why = await asyncio.to_thread(self._save, capture)
-                if why:
-                    self._failed(capture.slot, why, waiting)
+                oldest, error = await asyncio.to_thread(self._save, capture)
+                if isinstance(error, StateOvertaken) and self._overtaken < OVERTAKEN_MAX:
+                    self._overtaken += 1
+                    self._again = waiting  # only a turn of the voter may capture the state
+                    self._on_done()
+                    return
+                self._overtaken = 0
+                if error is not None:
+                    self._failed(capture.slot, why_unwritable(error), waiting)
                     self._on_done()
                     continue
                 self._report.snapshot_ended("")
@@ -255,14 +275,14 @@ class SnapshotWriter:
         finally:
             self._task, self._may_pause = None, False  # a voter that stops waits for the thread
 
-    def _save(self, capture: Capture) -> tuple[int, str]:
+    def _save(self, capture: Capture) -> tuple[int, BaseException | None]:
         """Write and sync a snapshot, in a thread. Returns the slot of the oldest one kept, and why
         it failed."""
         try:
             self._snapshots.save(capture.slot, self._paced(capture.encode()))
-            return self._snapshots.keep(self._kept), ""
+            return self._snapshots.keep(self._kept), None
         except BaseException as error:  # noqa: BLE001 - the disk, or whatever a user's code raises
-            return 0, why_unwritable(error)
+            return 0, error
 
     def _paced(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield ``pieces``, with pauses that leave the GIL to the voter's loop."""

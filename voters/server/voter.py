@@ -558,7 +558,7 @@ class Voter(OwnClients):
             due := requests.take_snapshot_requests(self.state.fixed)
         ):
             self._writer.add_now(self.replica, due)
-        self._writer.start()
+        self._writer.start(self.replica)
         self._answer_commits()  # before publishing to the stream
         if self._changes:
             self._note_changes()

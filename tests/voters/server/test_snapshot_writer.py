@@ -8,10 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 from trex_paxos.core.cluster import JournalConfig
+from trex_paxos.core.machine import StateOvertaken
 from trex_paxos.core.replica import Capture
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import BLOCK_BYTES_MAX, NOT_FORMED
 from trex_paxos.voters.server import snapshot_writer
+from trex_paxos.voters.server.sliced.state_hasher import StateHasher
 from trex_paxos.voters.server.snapshot_writer import Due, SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.storage.snapshots import Snapshots
 
@@ -39,7 +41,7 @@ async def written(folder, pieces, last, awaited=None):
             Mock(capture=Mock(return_value=capture(slot, pieces)), awaited=awaited),
             SnapshotSchedule(JournalConfig(snapshot_slots=EVERY)).due(slot, 100),
         )
-        if task := writer.start():
+        if task := writer.start(Mock()):
             await task
     return files, writer
 
@@ -53,14 +55,14 @@ async def test_of_a_large_state_every_fourth_is_written_and_the_last_after_a_res
     files, writer = await written(tmp_path, 50, 100)
     assert files.slots == (10, 40, 80) and clock.sleep.called
     clock.monotonic.return_value = 60.0
-    await writer.start()
+    await writer.start(Mock())
     assert files.slots == (10, 40, 80, 100)
 
 
 async def test_a_service_is_not_captured_during_a_long_rest(tmp_path, clock):
     files, writer = await written(tmp_path, 50, 100, awaited=Mock())
     clock.monotonic.return_value = 60.0
-    assert files.slots == (10, 40, 80) and writer.start() is None
+    assert files.slots == (10, 40, 80) and writer.start(Mock()) is None
 
 
 async def test_a_snapshot_that_is_asked_for_waits_for_no_rest_and_no_pause(tmp_path, clock):
@@ -68,11 +70,62 @@ async def test_a_snapshot_that_is_asked_for_waits_for_no_rest_and_no_pause(tmp_p
     clock.sleep.reset_mock()
     reply = Mock()
     writer.add_now(Mock(applied=25, capture=lambda: capture(25, 50)), [reply])
-    await writer.start()
+    await writer.start(Mock())
     reply.assert_called_once_with(True, "25")
     clock.monotonic.return_value = 60.0
-    assert writer.start() is None
+    assert writer.start(Mock()) is None
     assert files.slots == (10, 25) and not clock.sleep.called
+
+
+def overtaken(times):
+    """A replica that moves on by a slot with each capture, of which the first are overtaken."""
+
+    def chunks(slot):
+        yield b"state"
+        if slot <= times:
+            raise StateOvertaken("a command came first")
+
+    def captured():
+        slot = replica.applied
+        replica.applied += 1
+        return Capture(slot, bytes(32), NOT_FORMED, NO_SESSIONS, chunks(slot), None)
+
+    replica = Mock(applied=1, capture=captured)
+    return replica
+
+
+@pytest.mark.parametrize(
+    ("times", "answer"),
+    [(2, (True, "3")), (99, (False, "the snapshot could not be written: a command came first"))],
+)
+async def test_an_overtaken_state_is_captured_again_for_all_who_wait(tmp_path, times, answer):
+    replica, report, replies = overtaken(times), Mock(snapshot_slot=0), [Mock(), Mock()]
+    writer = SnapshotWriter(Snapshots(tmp_path), 9, Mock(), report, 1, Mock(), Mock())
+    for reply in replies:
+        writer.add_now(replica, [reply])
+    while task := writer.start(replica):
+        await task
+    for reply in replies:
+        reply.assert_called_once_with(*answer)
+    assert report.count.called == (not answer[0])
+
+
+@pytest.mark.usefixtures("clock")
+async def test_the_overtaken_snapshot_of_a_stop_is_captured_again(tmp_path):
+    files = Snapshots(tmp_path)
+    writer = SnapshotWriter(files, 9, Mock(), Mock(snapshot_slot=0), 1, Mock(), Mock())
+    await writer.write_last(overtaken(1), 60.0)
+    assert files.slots == (2,)
+
+
+async def test_an_overtaken_hash_raises_no_alarm_and_causes_no_rest():
+    report, on_hashed = Mock(), Mock()
+    hasher = StateHasher(overtaken(1), report, on_hashed)
+    for _ in range(2):
+        assert hasher.start()
+        await hasher._task
+    report.state_read.assert_called_once_with("")
+    assert [call.args[0] for call in on_hashed.call_args_list] == [2]
 
 
 def test_small_values_are_cut_by_their_slots_alone():

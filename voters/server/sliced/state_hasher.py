@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from trex_paxos.core.machine import StateOvertaken
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.snapshot_writer import PAUSE_RATIO, SLICE_S, why_unwritable
@@ -73,16 +74,18 @@ class StateHasher:
     async def _hash(self, slot: int, hashed: StateHash, captured_s: float) -> None:
         worked_s, why = await asyncio.to_thread(self._read, hashed)
         self._task = None
+        if why is None:
+            return  # without a rest: the next occasion gives a hash
         self._ended(captured_s + worked_s, why)
         if not why:
             self._report.state_size = hashed.size_bytes, slot
             self._on_hashed(slot, hashed.value)
 
-    def _read(self, hashed: StateHash) -> tuple[float, str]:
+    def _read(self, hashed: StateHash) -> tuple[float, str | None]:
         """Read the chunks in a thread, with pauses that leave the GIL to the voter's loop. Returns
-        the processor time, and why they could not be read."""
+        the processor time, and why they could not be read; None if a command has overtaken them."""
         began_s = paused_s = time.thread_time()
-        why = ""
+        why: str | None = ""
         try:
             for _ in hashed.chunks():
                 if self._is_closed:
@@ -90,6 +93,8 @@ class StateHasher:
                 if time.thread_time() > paused_s + SLICE_S:
                     time.sleep(PAUSE_RATIO * SLICE_S)
                     paused_s = time.thread_time()
+        except StateOvertaken:
+            why = None
         except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
             why = why_unwritable(error)
         return time.thread_time() - began_s, why
