@@ -116,7 +116,7 @@ from trex_paxos.listeners.source.network import (
 from trex_paxos.listeners.source.receiver import LED_MS, Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
-from trex_paxos.runtime.logs import command_id
+from trex_paxos.runtime.logs import command_id, log_event, spell_out
 from trex_paxos.runtime.portable import sync_file
 
 if TYPE_CHECKING:
@@ -146,6 +146,15 @@ def log(level: int, event: str, **fields: object) -> None:
     """Log ``event`` (part.noun.verb) with its fields."""
     if LOG.isEnabledFor(level):
         LOG.log(level, event, extra={"trex_fields": fields})
+
+
+_SERVICE_LOG: Final = LOG.getChild("service")
+_SERVICE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
+
+
+def _log_service_warning(name: str, text: str) -> None:
+    fields: dict[str, object] = {"name": name, "why": text}
+    log_event(_SERVICE_LOG, logging.WARNING, "listener.service.warning", fields)
 
 
 def _of_nodes(change: Change, machine: MetadataMachine) -> bool:
@@ -292,6 +301,8 @@ class ListenerReplica:
             options.learner, name=name, voters=self._voters.ids, seed=seed
         )
         self.service: Final = service
+        if service is not None:
+            service.notices.report_to(partial(_log_service_warning, name))
         self.may_apply = service is None
         """False until a voter has confirmed that the cluster runs the service."""
         self.exclusive: AbstractContextManager[object] = nullcontext()

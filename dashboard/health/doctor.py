@@ -637,6 +637,12 @@ def _replicas(evidence: Evidence) -> Iterator[Finding]:
     yield Finding("replicas", "ok", "cluster", f"no voter reports a difference{words}")
 
 
+def _service(evidence: Evidence) -> Iterator[Finding]:
+    """The warnings about a service's class. They are notes, so that they change no exit code."""
+    for text, voters in status_report.service_warnings(evidence.statuses).items():
+        yield Finding("service", "note", "cluster", f"warning from {voters}: {text}")
+
+
 def _disk_space(evidence: Evidence) -> Iterator[Finding]:
     facts = evidence.facts
     reported = {
@@ -838,6 +844,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _elections,
     _lag,
     _replicas,
+    _service,
     _disk_space,
     _disk_speed,
     _journal,

@@ -120,6 +120,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     for voter, causes in _problems(found, judged).items():
         lines += [f"Voter {voter} {cause.words}. {cause.advice}" for cause in causes]
     lines += _machine(found)
+    lines += [f"Warning from {voters}: {text}" for text, voters in service_warnings(found).items()]
     lines += _differing_listeners(found)
     lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
     lines += coming(eras_of(found))
@@ -156,6 +157,17 @@ def _machine(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
                 yield f"If voter {voter} is stopped, start it with {start}."
         elif (its := machine_of(each)) not in ("", name):
             yield f"Voter {voter} runs {in_words(its)} instead. Restart it with {start}."
+
+
+def service_warnings(
+    found: Mapping[int, Status] | Mapping[int, Status | Unavailable],
+) -> dict[str, str]:
+    """Each warning about the service's class, with the voters that report it: "voters 1 and 2"."""
+    voters: dict[str, list[int]] = {}
+    for voter, each in found.items():
+        for text in each.service_warnings if isinstance(each, Status) else ():
+            voters.setdefault(text, []).append(voter)
+    return {text: rules.listed(ids) for text, ids in voters.items()}
 
 
 def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:

@@ -288,7 +288,10 @@ def test_a_transaction_that_is_too_long_is_refused_unread(txn):
 
 def test_status_and_levels_hold_no_counts_and_no_other_names():
     listeners = (("secrets/1", 5), ("shared/1", 6))
-    status = m.Status(*[0] * 24, used=(7, 8), differing_listeners=listeners)
+    warnings = ("Shop.users['ann'] is a Guest",)
+    status = m.Status(
+        *[0] * 24, used=(7, 8), differing_listeners=listeners, service_warnings=warnings
+    )
     levels = m.Levels(4, 9, tuple(m.ListenerLevel(name, 4, "", 0) for name, _ in listeners))
     assert status_within(BILLING, status) == m.Status(*[0] * 24, differing_listeners=listeners[1:])
     assert levels_within(BILLING, levels) == m.Levels(4, 1, levels.listeners[1:])

@@ -311,12 +311,15 @@ def _is_hidden(grant: Grant, state: MetadataState, number: int) -> bool:
 
 def status_within(grant: Grant, status: Status) -> Status:
     """``status`` without the counts of rows, and without listeners of other names: a listener is
-    named as its member is. The reason for a failed snapshot may quote the state."""
+    named as its member is. The reason for a failed snapshot may quote the state, and so may a
+    warning about a service."""
     if not grant.read_prefixes:
         return status
     differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
     why = status.snapshot_error and "this certificate may not read the reason"
-    return replace(status, used=(), differing_listeners=differing, snapshot_error=why)
+    return replace(
+        status, used=(), differing_listeners=differing, snapshot_error=why, service_warnings=()
+    )
 
 
 def levels_within(grant: Grant, levels: Levels) -> Levels:

@@ -1229,6 +1229,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """Some of the listeners that report a ``differs_since``, by name, with that slot."""
     restored_slot: Number | None = None
     """The slot since which it has run without a restore or a restart; None from older versions."""
+    service_warnings: tuple[str, ...] = ()
+    """What it has found in the service's class since its start, such as the use of a clock."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -107,6 +107,11 @@ class Replica(MachineReplica[Machine]):
         return self.machine.service_level if isinstance(self.machine, ServiceMachine) else 0
 
     @property
+    def service_warnings(self) -> tuple[str, ...]:
+        """The warnings about the service's class that stand."""
+        return self.machine.notices.texts if isinstance(self.machine, ServiceMachine) else ()
+
+    @property
     def service_level_known(self) -> int:
         """The highest level that the service's class knows; 0 without a service."""
         return self.machine.service.level_known if isinstance(self.machine, ServiceMachine) else 0

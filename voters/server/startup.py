@@ -33,6 +33,7 @@ from trex_paxos.runtime.cluster_file import ClusterSource, credentials_folder, r
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import HttpOptions, bound
 from trex_paxos.runtime.portable import sync_file
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.sharded import machine_for
 from trex_paxos.voters.config import LIFE_FILE, ArchiveSetup, StartError, VoterPaths, voter_paths
 from trex_paxos.voters.logs import log
@@ -291,6 +292,10 @@ async def open_voter(
     if not isinstance(cluster, ClusterConfig):
         cluster, base = read_cluster(cluster)
     entry = cluster.voter(voter_id)
+    if isinstance(machine, ServiceMachine):
+        machine.notices.report_to(
+            lambda text: log(logging.WARNING, "voter.service.warning", voter=voter_id, why=text)
+        )
     limits = cluster.journal
     started_s = time.monotonic()
     if directory is None:

@@ -289,6 +289,7 @@ class StatusReporter:
             restored_slot=self._replica.hashes.restored,
             used=self._replica.used,
             machine=name_of(self._replica.machine),
+            service_warnings=self._replica.service_warnings,
         )
 
     def vitals(

@@ -55,6 +55,7 @@ from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import is_listed, raised_of
 from trex_paxos.service.schemas import ServiceSchemas
 from trex_paxos.service.values.packing import encode_unsorted
+from trex_paxos.service.watching.notices import Notices
 
 VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
 """Largest encoded result of a method, in bytes."""
@@ -95,6 +96,8 @@ class ServiceMachine(MetadataMachine):
         names += [SHARDS] if self.service.keys else []
         self.interface: Final = frozenset(crc32(name.encode()) for name in names)
         """Hashes of the commands, arguments and fields that the class knows, for other voters."""
+        self.notices: Final = Notices()
+        """Warnings about the class, for the log, ``trex status`` and ``trex doctor``."""
         self.instance: Any = new_instance(self.service)
         """The user's object. A restore replaces it."""
         self.service_level = 1

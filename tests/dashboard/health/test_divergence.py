@@ -74,3 +74,13 @@ def test_the_doctor_says_how_far_the_voters_are_known_to_be_equal():
     shown = view({voter: tip(voter, agreed=agreed) for voter in VOTERS})
     (line,), exit_code = said(evidence(view=shown), "replicas")
     assert "equal at slot 1,100" in line.words and exit_code == ALL_WELL
+
+
+def test_a_warning_about_the_service_is_shown_once_and_changes_no_exit_code():
+    warned = {"service_warnings": ("Logins.enter reads the clock.",)}
+    cluster = Cluster(changes={1: warned, 3: warned})
+    assert cluster.said.count("Warning from voters 1 and 3: Logins.enter reads the clock.") == 1
+    assert cluster.judged.state == "healthy"
+    (line,), exit_code = said(evidence(replies=replies(**warned)), "service")
+    assert line.words == "warning from voters 1, 2, 3, 4 and 5: Logins.enter reads the clock."
+    assert exit_code == ALL_WELL
