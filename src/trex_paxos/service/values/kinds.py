@@ -18,11 +18,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
+from types import GenericAlias
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from trex_paxos.service.values.packing import FoldedTime, decode_as, encode_unsorted
+from trex_paxos.service.values.zones import AnyTime, ZonedTime, encode_zone
 
 Column: TypeAlias = list[Any]
 
@@ -52,8 +54,12 @@ class Walk:
     """One pass over a value. For a state, it remembers each object that can change, to find those
     that stand in two places."""
 
-    def __init__(self, *, is_state: bool) -> None:
+    def __init__(self, *, is_state: bool, keeps_more: bool = False) -> None:
         self.is_state: Final = is_state
+        self.keeps_more: Final = keeps_more
+        """Whether to write what needs feature level 7, such as zones, and ints in floats."""
+        self.has_kept_more = False
+        """Whether it has, so that a voter below that level would not read the same."""
         self._ids: set[int] = set()
         self._columns: list[Column] = []
         """They keep the objects alive, so that no id is used again."""
@@ -196,27 +202,64 @@ class ScalarKind(ValueKind):
         return True
 
     def pack(self, column: Column, walk: Walk) -> Column:
-        """An int in a float is written as a float, so that it has the bytes of a restored one."""
+        """Unless the walk keeps more, an int in a float is written as a float, so that it has the
+        bytes of a restored one."""
         if self.as_is.issuperset(map(type, column)):
             return column
+        as_is = self.as_is
+        if walk.keeps_more and self.keeps_ints and int in map(type, column):
+            self._check_limits(column)
+            walk.has_kept_more = True
+            as_is |= {int}
+            if as_is.issuperset(map(type, column)):
+                return column
         packed = column.copy()
+        zones: dict[int, bytes] = {}
         for at, value in enumerate(column):
             cls = type(value)
-            if cls in self.as_is:
+            if cls in as_is:
                 continue
             if cls in self.classes:
                 if cls is bytearray:
                     _at(at, walk.note, [value])
+                elif walk.keeps_more and _would_lose_zone(value):
+                    key = id(value.tzinfo)  # zones with different names may be equal
+                    if key not in zones:
+                        zones[key] = _zone_at(at, value)
+                        walk.has_kept_more = True
+                    packed[at] = ZonedTime(value, zones[key])
                 elif cls is dt.time and not _has_plain_zone(value):
                     fault = "has a zone that would be lost. Use an offset of whole minutes, or none"
                     raise Unfaithful(at, fault)
                 elif value.fold and (cls is dt.time or value.tzinfo is None):
                     packed[at] = FoldedTime(value)
-            elif cls is int and float in self.classes and _is_float(value):
+            elif cls is int and float in self.classes and _is_float(value) and not walk.keeps_more:
                 packed[at] = float(value)
             else:
                 raise self.misfit(at, value)
         return packed
+
+    @cached_property
+    def keeps_ints(self) -> bool:
+        """Whether it has floats, and nothing that is written as an integer. So an integer in a
+        state is an int in a float."""
+        sorts = {form.sort for form in self.forms()}
+        return float in self.classes and not sorts & {"int", "enum of int"}
+
+    def _check_limits(self, column: Column) -> None:
+        """Decoding checks the limits of a float only for floats."""
+        if self.wire is float:
+            return
+        ints = [each for each in column if type(each) is int]
+        with suppress(msgspec.ValidationError):
+            msgspec.convert(ints, GenericAlias(list, self.wire))
+            return
+        for at, each in enumerate(column):
+            try:
+                if type(each) is int:
+                    msgspec.convert(each, self.wire)
+            except msgspec.ValidationError as error:
+                raise Unfaithful(at, f"is not of the type {self.name}: {error}") from None
 
     def unpack(self, column: Column) -> Column:
         """The same list."""
@@ -259,6 +302,27 @@ def _is_float(value: int) -> bool:
 def _has_plain_zone(time: dt.time) -> bool:
     offset = time.utcoffset()  # None for a zone with summer time, which needs a date
     return time.tzinfo is None if offset is None else not offset % dt.timedelta(minutes=1)
+
+
+def _would_lose_zone(value: AnyTime) -> bool:
+    """Whether it would come back otherwise from the bytes that an argument has."""
+    zone: Any = value.tzinfo
+    if zone is None:
+        return False
+    if isinstance(value, dt.datetime):
+        return zone is not dt.UTC or bool(value.fold)
+    is_offset = type(zone) is dt.timezone and len(zone.__getinitargs__()) == 1  # type: ignore[attr-defined]
+    return not (is_offset and _has_plain_zone(value))
+
+
+def _zone_at(at: int, value: AnyTime) -> bytes:
+    if encoded := encode_zone(value.tzinfo):
+        return encoded
+    raise Unfaithful(
+        at,
+        f"has a zone that would be lost, {with_article(type(value.tzinfo))}. Use a "
+        "datetime.timezone, or ZoneInfo(key)",
+    )
 
 
 def _at(at: int, work: Callable[[Column], object], column: Column) -> None:

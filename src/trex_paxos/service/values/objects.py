@@ -30,11 +30,12 @@ from trex_paxos.service.values.kinds import (
     Walk,
     shown,
 )
-from trex_paxos.service.values.packing import HIDDEN, encode_unsorted, field_names
+from trex_paxos.service.values.packing import HIDDEN, IS_STATE, encode_unsorted, field_names
 from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
 
 _CACHED_HASH: Final = "_attrs_cached_hash"
 _NOT_STATE: Final = frozenset(("__orig_class__", _CACHED_HASH))
+_NOTHING: Final = object()
 _others: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 
 
@@ -74,6 +75,7 @@ class ObjectKind(ValueKind):
         self._caches = {name: it for name, it in members.items() if isinstance(it, cached_property)}
         slots = {name for name, each in members.items() if isinstance(each, MemberDescriptorType)}
         self._slots = {name for name in slots - self._names - _NOT_STATE if name[:2] != "__"}
+        self._has_setters = any(_has_setter(members.get(name)) for name in self._order)
         self._has_dict = bool(cls.__dictoffset__)
         hashing = getattr(cls.__hash__, "__code__", None)
         self._caches_hash = hashing is not None and _CACHED_HASH in hashing.co_names
@@ -141,14 +143,18 @@ class ObjectKind(ValueKind):
         if not column:
             return column
         objects = self._blanks(len(column))
+        assign = self.assign
+        if self._has_setters and IS_STATE.get():
+            assign = set_stored
+            self._add_others_early(objects, column)
         row = astuple(column[0]) if len(column) == 1 and self._as_is else (UNSET,)
         if not any(map(is_, row[: len(self.fields) or 1], repeat(UNSET))):
-            deque(map(self.assign, repeat(objects[0]), self._order, row), 0)
+            deque(map(assign, repeat(objects[0]), self._order, row), 0)
         else:
             for name, values in zip(
                 self._order, self._unpacked_fields(column, objects), strict=True
             ):
-                deque(map(self.assign, objects, repeat(name), values), 0)
+                deque(map(assign, objects, repeat(name), values), 0)
         if not self.is_array:
             hidden = list(map(attrgetter("hidden"), column))
             if self._needs_more(hidden):
@@ -253,6 +259,12 @@ class ObjectKind(ValueKind):
                 return self.wire(*row, b"" if self._hook else UNSET)
         return None
 
+    def _add_others_early(self, objects: Column, column: Column) -> None:
+        """A descriptor may keep its field in another attribute. With that, it need not run."""
+        for new, shadow in zip(objects, column, strict=True):
+            if hidden := getattr(shadow, "hidden", None):
+                self._add_hidden(new, hidden)
+
     def _unpacked_fields(self, column: Column, objects: Column) -> Iterable[Column]:
         """The values of each field. A default is made only when its field's turn has come."""
         for field, part, getter in zip(self.fields, self.parts, self._getters, strict=True):
@@ -331,6 +343,59 @@ class ObjectKind(ValueKind):
         return not any(kind.is_mutable for part in self.parts for kind in part.within())
 
 
+def set_stored(instance: object, name: str, value: object) -> None:
+    """Make an attribute read as ``value`` again, which a snapshot has read from it. A descriptor or
+    ``__setattr__`` would convert it a second time, so it runs only if nothing else helps."""
+    member = _member_of(type(instance), name)
+    entries = getattr(instance, "__dict__", {})  # without one, it is written in vain
+    if isinstance(instance, msgspec.Struct) and name in instance.__struct_fields__:
+        msgspec.structs.force_setattr(instance, name, value)
+        return
+    if isinstance(member, MemberDescriptorType):
+        member.__set__(instance, value)
+        return
+    if member is _NOTHING and name not in entries and hasattr(instance, name):
+        setattr(instance, name, value)  # an entry would hide where __getattr__ finds it
+        return
+    before = entries.get(name, _NOTHING)
+    entries[name] = _NOTHING
+    is_kept_elsewhere = _reads_as(instance, name, value)  # as in self._price
+    entries[name] = value
+    if not is_kept_elsewhere and _reads_as(instance, name, value):
+        return
+    if before is _NOTHING:
+        del entries[name]
+    else:
+        entries[name] = before
+    if is_kept_elsewhere:
+        return
+    if _has_setter(member):
+        member.__set__(instance, value)
+    else:
+        setattr(instance, name, value)
+
+
+def _member_of(cls: type, name: str) -> Any:  # noqa: ANN401
+    return next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), _NOTHING)
+
+
+def _has_setter(member: object) -> bool:
+    return hasattr(type(member), "__set__") and not isinstance(member, MemberDescriptorType)
+
+
+def _reads_as(instance: object, name: str, value: object) -> bool:
+    """An equal value will do only if it cannot change: an empty list may be a getter's default."""
+    try:
+        found = getattr(instance, name)
+        if found is value:
+            return True
+        return hash(found) == hash(value) and found == value and repr(found) == repr(value)
+    except MemoryError:
+        raise
+    except Exception:  # noqa: BLE001 - whatever a getter raises, or a value that has no hash
+        return False
+
+
 def _check_unset(field: FieldSpec, values: Column) -> None:
     """A field that is UNSET is not written, and so comes back as its default."""
     if UNSET in values and not (field.default and field.default(None) is UNSET):
@@ -347,8 +412,19 @@ def _values_of(name: str, column: Column) -> Column:
         raise Unfaithful(at, "has no value. Give the field a default") from None
 
 
+def blank_struct(cls: type[Any]) -> Any:  # noqa: ANN401 - of the user's class
+    """A msgspec struct whose fields are yet to be set. Making one runs its hook, so a subclass
+    without that makes it. That is slow: make one, and copy it by ``cls.__copy__``."""
+    maker = cls
+    if hasattr(cls, "__post_init__"):
+        maker = type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _: None})  # type: ignore[misc]
+    blank = maker(**{name: [] for name in cls.__struct_fields__})  # lists, for the GC
+    msgspec.structs.force_setattr(blank, "__class__", cls)
+    return blank
+
+
 class StructKind(ObjectKind):
-    """A msgspec struct. Making one runs its hook, so a subclass without that makes the first."""
+    """A msgspec struct."""
 
     assign = staticmethod(msgspec.structs.force_setattr)
 
@@ -357,12 +433,7 @@ class StructKind(ObjectKind):
 
     @cached_property
     def _blank(self) -> Any:  # noqa: ANN401 - of the user's class
-        maker: Any = self.cls
-        if hasattr(maker, "__post_init__"):
-            maker = type(maker)(self.name, (maker,), {"__post_init__": lambda _: None})
-        blank = maker(**{field.name: [] for field in self.fields})  # lists, for the GC
-        self.assign(blank, "__class__", self.cls)
-        return blank
+        return blank_struct(self.cls)
 
 
 class NamedTupleKind(ObjectKind):

@@ -2,7 +2,8 @@
 
 msgspec does the work. This module adds what it lacks. Sets can be written sorted while dictionaries
 keep their order. Extension 1 is an integer beyond 64 bits (big endian, signed). Extension 2 is a
-date and time, or a time, whose ``fold`` is 1 (ISO 8601).
+date and time, or a time, whose ``fold`` is 1 (ISO 8601). Only a state may have extensions 3 and 4:
+see ``zones``.
 """
 
 from __future__ import annotations
@@ -12,10 +13,14 @@ import dataclasses
 import datetime as dt
 import enum
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 import msgspec
+
+from trex_paxos.service.values.zones import ZONED_CODES, ZonedTime, decode_zoned
 
 DEPTH_MAX: Final = 32
 """How deep the containers and objects in an argument may be nested."""
@@ -24,7 +29,12 @@ HIDDEN: Final = "\x7f+"
 CONTENT: Final = "\x7f="
 """The key under which a wrapper, such as a deque, has the value that a reader wants to see."""
 
+IS_STATE: Final = ContextVar("is_state", default=False)
+"""Whether a state is being unpacked. It may hold more than an argument, which each voter must read
+as 0.2.0 did."""
+
 _BIG_CODE, _FOLDED_CODE = 1, 2
+_ZONED_CODES: Final = frozenset(ZONED_CODES.values())
 _SMALL: Final = range(-(1 << 63), 1 << 64)
 _SHORT_MAP, _SHORT_ARRAY, _LONG_ARRAYS = 0x8, 0x9, (0xDC, 0xDD)
 _LONG_MAPS: Final = {0xDE: 3, 0xDF: 5}
@@ -45,6 +55,8 @@ class FoldedTime:
 
 
 def _extension(value: object) -> msgspec.msgpack.Ext:
+    if type(value) is ZonedTime:
+        return value.extension
     if type(value) is FoldedTime:
         return msgspec.msgpack.Ext(_FOLDED_CODE, value.text.encode())
     if type(value) is not _BigInteger:
@@ -62,11 +74,17 @@ def _extended(code: int, data: memoryview) -> int | dt.datetime | dt.time:
     return (dt.datetime if "T" in text else dt.time).fromisoformat(text).replace(fold=1)
 
 
+def extended_in_state(code: int, data: memoryview) -> object:
+    """The value of any extension that a state may have."""
+    return decode_zoned(code, bytes(data)) if code in _ZONED_CODES else _extended(code, data)
+
+
 _encoder: Final = msgspec.msgpack.Encoder(enc_hook=_extension)
 _filling: Final = msgspec.msgpack.Encoder(
     enc_hook=lambda value: None if value is msgspec.UNSET else _extension(value)
 )
 _untyped: Final = msgspec.msgpack.Decoder(ext_hook=_extended)
+_of_state: Final = msgspec.msgpack.Decoder(ext_hook=extended_in_state)
 _array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _HIDDEN_KEY, _CONTENT_KEY = map(_encoder.encode, (HIDDEN, CONTENT))
 
@@ -107,15 +125,34 @@ def decode_as(
     return msgspec.convert(decode_untyped(data), decoder.type, builtin_types=(bytes,))
 
 
+def decode_state_as(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview) -> Any:  # noqa: ANN401
+    """As :func:`decode_as`, for a part of a state."""
+    with suppress(msgspec.ValidationError):
+        return decoder.decode(data)
+    return msgspec.convert(decode_untyped(data, _of_state), decoder.type, builtin_types=(bytes,))
+
+
+@contextmanager
+def unpacking_state() -> Iterator[None]:
+    """Set :data:`IS_STATE`."""
+    token = IS_STATE.set(True)
+    try:
+        yield
+    finally:
+        IS_STATE.reset(token)
+
+
 def _extensions_in(data: bytes | memoryview) -> set[int]:
     codes: set[int] = set()
     _decoded_by(msgspec.msgpack.Decoder(ext_hook=lambda code, _: codes.add(code)), data)
     return codes
 
 
-def decode_untyped(data: bytes | memoryview) -> object:
+def decode_untyped(
+    data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[Any] = _untyped
+) -> object:
     """Decode a value without its annotation: objects become dictionaries, and sets lists."""
-    return _decoded_by(_untyped, data)
+    return _decoded_by(decoder, data)
 
 
 def _decoded_by(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview) -> object:

@@ -15,7 +15,13 @@ import msgspec
 
 from trex_paxos.service.values.hashes import check_hashes
 from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, Walk, with_article
-from trex_paxos.service.values.packing import DEPTH_MAX, decode_as, encode_unsorted
+from trex_paxos.service.values.packing import (
+    DEPTH_MAX,
+    IS_STATE,
+    decode_as,
+    decode_state_as,
+    encode_unsorted,
+)
 
 _SINGLE: Final = (type(None), bool, int, float, str, bytes, Decimal, UUID)
 SCALARS: Final = {
@@ -69,6 +75,8 @@ def _decoded(data: bytes, depth: int) -> object:
     name, encoded = _named.decode(data)
     if name in SCALARS:
         decoder = SCALARS[name][1]
+        if IS_STATE.get():
+            return decode_state_as(decoder, encoded[0])
         is_extension = encoded[0][0] in (0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9))
         return decode_as(decoder, encoded[0]) if is_extension else decoder.decode(encoded[0])
     if not depth:

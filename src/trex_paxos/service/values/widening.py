@@ -1,0 +1,87 @@
+"""The wire form of a state, in which an ``int`` may stand for a ``float``.
+
+msgspec would make a float of it, as arguments need it. So a state is decoded by a copy of the wire
+form's annotation that has ``int | float`` for each ``float``.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import namedtuple
+from types import GenericAlias, UnionType
+from typing import Annotated, Any, Literal, TypedDict, Union, get_args, get_origin, is_typeddict
+
+import msgspec
+from msgspec import UNSET
+
+from trex_paxos.service.values.kinds import ScalarKind, ValueKind
+
+
+def state_wire(kind: ValueKind) -> Any:  # noqa: ANN401 - an annotation
+    """The annotation by which a state of this kind is decoded. The kinds within it learn their new
+    wire classes."""
+    kinds = kind.within()
+    if not any(isinstance(each, ScalarKind) and each.keeps_ints for each in kinds):
+        return kind.wire
+    copies: dict[type, type] = {}
+    wire = _widened(kind.wire, copies)
+    for each in kinds:
+        each.wire_classes += tuple(copies[cls] for cls in each.wire_classes if cls in copies)
+    return wire
+
+
+def _widened(wire: Any, copies: dict[type, type]) -> Any:  # noqa: ANN401
+    union: Any = Union
+    origin, args = get_origin(wire), get_args(wire)
+    if _bare(wire) is float:
+        return union[int, wire]
+    if origin is Annotated:
+        return Annotated[(_widened(args[0], copies), *args[1:])]
+    if origin in (Union, UnionType):
+        kept = [each for each in args if _bare(each) is float and any(map(_is_int, args))]
+        return union[tuple(each if each in kept else _widened(each, copies) for each in args)]
+    if origin in (list, tuple, dict):
+        return GenericAlias(origin, tuple(_widened(each, copies) for each in args))
+    if origin is None and isinstance(wire, type):
+        return copies.get(wire) or _widened_class(wire, copies)
+    return wire
+
+
+def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
+    """The copy is known before its fields are read: they may hold the class itself."""
+    copy: Any
+    if issubclass(cls, msgspec.Struct):
+        fields = msgspec.structs.fields(cls)
+        hints = {each.name: each.type for each in fields}
+        places = [(each.name, bytes, each.default) for each in fields]
+        keys = {each.name: each.encode_name for each in fields}
+        copy = msgspec.defstruct(cls.__name__, places, bases=(cls,), rename=keys)
+    elif is_typeddict(cls):
+        hints = cls.__annotations__
+        typed_dict: Any = TypedDict
+        copy = typed_dict(cls.__name__, dict.fromkeys(hints, bytes), total=False)
+    elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        hints = cls.__annotations__
+        defaults = [UNSET] * len(cls._field_defaults)  # type: ignore[attr-defined]
+        copy = namedtuple("Row", cls._fields, defaults=defaults)  # type: ignore[misc]  # noqa: PYI024
+        copy.__annotations__ = {}
+    else:
+        return cls
+    copies[cls] = copy
+    copy.__annotations__.update({name: _widened(hint, copies) for name, hint in hints.items()})
+    return copies[cls]
+
+
+def _bare(wire: object) -> Any:  # noqa: ANN401
+    return get_args(wire)[0] if get_origin(wire) is Annotated else wire
+
+
+def _is_int(wire: object) -> bool:
+    """Whether its values are written as integers. A union can have only one such member."""
+    bare = _bare(wire)
+    if get_origin(bare) is Literal:
+        return int in map(type, get_args(bare))
+    if isinstance(bare, enum.EnumType):
+        members: Any = bare.__members__
+        return not any(isinstance(each.value, str) for each in members.values())
+    return bare is int
