@@ -20,14 +20,17 @@ from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import (
     DEPTH_MAX,
     decode_as,
+    decode_state_as,
     decode_untyped,
     encode_again,
     encode_sorted,
     encode_unsorted,
     keys_in,
+    unpacking_state,
 )
 from trex_paxos.service.values.reading import AnnotationReader, name_of
 from trex_paxos.service.values.unions import ClassUnionKind
+from trex_paxos.service.values.widening import state_wire
 
 _ALONE: Final = Walk(is_state=False)
 
@@ -42,6 +45,7 @@ class Codec:
         reader = AnnotationReader(annotation)
         self.kind: Final = reader.kind
         self._decoder = msgspec.msgpack.Decoder(self.kind.wire)
+        self._state_decoder = msgspec.msgpack.Decoder(state_wire(self.kind))
         self._native: msgspec.msgpack.Decoder[Any] | None = None
         if reader.is_native:
             with suppress(TypeError):
@@ -85,6 +89,12 @@ class Codec:
         if is_whole and self.fields and encode_again(wire) != data:
             self._check_nothing_dropped(decode_untyped(data), wire)
         return wire if self.is_flat else self.kind.unpack([wire])[0]
+
+    def decode_state(self, data: bytes | memoryview) -> Any:  # noqa: ANN401
+        """Decode a part of a state, whether or not the walk that packed it has kept more."""
+        wire = decode_state_as(self._state_decoder, data)
+        with unpacking_state():
+            return self.kind.unpack([wire])[0]
 
     def check(self, data: bytes) -> None:
         """Raise ``ValueError`` if a voter would refuse ``data``, which :meth:`encode` gave."""

@@ -1,0 +1,244 @@
+"""What the typed form of a state keeps, and an argument does not."""
+
+import datetime as dt
+import enum
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Annotated, Literal, NamedTuple, TypedDict
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+
+from trex_paxos.service.codec import Codec
+from trex_paxos.service.values.kinds import Unfaithful, Walk
+from trex_paxos.service.values.objects import blank_struct, set_stored
+from trex_paxos.service.values.packing import encode_unsorted
+
+BERLIN = ZoneInfo("Europe/Berlin")
+ZONES = [
+    BERLIN,
+    ZoneInfo("UTC"),
+    dt.timezone(dt.timedelta(hours=9)),
+    dt.timezone(dt.timedelta(hours=9), "JST"),
+    dt.timezone(dt.timedelta(0), "odd [name=]\n"),
+    dt.timezone(-dt.timedelta(seconds=61, microseconds=5)),
+    pydantic.TypeAdapter(dt.datetime).validate_python("2030-01-01T00:00-03:30").tzinfo,
+    pydantic.TypeAdapter(dt.datetime).validate_python("2030-01-01T00:00Z").tzinfo,
+]
+TWICE = dt.datetime(2030, 10, 27, 2, 30, tzinfo=BERLIN, fold=1)
+MOMENTS = [TWICE.replace(tzinfo=zone, fold=fold) for zone in ZONES for fold in (0, 1)]
+
+
+def written(annotation, value, *, keeps_more=True):
+    """The bytes of a state, and whether they need feature level 7."""
+    walk = Walk(is_state=True, keeps_more=keeps_more)
+    return encode_unsorted(*Codec(annotation).kind.pack([value], walk)), walk.has_kept_more
+
+
+def restored(annotation, value, *, keeps_more=True):
+    return Codec(annotation).decode_state(written(annotation, value, keeps_more=keeps_more)[0])
+
+
+def exactly(value):
+    if isinstance(value, pydantic.BaseModel):
+        return exactly(value.__getstate__())
+    if isinstance(value, set | frozenset):
+        return sorted(map(repr, value))
+    if isinstance(value, dict):
+        return [(repr(key), exactly(each)) for key, each in value.items()]
+    return repr(value), repr(sorted(getattr(value, "__dict__", {}).items()))
+
+
+@dataclass
+class Visit:
+    fee: float
+    later: "list[Visit]" = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Slot:
+    start: dt.datetime
+    hours: float
+
+
+class Point(NamedTuple):
+    x: float
+    y: float = 0
+
+
+class Rate(msgspec.Struct, tag=True, rename="camel"):
+    per_hour: float
+
+
+class Span(msgspec.Struct, tag=True, array_like=True):
+    hours: float
+
+
+class Totals(TypedDict):
+    net: float
+    parts: "list[Totals]"
+
+
+class Size(enum.Enum):
+    SMALL = 1
+
+
+def noted(value, **attributes):
+    vars(value).update(attributes)
+    return value
+
+
+MORE = [
+    (list[dt.datetime], [*MOMENTS, TWICE.replace(tzinfo=dt.UTC), TWICE.replace(tzinfo=None)]),
+    (list[dt.time], [each.timetz() for each in MOMENTS]),
+    (dt.datetime, dt.datetime.min.replace(tzinfo=ZONES[2])),
+    (dict[dt.datetime, float], {each.replace(day=at + 1): at for at, each in enumerate(MOMENTS)}),
+    (set[dt.datetime | float], {*MOMENTS, 1, 2.0}),
+    (dict[Slot, bytes], {Slot(TWICE, 1): b"a", Slot(TWICE, 2.0): b""}),
+    (float, 0),
+    (list[float], [1, 1.0, -0.0, 2**53 + 1, -(2**70), 10**400]),
+    (list[float | str | bool | list[float] | None], [1, 1.0, "1", True, [1, 1.0], None]),
+    (dict[float, tuple[float, int | float]], {1: (1, 1), 2.0: (2.0, 2.0), 2**53 + 1: (0, 0.5)}),
+    (Annotated[list[Annotated[float, msgspec.Meta(gt=0.5)]], msgspec.Meta(min_length=1)], [1, 1.0]),
+    (deque[float], deque([1, 1.0], 3)),
+    (list[Visit | Slot | Point | None], [Visit(1, [Visit(2)]), Slot(TWICE, 1), Point(1.0), None]),
+    (list[Rate | Span], [Rate(1), Span(2), Rate(1.0)]),
+    (Totals, {"parts": [{"net": 1, "parts": []}], "net": 1.0}),
+    (Visit, noted(Visit(1.0), seen={"at": [*MOMENTS, TWICE.timetz()]})),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value"), MORE, ids=range(len(MORE)))
+def test_zones_and_ints_in_floats_come_back_and_have_the_same_bytes_again(annotation, value):
+    back = restored(annotation, value)
+    assert exactly(back) == exactly(value)
+    assert written(annotation, back) == (written(annotation, value)[0], True)
+
+
+def test_a_state_that_needs_nothing_new_has_the_bytes_of_an_argument():
+    annotation = tuple[list[dt.datetime], list[dt.time], Visit, int | float]
+    moments = [TWICE.replace(tzinfo=dt.UTC, fold=0), TWICE.replace(tzinfo=None)]
+    times = [dt.time(1), dt.time(1, tzinfo=dt.UTC), dt.time(1, tzinfo=ZONES[2], fold=1)]
+    value = moments, times, Visit(1.0), 1
+    assert written(annotation, value) == (Codec(annotation).encode(value), False)
+    assert repr(restored(annotation, value)) == repr(value)
+
+
+def test_below_level_7_a_state_has_the_bytes_that_it_had():
+    old = msgspec.msgpack.encode((1.0, TWICE))
+    assert written(tuple[float, dt.datetime], (1, TWICE), keeps_more=False) == (old, False)
+
+
+def test_an_argument_gets_nothing_of_it():
+    assert repr(Codec(Visit).decode(written(Visit, Visit(1))[0])) == repr(Visit(1.0))
+    for annotation, value in (dt.datetime, TWICE), (Visit, noted(Visit(1.0), seen=TWICE)):
+        with pytest.raises(ValueError, match="extension 3 is unknown"):
+            Codec(annotation).decode(written(annotation, value)[0])
+
+
+class Summer(dt.tzinfo):
+    def utcoffset(self, _):
+        return dt.timedelta(hours=2)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "words"),
+    [
+        (dt.datetime, TWICE.replace(tzinfo=Summer()), "has a zone that would be lost, a Summer"),
+        (dt.time, dt.time(tzinfo=Summer()), "has a zone that would be lost"),
+        (dt.datetime, TWICE.replace(tzinfo=ZoneInfo.no_cache("UTC")), "would be lost, a ZoneInfo"),
+        (Size | float, 1, "is not of the type"),
+        (Annotated[float, msgspec.Meta(gt=0.5)] | Literal["a"], 0, "is not of the type.* > 0.5"),
+        (float, True, "it is a bool"),
+    ],
+)
+def test_what_cannot_be_kept_is_named(annotation, value, words):
+    with pytest.raises(Unfaithful, match=rf"\$\[0\] .*{words}"):
+        written(list[annotation], [value])
+
+
+# --- descriptors ----------------------------------------------------------------------------
+
+SET = []
+
+
+class Cents:
+    """Takes euros, and keeps cents under ``key``. It gives them back divided by ``unit``."""
+
+    def __init__(self, key, unit=1):
+        self.key, self.unit = key, unit
+
+    def __get__(self, instance, owner=None):
+        return 0 if instance is None else vars(instance).get(self.key, 0) // self.unit
+
+    def __set__(self, instance, euros):
+        SET.append(self.key)
+        vars(instance)[self.key] = euros * 100
+
+
+@dataclass
+class Sale:
+    price: int = Cents("price")
+    tip: int = Cents("_tip")
+    tax: int = Cents("_tax", unit=100)
+    fee: int = Cents("fee", unit=100)
+
+
+@pytest.mark.parametrize("euros", [0, 5])
+def test_a_restore_runs_a_setter_only_if_the_field_would_read_otherwise(euros):
+    sales = [Sale(euros, euros, euros, euros), Sale(1, 2, 3, 4)]
+    SET.clear()
+    back = restored(list[Sale], sales, keeps_more=False)
+    assert list(map(vars, back)) == list(map(vars, sales))
+    assert set(SET) == {"fee"}
+
+
+def test_a_logged_argument_still_passes_through_its_descriptor():
+    assert Codec(Sale).decode(Codec(Sale).encode(Sale(5))).price == 50_000
+
+
+class Doubling:
+    def __setattr__(self, name, value):
+        super().__setattr__(name, value * 2)
+
+
+class Slotted(Doubling):
+    __slots__ = ("count",)
+
+
+@dataclass(frozen=True, slots=True)
+class Frozen:
+    count: int = 0
+
+
+class Fixed(msgspec.Struct, frozen=True):
+    count: int = 0
+
+    def __post_init__(self):
+        SET.append(self)
+
+
+class Model(pydantic.BaseModel, frozen=True):
+    count: int = 0
+    _count: int = 0
+
+
+@pytest.mark.parametrize("cls", [Doubling, Slotted, Frozen, Fixed, Model])
+def test_an_attribute_is_stored_as_it_is_in_any_class(cls):
+    instance = cls()
+    set_stored(instance, "count", 7)
+    assert instance.count == 7
+
+
+def test_an_attribute_that_getattr_finds_elsewhere_is_not_hidden():
+    model = Model()
+    set_stored(model, "_count", 7)
+    model._count += 1
+    assert model._count == 8
+
+
+def test_a_blank_struct_has_run_no_hook():
+    SET.clear()
+    assert type(blank_struct(Fixed)) is Fixed and not SET
