@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import repeat
 from operator import is_
@@ -13,8 +13,8 @@ import msgspec
 from msgspec import UNSET
 
 from trex_paxos.service.values.kinds import Column, Walk
-from trex_paxos.service.values.objects import FieldSpec, ObjectKind
-from trex_paxos.service.values.packing import CONTENT, encode_unsorted
+from trex_paxos.service.values.objects import FieldSpec, ObjectKind, set_stored
+from trex_paxos.service.values.packing import CONTENT, IS_STATE, encode_unsorted
 from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
 
 _of_model: Final = msgspec.msgpack.Decoder(
@@ -22,6 +22,9 @@ _of_model: Final = msgspec.msgpack.Decoder(
 )
 """What a model holds beside its fields: the fields that were not set, and its extra, private and
 other attributes."""
+_EXTRA: Final = "__pydantic_extra__"
+"""A state has this among the other attributes if ``model_validate(extra=...)`` has overruled the
+class: an empty dict if the model takes extra fields, and else None."""
 
 
 def pydantic_kind(cls: type[Any]) -> ObjectKind:
@@ -66,17 +69,28 @@ class ModelKind(ValidatedKind):
     """One of pydantic's models. It also holds which fields were set, extra fields, and private
     attributes."""
 
+    def __init__(self, cls: type[Any], fields: Sequence[FieldSpec], *, is_frozen: bool) -> None:
+        super().__init__(cls, fields, is_frozen=is_frozen)
+        self._is_open = cls.model_config.get("extra") == "allow"
+        if self._has_setters:  # that of a deprecated field raises
+            self.assign = set_stored
+
     def _have_only_fields(self, column: Column) -> bool:  # noqa: ARG002
         return False
 
     def _hidden_of(self, value: Any, walk: Walk) -> object:  # noqa: ANN401
         unset = self._names - value.__pydantic_fields_set__
         extra, private = value.__pydantic_extra__, value.__pydantic_private__
-        if not extra and not private and self._names.issuperset(vars(value)):
+        is_overruled = walk.keeps_more and (extra is not None) != self._is_open
+        if not (extra or private or is_overruled) and self._names.issuperset(vars(value)):
             return _only_unset(unset)
+        others = self._encoded_others(value, walk)
+        if is_overruled:
+            walk.has_kept_more = True
+            others |= encode_attributes({_EXTRA: None if extra is None else {}}, walk)
         private = dict(sorted((private or {}).items()))
         parts = (encode_attributes(each or {}, walk) for each in (extra, private))
-        hidden = sorted(unset), *parts, self._encoded_others(value, walk)
+        hidden = sorted(unset), *parts, others
         return encode_unsorted(hidden) if any(hidden) else UNSET
 
     def unpack(self, column: Column) -> Column:
@@ -100,16 +114,20 @@ class ModelKind(ValidatedKind):
             for name, each in cls.__private_attributes__.items()
             if each.default_factory or type(each.default).__name__ != "PydanticUndefinedType"
         }
+        is_open = self._is_open
         if hidden:
             unset, *parts = _of_model.decode(hidden)
             extra, written, others = (decode_attributes(each) if each else {} for each in parts)
             fields_set = fields_set.difference(unset).union(extra)
             private |= written
+            if IS_STATE.get():
+                if _EXTRA in others:
+                    is_open = others.pop(_EXTRA) is not None
+                is_open = is_open or bool(extra)
             self._add_others(new, others)
         self.assign(new, "__pydantic_fields_set__", fields_set)
         if not cls.__pydantic_root_model__:
-            is_open = cls.model_config.get("extra") == "allow"
-            self.assign(new, "__pydantic_extra__", extra if is_open else None)
+            self.assign(new, _EXTRA, extra if is_open else None)
         if cls.__private_attributes__ or not cls.__pydantic_root_model__:
             self.assign(
                 new, "__pydantic_private__", private if cls.__private_attributes__ else None

@@ -30,7 +30,15 @@ from trex_paxos.service.values.kinds import (
     Walk,
     shown,
 )
-from trex_paxos.service.values.packing import HIDDEN, IS_STATE, encode_unsorted, field_names
+from trex_paxos.service.values.locks import locks_in
+from trex_paxos.service.values.packing import (
+    HIDDEN,
+    IS_STATE,
+    encode_unsorted,
+    field_names,
+    field_of,
+    is_model_field,
+)
 from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
 
 _CACHED_HASH: Final = "_attrs_cached_hash"
@@ -76,6 +84,7 @@ class ObjectKind(ValueKind):
         slots = {name for name, each in members.items() if isinstance(each, MemberDescriptorType)}
         self._slots = {name for name in slots - self._names - _NOT_STATE if name[:2] != "__"}
         self._has_setters = any(_has_setter(members.get(name)) for name in self._order)
+        self._read: Callable[..., Any] = field_of if self._has_setters else getattr
         self._has_dict = bool(cls.__dictoffset__)
         hashing = getattr(cls.__hash__, "__code__", None)
         self._caches_hash = hashing is not None and _CACHED_HASH in hashing.co_names
@@ -123,7 +132,7 @@ class ObjectKind(ValueKind):
         packed = []
         for field, part in zip(self.fields, self.parts, strict=True):
             try:
-                values = _values_of(field.name, column)
+                values = self._values_of(field.name, column)
                 if msgspec.UnsetType in part.classes:
                     _check_unset(field, values)
                 packed.append(part.pack(values, walk))
@@ -165,7 +174,7 @@ class ObjectKind(ValueKind):
         """From a mapping, or from an object of another class with the same fields."""
         pairs = list(zip(self.fields, self.parts, strict=True))
         if type(loose) is self.cls:
-            values = [part.made(getattr(loose, it.name), is_json=False) for it, part in pairs]
+            values = [part.made(self._read(loose, it.name), is_json=False) for it, part in pairs]
             return self._copy_with(loose, values)
         given = self._given(loose)
         if unknown := given.keys() - {field.key for field in self.fields}:
@@ -190,7 +199,7 @@ class ObjectKind(ValueKind):
     def inner(self, column: Column) -> Iterable[tuple[ValueKind, Iterable[Any]]]:
         """The fields."""
         return [
-            (part, map(getattr, column, repeat(field.name), repeat(None)))
+            (part, map(self._read, column, repeat(field.name), repeat(None)))
             for field, part in zip(self.fields, self.parts, strict=True)
         ]
 
@@ -252,9 +261,19 @@ class ObjectKind(ValueKind):
         found = [it.as_is - {type(UNSET)} for it in self.parts if isinstance(it, ScalarKind)]
         return found if len(found) == len(self.parts) and not self.is_array else []
 
+    def _values_of(self, name: str, column: Column) -> Column:
+        if not self._has_setters:
+            with suppress(AttributeError):
+                return list(map(attrgetter(name), column))
+        values = list(map(self._read, column, repeat(name), repeat(_NOTHING)))
+        for at, value in enumerate(values):
+            if value is _NOTHING:
+                raise Unfaithful(at, "has no value. Give the field a default")
+        return values
+
     def _packed_alone(self, value: object) -> object:
         if type(value) is self.cls and self._as_is:
-            row = list(map(getattr, repeat(value), self._order, repeat(self)))
+            row = list(map(self._read, repeat(value), self._order, repeat(self)))
             if all(map(contains, self._as_is, map(type, row))) and self._have_only_fields([value]):
                 return self.wire(*row, b"" if self._hook else UNSET)
         return None
@@ -329,7 +348,7 @@ class ObjectKind(ValueKind):
     def _others_by_hook(self, new: object, hook: Callable[[object], object]) -> dict[str, object]:
         """An older program or class wrote the fields alone, and left the other attributes to the
         hook. It runs on a copy, so that it cannot change a field."""
-        spare = copy.copy(new) if self._has_flat_fields else copy.deepcopy(new)
+        spare = copy.copy(new) if self._has_flat_fields else _deep_copy(new)
         try:
             hook(spare)
         except MemoryError:
@@ -350,6 +369,9 @@ def set_stored(instance: object, name: str, value: object) -> None:
     entries = getattr(instance, "__dict__", {})  # without one, it is written in vain
     if isinstance(instance, msgspec.Struct) and name in instance.__struct_fields__:
         msgspec.structs.force_setattr(instance, name, value)
+        return
+    if is_model_field(instance, name):
+        entries[name] = value
         return
     if isinstance(member, MemberDescriptorType):
         member.__set__(instance, value)
@@ -396,20 +418,19 @@ def _reads_as(instance: object, name: str, value: object) -> bool:
         return False
 
 
+def _deep_copy(value: object) -> object:
+    try:
+        return copy.deepcopy(value)
+    except TypeError:
+        return copy.deepcopy(value, locks_in(value))
+
+
 def _check_unset(field: FieldSpec, values: Column) -> None:
     """A field that is UNSET is not written, and so comes back as its default."""
     if UNSET in values and not (field.default and field.default(None) is UNSET):
         raise Unfaithful(
             values.index(UNSET), "is UNSET, and would not come back so. Make that its default"
         )
-
-
-def _values_of(name: str, column: Column) -> Column:
-    try:
-        return list(map(attrgetter(name), column))
-    except AttributeError:
-        at = next(at for at, each in enumerate(column) if not hasattr(each, name))
-        raise Unfaithful(at, "has no value. Give the field a default") from None
 
 
 def blank_struct(cls: type[Any]) -> Any:  # noqa: ANN401 - of the user's class

@@ -294,6 +294,19 @@ def field_names(value: object) -> tuple[str, ...]:
     return tuple(field.name for field in getattr(value, "__attrs_attrs__", ()))
 
 
+def field_of(value: object, name: str, *default: object) -> Any:  # noqa: ANN401
+    """As ``getattr``, without pydantic's warning for a field that is ``deprecated``."""
+    if is_model_field(value, name) and name in vars(value):
+        return vars(value)[name]
+    return getattr(value, name, *default)
+
+
+def is_model_field(value: object, name: str) -> bool:
+    """Whether ``value`` is one of pydantic's models, and has this field."""
+    cls: Any = type(value)
+    return hasattr(cls, "__pydantic_fields_set__") and name in cls.__pydantic_fields__
+
+
 def _items(value: object) -> Any:  # noqa: ANN401 - an iterable, or None for a value that holds none
     if isinstance(value, str | int | float):
         return None
@@ -301,4 +314,4 @@ def _items(value: object) -> Any:  # noqa: ANN401 - an iterable, or None for a v
         return value
     if isinstance(value, dict):
         return (*value, *value.values())
-    return [getattr(value, name, None) for name in field_names(value)] or None
+    return [field_of(value, name, None) for name in field_names(value)] or None

@@ -1,6 +1,7 @@
 """Attributes that have no annotation, such as those that a ``__post_init__`` adds to the fields.
 
-They are kept if they hold plain values. Each value is written with the name of its class.
+They are kept if they hold plain values. Each value is written with the name of its class. In a
+state they may hold locks and loggers, too.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import msgspec
 
 from trex_paxos.service.values.hashes import check_hashes
 from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, Walk, with_article
+from trex_paxos.service.values.locks import LocalKind, LockKind, LoggerKind, local_kind
 from trex_paxos.service.values.packing import (
     DEPTH_MAX,
     IS_STATE,
@@ -31,6 +33,7 @@ SCALARS: Final = {
 CONTAINERS: Final[dict[str, Any]] = {
     cls.__name__: cls for cls in (tuple, list, set, frozenset, dict)
 }
+LOCALS: Final = {kind.name: kind for kind in (LockKind(), LoggerKind())}
 _named: Final = msgspec.msgpack.Decoder(tuple[str, list[bytes]])
 
 
@@ -58,7 +61,10 @@ def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
     cls = type(value)
     if cls.__name__ in SCALARS and cls in (scalar := SCALARS[cls.__name__][0]).classes:
         return encode_unsorted((cls.__name__, [encode_unsorted(*scalar.pack([value], walk))]))
-    if CONTAINERS.get(cls.__name__) is not cls or not depth:
+    is_container = CONTAINERS.get(cls.__name__) is cls
+    if walk.is_state and not is_container and (local := local_kind(cls)):
+        return _encoded_local(local, value, walk)
+    if not is_container or not depth:
         raise Unfaithful(
             0,
             f"is no field, and holds {with_article(cls)}, so it would be lost. Make it a field "
@@ -71,6 +77,17 @@ def _encoded(value: Any, walk: Walk, depth: int) -> bytes:  # noqa: ANN401
     return encode_unsorted((cls.__name__, sorted(items) if cls in (set, frozenset) else items))
 
 
+def _encoded_local(kind: LocalKind, value: object, walk: Walk) -> bytes:
+    if not walk.keeps_more:
+        raise Unfaithful(
+            0,
+            f"is no field, and holds a {kind.name}, which a snapshot keeps only from feature level "
+            "7 on. Run `trex upgrade raise`",
+        )
+    walk.has_kept_more = True
+    return encode_unsorted((kind.name, [encode_unsorted(*kind.pack([value], walk))]))
+
+
 def _decoded(data: bytes, depth: int) -> object:
     name, encoded = _named.decode(data)
     if name in SCALARS:
@@ -79,6 +96,8 @@ def _decoded(data: bytes, depth: int) -> object:
             return decode_state_as(decoder, encoded[0])
         is_extension = encoded[0][0] in (0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9))
         return decode_as(decoder, encoded[0]) if is_extension else decoder.decode(encoded[0])
+    if name in LOCALS and IS_STATE.get():
+        return LOCALS[name].unpack([SCALARS["str"][1].decode(encoded[0])])[0]
     if not depth:
         raise ValueError(f"an attribute is nested more than {DEPTH_MAX} deep")
     cls, items = CONTAINERS[name], [_decoded(each, depth - 1) for each in encoded]

@@ -1,0 +1,80 @@
+"""Locks and loggers within a state. They hold no data, so a restore makes them again."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+
+from trex_paxos.service.values.kinds import Column, TextKind, Unfaithful, Walk
+
+_MAKERS: Final[dict[str, Callable[[], object]]] = {"Lock": threading.Lock, "RLock": threading.RLock}
+_NAMES: Final = {type(make()): name for name, make in _MAKERS.items()}
+"""The classes of locks. ``threading`` has functions under their names."""
+
+
+class LocalKind(TextKind):
+    """Values that mean something only in their process, so that no call can carry them."""
+
+
+class LockKind(LocalKind):
+    """A ``threading.Lock`` or ``RLock``. It comes back new and unlocked."""
+
+    def __init__(self) -> None:
+        super().__init__(object, lambda lock: _NAMES[type(lock)])
+        self.name, self.classes, self.is_mutable = "Lock", tuple(_NAMES), True
+
+    def unpack(self, column: Column) -> Column:
+        """New locks."""
+        if not _MAKERS.keys() >= set(column):
+            raise ValueError('a lock is "Lock" or "RLock"')
+        return [_MAKERS[name]() for name in column]
+
+
+class LoggerKind(LocalKind):
+    """A ``logging.Logger``, by its name."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.Logger)
+        self.classes = logging.Logger, logging.RootLogger
+
+    def pack(self, column: Column, walk: Walk) -> Column:  # noqa: ARG002
+        """Their names."""
+        for at, each in enumerate(column):
+            if not isinstance(each, logging.Logger):
+                raise self.misfit(at, each)
+            if each not in (logging.root, logging.root.manager.loggerDict.get(each.name)):
+                fault = "is a logger that its name would not bring back. Use logging.getLogger"
+                raise Unfaithful(at, fault)
+        return [each.name for each in column]
+
+    def unpack(self, column: Column) -> Column:
+        """The loggers of this process."""
+        return list(map(logging.getLogger, column))
+
+
+def local_kind(annotation: object) -> LocalKind | None:
+    """A new kind for the class of a lock or logger. None for any other annotation."""
+    if any(annotation is each for each in (*_NAMES, *_MAKERS.values())):
+        return LockKind()
+    if isinstance(annotation, type) and logging.Logger in annotation.__mro__:
+        return LoggerKind()
+    return None
+
+
+def locks_in(value: object) -> dict[int, Any]:
+    """The locks within ``value`` by their ids: a memo with which ``deepcopy`` passes them by."""
+    found = {id(value): value}
+    todo = [value]
+    while todo:
+        for each in gc.get_referents(todo.pop()):
+            if (
+                id(each) not in found
+                and not callable(each)
+                and not isinstance(each, logging.Logger)
+            ):
+                found[id(each)] = each
+                todo.append(each)
+    return {key: each for key, each in found.items() if type(each) in _NAMES}
