@@ -2,16 +2,20 @@
 
 import datetime as dt
 import enum
-from collections import deque
+import logging
+import threading
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
-from typing import Annotated, Literal, NamedTuple, TypedDict
+from typing import Annotated, Literal, NamedTuple, Optional, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
 import pytest
 
+from trex_paxos.service import ServiceError, command
 from trex_paxos.service.codec import Codec
+from trex_paxos.service.definition import service_of
 from trex_paxos.service.values.kinds import Unfaithful, Walk
 from trex_paxos.service.values.objects import blank_struct, set_stored
 from trex_paxos.service.values.packing import encode_unsorted
@@ -242,3 +246,133 @@ def test_an_attribute_that_getattr_finds_elsewhere_is_not_hidden():
 def test_a_blank_struct_has_run_no_hook():
     SET.clear()
     assert type(blank_struct(Fixed)) is Fixed and not SET
+
+
+# --- pydantic -------------------------------------------------------------------------------
+
+
+class Closed(pydantic.BaseModel):
+    name: str
+
+
+class Open(Closed, extra="allow"):
+    pass
+
+
+@pytest.mark.skipif(
+    int(pydantic.VERSION.split(".")[1]) < 12, reason="model_validate takes no `extra`"
+)
+@pytest.mark.parametrize(
+    ("cls", "given", "extra", "keeps_more"),
+    [
+        (Closed, {"name": "a", "age": 1}, "allow", False),
+        (Closed, {"name": "a", "age": 1}, "allow", True),
+        (Closed, {"name": "a"}, "allow", True),
+        (Open, {"name": "a", "age": 1}, "ignore", True),
+    ],
+)
+def test_a_model_keeps_the_extras_that_its_validation_allowed(cls, given, extra, keeps_more):
+    model = cls.model_validate(given, extra=extra)
+    assert restored(cls, model, keeps_more=keeps_more).__getstate__() == model.__getstate__()
+    assert written(cls, model, keeps_more=keeps_more)[1] == keeps_more
+
+
+class Aged(pydantic.BaseModel):
+    name: str = pydantic.Field(deprecated=True)
+    tags: dict[str, list["Aged"]] = pydantic.Field({}, deprecated="use name")
+    _tries: int = 0
+
+
+@pydantic.dataclasses.dataclass
+class AgedRow:
+    name: str = pydantic.Field(deprecated=True)
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_deprecated_field_neither_warns_nor_fails():
+    class Shop:
+        @command
+        def put(self, value: Aged) -> None: ...
+
+    old = written(Closed, Closed(name="a"))[0]
+    assert Codec(Aged).decode_state(old) == Aged(name="a")
+    assert Codec(AgedRow).decode_state(old) == AgedRow(name="a")
+    value = Aged(name="a", tags={"b": [Aged(name="b")]})
+    value._tries = 1
+    assert restored(Aged, value) == value == Codec(Aged).decode(Codec(Aged).encode(value))
+    assert restored(AgedRow, AgedRow(name="a")) == AgedRow(name="a")
+    Codec(Aged).kind.adopt(value)
+    put = service_of(Shop).methods["put"]
+    assert put.encode_call([{"name": "a"}], {}) == put.encode_call([Aged(name="a")], {})
+
+
+# --- locks and loggers ----------------------------------------------------------------------
+
+LOG = logging.getLogger("shop.till")
+
+
+@dataclass
+class Till:
+    lock: threading.Lock = field(default_factory=threading.Lock)
+    inner: Optional[threading.RLock] = None  # noqa: UP045 - a function has no |
+    by_name: dict[str, threading.Lock] = field(default_factory=lambda: defaultdict(threading.Lock))
+    logs: tuple[logging.Logger, ...] = (LOG, LOG, logging.root)
+
+
+class Guarded(pydantic.BaseModel):
+    _lock: object = pydantic.PrivateAttr(default_factory=threading.RLock)
+
+
+def test_an_annotated_lock_comes_back_unlocked_and_a_logger_by_its_name():
+    till = Till(inner=threading.RLock())
+    with till.lock, till.by_name["a"]:
+        back = restored(Till, till, keeps_more=False)
+    assert not (back.lock.locked() or back.by_name["a"].locked() or back.by_name["b"].locked())
+    assert back.lock is not till.lock and type(back.inner) is type(till.inner)
+    assert back.logs == till.logs
+
+
+def test_locks_and_loggers_beside_the_fields_need_level_7():
+    visit = noted(Visit(1.0), guards={"a": [threading.Lock(), LOG]})
+    with visit.guards["a"][0]:
+        back, guarded = restored(tuple[Visit, Guarded], (visit, Guarded()))
+    assert not back.guards["a"][0].locked() and back.guards["a"][1] is LOG
+    assert type(guarded._lock) is type(threading.RLock())
+    assert written(Visit, visit)[1]
+    with pytest.raises(Unfaithful, match=r"guards is no field, and holds a Lock.*level 7"):
+        written(Visit, visit, keeps_more=False)
+
+
+def test_a_shared_lock_and_a_logger_that_has_no_place_are_named():
+    lock = threading.Lock()
+    with pytest.raises(Unfaithful, match=r"\[1\]\.lock stands in two places"):
+        written(list[Till], [Till(lock), Till(lock)])
+    with pytest.raises(Unfaithful, match=r"Use logging\.getLogger"):
+        written(logging.Logger, logging.Logger("shop.till"))  # noqa: LOG001
+
+
+def test_a_new_hook_runs_on_a_copy_of_an_object_with_locks():
+    @dataclass
+    class Newer(Till):
+        def __post_init__(self):
+            self.by_name.clear()
+            self.count = 0
+
+    back = Codec(Newer).decode_state(
+        written(Till, Till(by_name=defaultdict(threading.Lock, a=threading.Lock())))[0]
+    )
+    assert back.count == 0 and list(back.by_name) == ["a"]
+
+
+def test_no_call_carries_a_lock_or_a_logger():
+    class Shop:
+        @command
+        def put(self, till: list[Till]) -> logging.Logger: ...
+
+    with pytest.raises(ServiceError, match=r"(?s)'till' .* a Lock, .* result .* a Logger, which"):
+        service_of(Shop)
+    visit = noted(Visit(1.0), log=LOG)
+    with pytest.raises(Unfaithful, match="log is no field, and holds a Logger"):
+        Codec(Visit).encode(visit)
+    with pytest.raises(ValueError, match="damaged"):
+        Codec(Visit).decode(written(Visit, visit)[0])

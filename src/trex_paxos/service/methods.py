@@ -12,6 +12,7 @@ from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_re
 from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
+from trex_paxos.service.values.locks import LocalKind
 from trex_paxos.service.values.packing import check_depth, decode_untyped, encode_unsorted, keys_in
 
 _Parameter: Final = inspect.Parameter
@@ -24,6 +25,17 @@ def codec_for(what: str, annotation: object) -> Codec:
         return Codec(annotation)
     except (TypeError, NameError, RecursionError) as error:
         raise ServiceError(f"{what} has a type that cannot be replicated: {error}") from error
+
+
+def _sent_codec(what: str, annotation: object) -> Codec:
+    """As :func:`codec_for`, for an argument or a result."""
+    codec = codec_for(what, annotation)
+    for kind in codec.kind.within():
+        if isinstance(kind, LocalKind):
+            raise ServiceError(
+                f"{what} holds a {kind.name}, which a call cannot carry. Use a type without it"
+            )
+    return codec
 
 
 def hints_of(what: str, annotated: object, names: dict[str, Any]) -> dict[str, Any]:
@@ -72,7 +84,7 @@ class Method:
             raise ServiceError(
                 f"{self.title} has no annotation for its result. Add one, such as `-> None`"
             )
-        self.result: Final = codec_for(f"the result of {self.title}", hints["return"])
+        self.result: Final = _sent_codec(f"the result of {self.title}", hints["return"])
         self.required: Final = {each.name for each in parameters if each.default is each.empty}
         self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
         self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
@@ -98,7 +110,7 @@ class Method:
             raise ServiceError(f"{what} takes any number of values. Use a list or a dict")
         if parameter.name not in hints:
             raise ServiceError(f"{what} has no annotation. Give its type")
-        return codec_for(what, hints[parameter.name])
+        return _sent_codec(what, hints[parameter.name])
 
     @property
     def summary(self) -> MethodSummary:

@@ -30,6 +30,7 @@ from trex_paxos.service.values.containers import (
     TypedDictKind,
 )
 from trex_paxos.service.values.kinds import ScalarKind, TextKind, ValueKind
+from trex_paxos.service.values.locks import local_kind
 from trex_paxos.service.values.models import ModelKind, pydantic_kind
 from trex_paxos.service.values.objects import FieldSpec, ObjectKind
 from trex_paxos.service.values.unions import ClassUnionKind, UnionKind
@@ -92,6 +93,9 @@ class AnnotationReader:
             return self._literal(args, name)
         if annotation is None:
             return self._read(type(None))
+        if local := local_kind(origin):
+            self.is_native = False
+            return local
         if not isinstance(origin, type) or origin in (Any, object):
             return self._refuse(f"{name} may be anything. Give the exact type")
         return (
