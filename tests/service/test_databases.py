@@ -12,6 +12,10 @@ from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service import command
 from trex_paxos.service.databases import begun, ended, load_pages, settings_of, why_lost
 
+with_autocommit = pytest.mark.skipif(
+    sys.version_info < (3, 12), reason="autocommit is new in Python 3.12"
+)
+
 
 class Bank:
     db: sqlite3.Connection
@@ -52,7 +56,7 @@ def test_a_command_does_not_see_the_counters_of_the_one_before(statement):
     assert live.restored()("run", [statement]) == live("run", [statement])
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="autocommit is new in Python 3.12")
+@with_autocommit
 def test_a_transaction_is_ended_with_autocommit_too():
     db = sqlite3.connect(":memory:", autocommit=True)
     db.execute("create table t (n)")
@@ -61,6 +65,48 @@ def test_a_transaction_is_ended_with_autocommit_too():
         ended([db], is_kept=is_kept)
         assert not db.in_transaction
     assert db.execute("select n from t").fetchall() == [(1,)]
+
+
+def bank_with(autocommit, level=7):
+    def init(self):
+        self.db = sqlite3.connect(":memory:", autocommit=True)
+        self.db.executescript("pragma foreign_keys = on; pragma journal_mode = memory; begin")
+        self.db.autocommit = autocommit
+        self.db.execute("create table t (n unique)")
+        self.db.execute("create table child (n references t (n) deferrable initially deferred)")
+        self.db.execute("insert into t values (1)")  # and no commit
+
+    return Local(type("Bank", (Bank,), {"__init__": init}), level)
+
+
+@with_autocommit
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_with_autocommit_a_replica_that_is_restored_before_each_command_is_as_the_live_one(
+    autocommit,
+):
+    live, other = bank_with(autocommit), bank_with(autocommit)
+    begin = ["begin"] if autocommit else []
+    for statements, error in [
+        (["insert into t values (2)"], None),
+        (["insert into t values (3)", "insert into t values (3)"], "IntegrityError"),
+        (["insert into t values (4)", "insert into child values (99)"], "IntegrityError"),
+        (["insert into t values (5)", "insert or rollback into t values (1)"], "IntegrityError"),
+        (["insert into t values (6)", "commit"], None),
+        (["insert into t values (7)", "insert into t values (7)"], "IntegrityError"),
+        (["create table more (n)", "insert into t values (8)"], None),
+    ]:
+        other = other.restored()
+        result = live.result("run", begin + statements)
+        assert getattr(result, "name", None) == error, statements
+        assert other.result("run", begin + statements) == result
+        assert other.snapshot() == live.snapshot()
+    assert live("run", ["select n from t"])[1] == [1, 2, 6, 8]
+    assert other.machine.instance.db.autocommit is autocommit
+
+
+@with_autocommit
+def test_below_level_7_a_command_that_ends_the_transaction_by_sql_keeps_its_result():
+    assert bank_with(False, 6).result("run", ["commit"]).name == "OperationalError"
 
 
 class Own(sqlite3.Connection):

@@ -24,6 +24,8 @@ Settings: TypeAlias = dict[str, object]
 """What a connection holds, by its name in a message, such as "the temporary table x"."""
 _Ask: TypeAlias = Callable[[str], list[Any]]
 
+_BEGINS_AGAIN_LEVEL: Final = 7
+"""The feature level from which :func:`_begin_again` is used. It changes the results of commands."""
 _OURS: Final = "trex_scratch"
 """The name of a database that TRex attaches, and of its table."""
 _PRAGMAS: Final = (
@@ -68,6 +70,8 @@ def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVIC
     """Commit what a command has left open, or roll it back unless it ``is_kept``. Below
     SERVICES_LEVEL all is kept. A commit that fails raises, and leaves no transaction open."""
     is_old = level < SERVICES_LEVEL
+    for database in databases if level >= _BEGINS_AGAIN_LEVEL else ():
+        _begin_again(database)
     try:
         for database in databases if is_kept or is_old else ():
             database.commit()
@@ -78,6 +82,13 @@ def ended(databases: Sequence[Connection], *, is_kept: bool, level: int = SERVIC
             database.rollback()
             if not is_old and _is_left_open(database):
                 database.execute("rollback")
+
+
+def _begin_again(database: Connection) -> None:
+    """With ``autocommit=False``, Python takes an open transaction for granted. Once SQL has ended
+    that, as ``INSERT OR ROLLBACK`` does, the methods ``commit`` and ``rollback`` fail for good."""
+    if not database.in_transaction and getattr(database, "autocommit", None) is False:
+        database.execute("begin")
 
 
 def _is_left_open(database: Connection) -> bool:
@@ -103,8 +114,7 @@ def size_of(connection: Connection) -> int:
 
 def load_pages(connection: Connection, image: bytes) -> None:
     """Replace the main database, and keep the pragmas that ``deserialize`` alone would reset."""
-    connection.commit()
-    with _asking(connection) as ask:
+    with _outside_a_transaction(connection), _asking(connection) as ask:
         before = {name: ask(f"pragma main.{name}") for name in _RESET_BY_LOADING}
         connection.deserialize(image)
         ask("pragma writable_schema = reset")  # temporary triggers still point to the old schema
@@ -156,6 +166,22 @@ def why_lost(path: str, live: Settings, new: Settings) -> str:
                 f"__init__, {_OR}"
             )
     return ""
+
+
+@contextmanager
+def _outside_a_transaction(connection: Any) -> Iterator[None]:  # noqa: ANN401 - of any Python
+    """Commit, and open no transaction within the block. With ``autocommit=False``, the method
+    ``commit`` would open the next at once, and with ``autocommit=True`` it does nothing."""
+    mode = getattr(connection, "autocommit", None)
+    if not isinstance(mode, bool):
+        connection.commit()
+        yield
+        return
+    connection.autocommit = True  # this commits
+    try:
+        yield
+    finally:
+        connection.autocommit = mode
 
 
 @contextmanager
