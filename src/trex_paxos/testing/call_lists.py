@@ -51,7 +51,7 @@ def listed_calls(service: Service, calls: CallList) -> list[ListedCall]:
                 f"call {len(found) + 1} is {clipped(repr(entry))}. Write the name of a method and "
                 f"its arguments, such as {_EXAMPLE}"
             )
-        named = (name for name, each in service.methods.items() if each.function is entry[0])
+        named = (name for name in service.methods if getattr(service.cls, name) is entry[0])
         found.append(_encoded(service, next(named, entry[0]), _readings(entry[1:]), len(found) + 1))
     if not found:
         raise ValueError(f"there are no calls to check. Give a list such as [{_EXAMPLE}]")
