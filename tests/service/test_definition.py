@@ -30,7 +30,7 @@ BAD = {
     "after __init__, S.x is not of the type int": "x: int = None" + GOOD,
     "S.db is a file": "db: sqlite3.Connection\ndef __init__(s): s.db = sqlite3.connect(f)" + GOOD,
     r"S\(\) raised TypeError": "def __init__(self, size): ..." + GOOD,
-    "S.m is async": "@command\nasync def m(self) -> None: ...",
+    "S.each is a generator": "@query\nasync def each(self) -> list[int]: yield 1",
     "S.m is a generator": "@query\ndef m(self) -> list[int]: yield 1",
     "'a' of S.m has no annotation": "@command\ndef m(self, a) -> None: ...",
     "'a' of S.m has a type": "@command\ndef m(self, a: object) -> None: ...",
@@ -55,6 +55,13 @@ def test_a_class_that_cannot_work_is_refused_with_the_name_of_the_cause(words, t
     with pytest.raises(ServiceError, match=words):  # noqa: PT012 - a decorator may refuse it
         exec("class S:\n" + textwrap.indent(BAD[words], "    "), names)
         ServiceMachine(names["S"])
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="older ones evaluate annotations at once")
+def test_an_annotation_may_name_a_class_that_is_defined_further_down():
+    names = {"query": query}
+    exec("class S:\n  @query\n  def m(self) -> Later: ...\nLater = int", names)
+    assert service_of(names["S"]).methods["m"].result.name == "int"
 
 
 class Stack:

@@ -2,12 +2,14 @@
 
 To a type checker, a marked method is a plain method of an instance, and an async function of the
 class. So the blocking proxy has the type of an instance, and the async proxy that of the class.
+For their sake, a marked ``async def`` has the same types as a plain one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import WRAPPER_ASSIGNMENTS
 from types import FunctionType
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, TypeVar, overload
 
@@ -68,6 +70,10 @@ class Marker:
         self._mark = mark
 
     @overload
+    def __call__(
+        self, method: Callable[Concatenate[Any, _P], Coroutine[Any, Any, _R_co]], /
+    ) -> Marked[_P, _R_co]: ...
+    @overload
     def __call__(self, method: Callable[Concatenate[Any, _P], _R_co], /) -> Marked[_P, _R_co]: ...
     @overload
     def __call__(self, /, *, level: int = ..., key: str = ...) -> Marker: ...
@@ -95,8 +101,10 @@ class Marker:
         marked = FunctionType(
             method.__code__, method.__globals__, None, method.__defaults__, method.__closure__
         )
-        for name in ("module", "name", "qualname", "doc", "annotations", "kwdefaults"):
-            setattr(marked, f"__{name}__", getattr(method, f"__{name}__"))
+        for name in (*WRAPPER_ASSIGNMENTS, "__kwdefaults__"):
+            setattr(marked, name, getattr(method, name))
+        with suppress(NameError):  # since Python 3.14 they may name what is defined further down
+            marked.__annotations__ = method.__annotations__
         vars(marked).update(vars(method), **{MARK: mark})
         return marked
 

@@ -10,6 +10,7 @@ from uuid import UUID
 
 from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_request
 from trex_paxos.service.buckets import bucket_of
+from trex_paxos.service.calling.coroutines import as_plain
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
 from trex_paxos.service.values.locks import LocalKind
@@ -63,14 +64,13 @@ class Method:
         faults: ClassFaults,
     ) -> None:
         self.name: Final = name
-        self.function: Final = function
         self.is_command: Final = mark.is_command
         self.level: Final = mark.level
         self.title: Final = f"{owner.__name__}.{name}"
-        for each in (function, inspect.unwrap(function)):
-            if inspect.iscoroutinefunction(each) or inspect.isasyncgenfunction(each):
-                raise ServiceError(f"{self.title} is async. A replica cannot wait: use a plain def")
-        if inspect.isgeneratorfunction(function):
+        self.function: Final = as_plain(self.title, function)
+        """What a replica calls. It is never async."""
+        is_async_generator = map(inspect.isasyncgenfunction, (function, inspect.unwrap(function)))
+        if inspect.isgeneratorfunction(function) or any(is_async_generator):
             raise ServiceError(f"{self.title} is a generator. Return a list instead")
         parameters = list(inspect.signature(function).parameters.values())[1:]
         self._signature = inspect.Signature(parameters)

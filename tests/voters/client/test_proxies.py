@@ -371,6 +371,7 @@ async def test_an_exception_of_a_machine_is_failed_also_in_a_query(tmp_path, lin
 PROGRAM = """
 from pathlib import Path
 from trex_paxos import connect_service, connect_service_blocking
+from typing import NoReturn
 from trex_paxos import open_replica, open_replica_blocking
 from trex_paxos.service import command, query
 
@@ -381,6 +382,15 @@ class Accounts:
     @query(level=2)
     def balance(self, name: str) -> int:
         return 0
+    @command
+    async def close(self, name: str) -> int:
+        return 0
+    @query(level=2)
+    async def is_open(self, name: str) -> bool:
+        return True
+    @command
+    def fail(self) -> NoReturn:
+        raise KeyError
 
 async def main() -> None:
     total: int = Accounts().deposit("ann", 5)
@@ -390,10 +400,14 @@ async def main() -> None:
         await accounts.balance()  # call-arg
         await accounts.withdraw()  # attr-defined
         text: str = await accounts.balance("ann")  # assignment
+        total = await accounts.close("ann") + await accounts.is_open("ann")
+        text = await accounts.close("ann")  # assignment
     with connect_service_blocking(Accounts, "cluster.toml") as blocking:
         total = blocking.deposit("ann", amount=5) + blocking.balance("ann")
         blocking.deposit("ann", "5")  # arg-type
         blocking.balance()  # call-arg
+        total = blocking.close("ann")
+        blocking.close(5)  # arg-type
         text = blocking.balance("ann")  # assignment
     files, folders = ["a/cluster.toml", "b/cluster.toml"], ["a/app", "b/app"]
     async with connect_service(Accounts, files, folders) as sharded:
@@ -403,6 +417,7 @@ async def main() -> None:
     async with open_replica(Accounts) as replica:
         total = replica.local.balance("ann")
         replica.local.balance(5)  # arg-type
+        total = replica.local.is_open("ann")
     with open_replica_blocking(Accounts) as threaded:
         text = threaded.local.balance("ann")  # assignment
 """

@@ -1,0 +1,1 @@
+"""How a replica calls the methods of a class."""
