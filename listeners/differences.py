@@ -11,7 +11,7 @@ from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.alarms import LISTENER_ADVICE, listener_words
 from trex_paxos.core.monitoring.comparison import ListenerComparison
-from trex_paxos.core.monitoring.fingerprints import state_hash
+from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.replica import Capture, MachineReplica
 from trex_paxos.core.wire.messages import Fingerprints
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -60,11 +60,11 @@ class Differences:
         try:
             while True:
                 replica, capture, captured_s = await self._captured.get()
-                value, hashed_s = await thread.run(_hash_of, capture)
-                if value is not None:
-                    replica.hashes.add_state(capture.slot, value)
+                hashed, hashed_s = await thread.run(_hash_of, capture)
+                if hashed is not None:
+                    replica.hashes.add_state(capture.slot, hashed.value, hashed.basis)
                     self._conclude()
-                del replica, capture
+                del replica, capture, hashed
                 await asyncio.sleep(REST_RATIO * (captured_s + hashed_s))
                 self._is_resting = False
         finally:
@@ -80,12 +80,12 @@ class Differences:
             log_event(_log, logging.INFO, "listener.replica.agrees", {"name": self._name})
 
 
-def _hash_of(capture: Capture) -> tuple[int | None, float]:
+def _hash_of(capture: Capture) -> tuple[StateHash | None, float]:
     """The hash of a state, and the processor time that it took. None if the state cannot be
     written: that may depend on this host, such as on its memory."""
     began_s = time.thread_time()
     try:
-        value = state_hash(capture.sessions, capture.machine)
+        hashed = StateHash(capture.sessions, capture.machine).read()
     except StateUnwritable:
-        value = None
-    return value, time.thread_time() - began_s
+        hashed = None
+    return hashed, time.thread_time() - began_s

@@ -215,6 +215,7 @@ def status_json(
                 "eras": plain(each.eras),
                 "seat": plain(each.seat),
                 "divergence": plain(each.divergence),
+                "compared": plain(each.compared),
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

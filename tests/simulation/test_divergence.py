@@ -34,5 +34,6 @@ def test_a_planted_difference_raises_the_alarm(machine, seed):
     options = replace(
         draw(seed, 6_000), voters=3, faults=(), snapshot_slots=0, change_every_us=0, tenants=0
     )
+    options = replace(options, listeners=0)  # one might be the first to differ from the followers
     with pytest.raises(Violation, match=r"alarm: voter \d has diverged"):
         World(seed, options, voter_type=voter).run()

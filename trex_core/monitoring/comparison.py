@@ -1,7 +1,7 @@
 """Comparing the hashes of replicas (``fingerprints``) where their slots are equal.
 
 A difference lasts until there is proof that it is gone: equal states at that slot or a later one.
-If results differed, the newest span must be equal too, unless one of the two has restarted since.
+If results differed, the newest ones must be equal too, unless one of the two has restarted since.
 Voters repeat their findings to each other, so one that restarts learns again that it differs.
 
 A restore can lose the same data at every voter, so a majority that agrees may be wrong. It outvotes
@@ -12,12 +12,13 @@ a voter only if one of its members is a *witness*: its own restore is known not 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable
 from itertools import combinations
+from operator import eq
 from typing import Final, TypeAlias
 
-from trex_paxos.core.monitoring.fingerprints import HASHES_SENT, Hashes, OwnHashes, keep
-from trex_paxos.core.wire.messages import Compared, Divergence, Fingerprints
+from trex_paxos.core.monitoring.fingerprints import HASHES_SENT, Hashes, OwnHashes, Recent, keep
+from trex_paxos.core.wire.messages import Compared, ComparedSoFar, Divergence, Fingerprints
 
 _Range: TypeAlias = tuple[int, int] | None
 
@@ -25,8 +26,9 @@ _Range: TypeAlias = tuple[int, int] | None
 class _Series:
     """One kind of hash, of this replica (``own``) and of another."""
 
-    def __init__(self, own: Hashes) -> None:
+    def __init__(self, own: Hashes, is_same: Callable[[int, int], bool]) -> None:
         self.own: Final = own
+        self._is_same = is_same
         self.other: Final[Hashes] = {}
         self.unread: Final[set[int]] = set()
         """The slots of ``other`` that this replica had not reached at the last comparison."""
@@ -45,23 +47,33 @@ class _Series:
     def compare(self) -> None:
         for slot in sorted(self.unread.intersection(self.own)):
             self.unread.remove(slot)
-            if self.own[slot] == self.other[slot]:
-                self.equal = max(self.equal, slot)
-                continue
-            if self.equal == slot:  # a state can change without a slot, by a query for example
-                self.equal = 0
-            self.unequal = max(self.unequal, slot)
-            self.widen((slot, slot))
+            self.record(slot, is_equal=self.shares(slot))
+
+    def shares(self, slot: int) -> bool:
+        """Whether the other has the same hash as this replica, which has one, at ``slot``."""
+        return slot in self.other and self._is_same(self.own[slot], self.other[slot])
+
+    def record(self, slot: int, *, is_equal: bool) -> None:
+        if is_equal:
+            self.equal = max(self.equal, slot)
+            return
+        if self.equal == slot:  # a state can change without a slot, by a query for example
+            self.equal = 0
+        self.unequal = max(self.unequal, slot)
+        self.widen((slot, slot))
 
     def widen(self, slots: _Range) -> None:
         if slots is not None:
             first, last = self.differs or slots
             self.differs = min(first, slots[0]), max(last, slots[1])
 
-    def restart(self) -> None:
-        """Forget all but the difference: a restart may have changed the other replica's state."""
+    def forget(self) -> None:
         self.other.clear()
         self.unread.clear()
+
+    def restart(self) -> None:
+        """Forget all but the difference: a restart may have changed the other replica's state."""
+        self.forget()
         self.equal = self.unequal = 0
 
 
@@ -70,19 +82,53 @@ class _Pair:
 
     def __init__(self, own: OwnHashes) -> None:
         self._own = own
-        self.results: Final = _Series(own.results)
-        self.states: Final = _Series(own.states)
+        self.results: Final = _Series(own.results, eq)
+        self.states: Final = _Series(own.states, own.is_same_state)
+        self.is_same_machine = True
+        self.is_loose = False
+        self._shape = own.shape
+        """That of ``states.other``. The shape of either replica may change with any new hash."""
+        self._recent: tuple[Recent, ...] = ()
+        """The other's hashes of its newest results, until they have been compared."""
+        self.recent_equal: Recent | None = None
+        """The one that was compared last, if it was equal."""
+
+    @property
+    def is_same_shape(self) -> bool:
+        return self._shape == self._own.shape
+
+    @property
+    def is_apart(self) -> bool:
+        """Whether it is known that the states of the two cannot be compared."""
+        are_hashed = bool(self.states.own and self.states.other)
+        return not self.is_same_machine or (are_hashed and not self.is_same_shape)
 
     def hear(self, heard: Fingerprints) -> None:
-        if heard.machine == self._own.machine:
+        self.is_same_machine = heard.machine == self._own.machine
+        self._recent, self.is_loose = (), heard.is_loose
+        if self.is_same_machine:
+            self._recent = heard.recent
             self.results.hear(heard.results)
-            if heard.shape == self._own.shape:
-                self.states.hear(heard.states)
+            if heard.shape != self._shape:
+                self._shape = heard.shape
+                self.states.forget()
+            self.states.hear(heard.states)
+
+    def _compare_recent(self) -> None:
+        """Compare the longest range that both have: a shorter one may leave a difference out."""
+        for first, last, value in self._recent:
+            if (own := self._own.results_of(first, last)) is not None:
+                self.results.record(last, is_equal=own == value)
+                self.recent_equal = (first, last, value) if own == value else None
+                self._recent = ()
+                return
 
     def compare(self) -> None:
         results, states = self.results, self.states
+        self._compare_recent()
         results.compare()
-        states.compare()
+        if self.is_same_shape:
+            states.compare()
         if states.differs and states.equal >= states.differs[1]:
             states.differs = None
         is_over = results.equal >= results.unequal
@@ -135,10 +181,17 @@ class VoterComparison:
     def __init__(self, me: Disk, own: OwnHashes, *, states_count: bool, hides_state: bool) -> None:
         self._me = me
         self._own = own
-        self._states_count = states_count
+        self._may_states_count = states_count
         self._hides_state = hides_state
         self._peers: dict[Disk, _Peer] = {}
         self._majority = 0
+
+    @property
+    def _states_count(self) -> bool:
+        """Whether different hashes prove that states differ. A voter that has just started does not
+        know yet that its hashes are loose, but the others do."""
+        is_loose = self._own.basis.is_loose or any(peer.is_loose for peer in self._peers.values())
+        return self._may_states_count and not is_loose
 
     def use_voters(self, disks: Collection[Disk]) -> None:
         """Compare with these voters from now on. Differences from all others end."""
@@ -157,6 +210,7 @@ class VoterComparison:
             peer.boot = boot
             peer.results.restart()
             peer.states.restart()
+            peer.recent_equal = None
         peer.hear(heard)
         peer.compared, peer.restored = compared, heard.restored
         for each in compared:
@@ -169,6 +223,28 @@ class VoterComparison:
         for peer in self._peers.values():
             peer.compare()
             peer.clear_restore(hides_state=self._hides_state)
+
+    def fingerprints(self) -> Fingerprints:
+        """This voter's newest hashes, for the others."""
+        return self._own.fingerprints(peer.restored or 0 for peer in self._peers.values())
+
+    def so_far(self) -> ComparedSoFar | None:
+        """How far this voter has been compared; None if there is no other."""
+        peers, basis = self._peers, self._own.basis
+        if not peers:
+            return None
+        return ComparedSoFar(
+            self._with_majority(peer.results.equal for peer in peers.values()),
+            self._with_majority(peer.states.equal for peer in peers.values()),
+            tuple(voter for (voter, _), peer in peers.items() if peer.is_apart),
+            tuple(voter for (voter, _), peer in peers.items() if not peer.is_same_machine),
+            basis.versions,
+            basis.why_not,
+        )
+
+    def _with_majority(self, slots: Iterable[int]) -> int:
+        """The newest of the others' ``slots`` that enough have reached for a majority."""
+        return min(sorted(slots, reverse=True)[: self._majority - 1])
 
     def compared(self) -> tuple[Compared, ...]:
         """This voter's findings, for the others. A voter of an older version gives way to any
@@ -231,15 +307,26 @@ class VoterComparison:
     def agreed(self) -> Fingerprints:
         """This voter's newest hashes that a majority shares."""
         own, peers = self._own, self._peers.values()
-        results = self._shared(own.results, [peer.results.other for peer in peers])
-        states = self._shared(own.states, [peer.states.other for peer in peers])
-        return Fingerprints(own.machine, own.shape, results, states if self._states_count else ())
+        results = self._shared(own.results, [peer.results for peer in peers])
+        states = self._shared(own.states, [peer.states for peer in peers if peer.is_same_shape])
+        if not self._states_count:
+            states = ()
+        return Fingerprints(own.machine, own.shape, results, states, recent=self._shared_recent())
 
-    def _shared(self, own: Hashes, others: list[Hashes]) -> tuple[tuple[int, int], ...]:
+    def _shared_recent(self) -> tuple[Recent, ...]:
+        if self._majority == 1:
+            return self._own.recent()
+        equal = [peer.recent_equal for peer in self._peers.values() if peer.recent_equal]
+        for first, last, value in sorted(equal, key=lambda each: each[1], reverse=True):
+            if 1 + sum(each[0] <= first and last <= each[1] for each in equal) >= self._majority:
+                return ((first, last, value),)
+        return ()
+
+    def _shared(self, own: Hashes, others: list[_Series]) -> tuple[tuple[int, int], ...]:
         shared = [
             (slot, own[slot])
             for slot in sorted(own)[-4 * HASHES_SENT :]
-            if 1 + sum(other.get(slot) == own[slot] for other in others) >= self._majority > 0
+            if 1 + sum(other.shares(slot) for other in others) >= self._majority > 0
         ]
         return tuple(shared[-HASHES_SENT:])
 
@@ -253,11 +340,12 @@ class ListenerComparison:
     whose class it lacks, nothing is compared.
 
     Comparing states is optional, but only equal states end a difference. If :meth:`wants_state` is
-    true, call ``capture()``, compute ``state_hash(capture.sessions, capture.machine)`` in any
-    thread, and pass that to ``hashes.add_state``. Use the comparison itself in one thread only.
+    true, call ``capture()``, read a ``StateHash`` of it in any thread, and pass its value and
+    basis to ``hashes.add_state``. Use the comparison itself in one thread only.
     """
 
     def __init__(self, own: OwnHashes) -> None:
+        self._own = own
         self._voters = _Pair(own)
 
     def hear(self, agreed: Fingerprints | None) -> None:
@@ -273,7 +361,12 @@ class ListenerComparison:
         return applied in states.other and applied not in states.own
 
     @property
+    def is_apart(self) -> bool:
+        """Whether it is known that this listener's state cannot be compared with the voters'."""
+        return self._voters.is_apart or bool(self._own.basis.why_not)
+
+    @property
     def differs_since(self) -> int:
         """The slot at which this listener was first seen to differ; 0 if it does not differ."""
         self._voters.compare()
-        return self._voters.since()
+        return self._voters.since(states=not self._own.basis.is_loose)

@@ -2,13 +2,18 @@
 
 The hash chain proves that replicas have the same log. These hashes show whether they made the same
 of it. They leave out all that may differ between correct replicas. ``comparison`` compares them.
+
+Equal states need not have equal bytes. A machine says so among the chunks of its snapshot, with a
+:class:`BasisChunk`, because it may find that out only while it writes them.
 """
 
 from __future__ import annotations
 
 import hashlib
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Final, TypeAlias
+from itertools import islice
+from typing import Final, NamedTuple, Self, TypeAlias
 from zlib import crc32
 
 import msgspec
@@ -23,11 +28,64 @@ HASHES_SENT: Final = 4
 
 Hashes: TypeAlias = dict[int, int]
 """Hashes by slot."""
+Recent: TypeAlias = tuple[int, int, int]
+"""The first and the last of some slots, and the hash of their results."""
 Comparable: TypeAlias = Callable[[bytes, bytes], bytes]
 """(command, result) -> the part of the result that must be equal at all replicas."""
 
 _FAILED: Final = OutcomeStatus.FAILED
+_HALF_BITS: Final = 31
+_HALF: Final = (1 << _HALF_BITS) - 1
 _encoder: Final = msgspec.msgpack.Encoder()
+
+
+class StateBasis(NamedTuple):
+    """The terms on which the hash of one state can be compared with another."""
+
+    versions: tuple[str, ...] = ()
+    """What its bytes depend on, such as "Python 3.12". The other must have the same."""
+    why_not: str = ""
+    """Why it cannot be compared at all, and what to do, in sentences; "" if it can."""
+    is_loose: bool = False
+    """Whether equal states may have different hashes, so that a difference proves nothing."""
+    has_content: bool = False
+    """Whether it has two halves: one of the bytes, and one of what they mean. States are equal if
+    either half is."""
+
+    def joined(self, other: StateBasis) -> StateBasis:
+        """The basis of a state that has a part with each of the two."""
+        return StateBasis(
+            tuple(sorted({*self.versions, *other.versions})),
+            self.why_not or other.why_not,
+            self.is_loose or other.is_loose,
+            self.has_content or other.has_content,
+        )
+
+
+EXACT: Final = StateBasis()
+"""The basis of a state whose bytes are equal at all correct replicas."""
+
+
+class BasisChunk(bytes):
+    """An empty chunk of a snapshot, which adds to the :class:`StateBasis` of its hash. With
+    ``content``, that is what the chunks up to the next ``BasisChunk`` mean."""
+
+    basis: StateBasis
+    content: bytes | None
+
+    def __new__(
+        cls,
+        versions: Iterable[str] = (),
+        *,
+        why_not: str = "",
+        is_loose: bool = False,
+        content: bytes | None = None,
+    ) -> Self:
+        """The arguments are those of the basis."""
+        chunk = super().__new__(cls)
+        chunk.basis = StateBasis(tuple(versions), why_not, is_loose, content is not None)
+        chunk.content = content
+        return chunk
 
 
 def keep(hashes: Hashes, slot: int, value: int) -> None:
@@ -50,7 +108,11 @@ class OwnHashes:
         self, machine: str, shape: object = "", comparable: Comparable | None = None
     ) -> None:
         self.machine: Final = crc32(machine.encode())
-        self.shape: Final = crc32(repr(shape).encode())
+        self._class_shape: Final = crc32(repr(shape).encode())
+        self.shape = self._class_shape
+        """It covers ``basis`` too, so that older versions compare no states that have one."""
+        self.basis = EXACT
+        """That of all ``states``."""
         self.results: Final[Hashes] = {}
         """For each span that this replica has applied from start to end, by its last slot."""
         self.states: Final[Hashes] = {}
@@ -58,7 +120,9 @@ class OwnHashes:
         """The slot since which the replica has run without a restore; 0: it never had one."""
         self.span_slots = CHAIN_CHECK_SLOTS
         self._comparable = comparable
-        self._first = self._next = self._hash = 0
+        self._first = self._next = self._hash = self._last = 0
+        self._outcomes: Final[deque[int]] = deque(maxlen=2 * CHAIN_CHECK_SLOTS)
+        """A hash for each slot up to ``_last``. The older half is for replicas that are behind."""
 
     def applied(self, slot: int, command: bytes, delivered: Delivered | None) -> None:
         """Add the outcome of ``slot``. This runs for every commit, so it uses a CRC.
@@ -67,27 +131,70 @@ class OwnHashes:
         its session still holds it depends on the length of texts."""
         if slot != self._next:  # a new span, or the replica was restored
             self._first, self._hash = slot, 0
-        self._next = slot + 1
+            if slot != self._last + 1:
+                self._outcomes.clear()
+        self._last, self._next, outcome = slot, slot + 1, 0
         if delivered is not None and delivered.slot == slot and delivered.status <= _FAILED:
             body = delivered.body
             if delivered.status:  # the message of the exception follows its class name
                 body = body.partition(b"\n")[0]
             elif self._comparable is not None:
                 body = self._comparable(command, body)
-            self._hash = crc32(body, self._hash + 2 * slot + delivered.status)
+            seed = 2 * slot + delivered.status
+            self._hash, outcome = crc32(body, self._hash + seed), crc32(body, seed)
+        self._outcomes.append(outcome)
         if not slot % self.span_slots:
             self._next = 0
             if slot - self._first + 1 == self.span_slots:
                 keep(self.results, slot, self._hash)
 
-    def add_state(self, slot: int, value: int) -> None:
-        """Add the :class:`StateHash` of the state after ``slot``."""
-        keep(self.states, slot, value)
+    def results_of(self, first: int, last: int) -> int | None:
+        """The hash of the results of these slots. None unless this replica has applied them all
+        lately, and since its last restore."""
+        oldest = self._last + 1 - len(self._outcomes)
+        if not max(oldest, self.restored + 1) <= first <= last <= self._last:
+            return None
+        outcomes = list(islice(self._outcomes, first - oldest, last + 1 - oldest))
+        return crc32(_encoder.encode(outcomes))
 
-    def fingerprints(self) -> Fingerprints:
-        """The newest hashes, for a message."""
-        results, states = newest(self.results), newest(self.states)
-        return Fingerprints(self.machine, self.shape, results, states, self.restored)
+    def recent(self, others_restored: Iterable[int] = ()) -> tuple[Recent, ...]:
+        """The hash of the newest results, of at most a span, and a shorter one for each replica
+        that was restored meanwhile. The longest comes first."""
+        after = max(self.restored, self._last - self.span_slots)
+        firsts = sorted({max(after, each) + 1 for each in (after, *others_restored)})
+        hashes = ((first, self.results_of(first, self._last)) for first in firsts)
+        return tuple((first, self._last, value) for first, value in hashes if value is not None)
+
+    def add_state(self, slot: int, value: int, basis: StateBasis = EXACT) -> None:
+        """Add the :class:`StateHash` of the state after ``slot``."""
+        shape = self._class_shape
+        if basis.versions or basis.has_content:
+            shape = crc32(_encoder.encode((basis.versions, basis.has_content)), shape)
+        if shape != self.shape or basis.why_not:
+            self.states.clear()
+        # Once loose, always loose: a difference that was found then must not count later.
+        self.basis = basis._replace(is_loose=basis.is_loose or self.basis.is_loose)
+        self.shape = shape
+        if not basis.why_not:
+            keep(self.states, slot, value)
+
+    def is_same_state(self, one: int, other: int) -> bool:
+        """Whether two hashes with this replica's ``shape`` are those of equal states."""
+        if not self.basis.has_content:
+            return one == other
+        return one >> _HALF_BITS == other >> _HALF_BITS or one & _HALF == other & _HALF
+
+    def fingerprints(self, others_restored: Iterable[int] = ()) -> Fingerprints:
+        """The newest hashes, for a message to replicas that were last restored at these slots."""
+        return Fingerprints(
+            self.machine,
+            self.shape,
+            newest(self.results),
+            newest(self.states),
+            self.restored,
+            self.recent(others_restored),
+            self.basis.is_loose,
+        )
 
 
 class StateHash:
@@ -98,6 +205,11 @@ class StateHash:
         self._sessions = sessions
         self._machine = machine
         self._hash = hashlib.blake2b(digest_size=8)
+        self._content: hashlib.blake2b | None = None
+        """The same hash, but with the ``content`` of some chunks in place of their bytes."""
+        self._is_replaced = False
+        self.basis = EXACT
+        """What the chunks that have been read say about comparing."""
         self.size_bytes = 0
         """The size of the chunks that have been read."""
 
@@ -109,19 +221,36 @@ class StateHash:
             fields = (name, each.next, each.unanswered, each.used_slot, each.owner)
             self._hash.update(_encoder.encode(fields))
         for chunk in self._machine:
+            if isinstance(chunk, BasisChunk):
+                self._note(chunk)
+            elif self._content is not None and not self._is_replaced:
+                self._content.update(chunk)
             self._hash.update(chunk)
             self.size_bytes += len(chunk)
             yield chunk
 
+    def _note(self, chunk: BasisChunk) -> None:
+        self.basis = self.basis.joined(chunk.basis)
+        self._is_replaced = chunk.content is not None
+        if chunk.content is not None:
+            self._content = self._content or self._hash.copy()
+            self._content.update(chunk.content)
+
     @property
     def value(self) -> int:
         """The hash, once all :meth:`chunks` have been read."""
-        return int.from_bytes(self._hash.digest(), "big") >> 1
+        value = int.from_bytes(self._hash.digest(), "big") >> 1
+        if self._content is None:
+            return value
+        content = int.from_bytes(self._content.digest(), "big")
+        return (content & _HALF) << _HALF_BITS | value & _HALF
+
+    def read(self) -> Self:
+        """Read all chunks at once. It takes about as long as encoding a snapshot."""
+        deque(self.chunks(), 0)
+        return self
 
 
 def state_hash(sessions: Sessions, machine: Iterable[bytes]) -> int:
-    """Compute a :class:`StateHash` at once. It takes about as long as encoding a snapshot."""
-    hashed = StateHash(sessions, machine)
-    for _ in hashed.chunks():
-        pass
-    return hashed.value
+    """The value of a :class:`StateHash`, for a machine whose states need no basis."""
+    return StateHash(sessions, machine).read().value

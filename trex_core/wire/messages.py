@@ -268,13 +268,17 @@ class Fingerprints(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A replica's newest hashes, each as (slot, hash): of the ``results`` of the CHAIN_CHECK_SLOTS
     slots that end there, and of the ``states`` there. Results are comparable if ``machine`` is
     equal, states if ``shape`` is too (``monitoring.fingerprints``). ``restored`` is the slot since
-    which the replica has run without a restore; None from older versions."""
+    which the replica has run without a restore; None from older versions. ``recent`` has hashes of
+    its newest results, each as (first slot, last slot, hash). ``is_loose`` is as in
+    ``fingerprints.StateBasis``."""
 
     machine: Number
     shape: Number
     results: tuple[tuple[Number, Number], ...] = ()
     states: tuple[tuple[Number, Number], ...] = ()
     restored: Number | None = None
+    recent: tuple[tuple[Number, Number, Number], ...] = ()
+    is_loose: bool = False
 
 
 class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -295,7 +299,7 @@ class Compared(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Divergence(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's report that it differs from ``voters``, first seen at slot ``since``. ``outvoted``:
     they are a majority that agrees, and their restores are not the cause. ``only_bytes``: only the
-    snapshots of a ``Machine`` of the user's differ, which equal states may cause too. ``restored``
+    bytes of snapshots are known to differ, which equal states may cause too. ``restored``
     is ``Fingerprints.restored`` of this voter, and ``others_restored`` of each of ``voters``."""
 
     since: Number
@@ -304,6 +308,20 @@ class Divergence(msgspec.Struct, frozen=True, array_like=True, gc=False):
     only_bytes: bool = False
     restored: Number | None = None
     others_restored: tuple[Number | None, ...] = ()
+
+
+class ComparedSoFar(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How far a voter has been compared. ``results`` and ``states`` are the newest slots at which
+    they were equal to those of a majority (0: none since its start). Its state cannot be compared
+    with those of the voters ``apart``, and its results not with those of ``results_apart``.
+    ``versions`` and ``why_not`` are as in ``fingerprints.StateBasis``."""
+
+    results: Number = 0
+    states: Number = 0
+    apart: tuple[Number, ...] = ()
+    results_apart: tuple[Number, ...] = ()
+    versions: tuple[str, ...] = ()
+    why_not: str = ""
 
 
 # --- voter to voter -------------------------------------------------------------------------
@@ -1229,6 +1247,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """Some of the listeners that report a ``differs_since``, by name, with that slot."""
     restored_slot: Number | None = None
     """The slot since which it has run without a restore or a restart; None from older versions."""
+    compared: ComparedSoFar | None = None
+    """None from older versions, and from a voter that has no other to compare with."""
     service_warnings: tuple[str, ...] = ()
     """What it has found in the service's class since its start, such as the use of a clock."""
 

@@ -117,7 +117,7 @@ class SnapshotWriter:
         report: StatusReporter,
         voter: int,
         on_done: Callable[[], None],
-        on_hashed: Callable[[int, int], None],
+        on_hashed: Callable[[int, StateHash], None],
     ) -> None:
         self._snapshots = snapshots
         self._kept = kept
@@ -258,7 +258,7 @@ class SnapshotWriter:
                     continue
                 self._report.snapshot_ended("")
                 self._report.state_size = hashed.size_bytes, capture.slot
-                self._on_hashed(capture.slot, hashed.value)
+                self._on_hashed(capture.slot, hashed)
                 self._report.snapshot_slot = max(self._report.snapshot_slot, capture.slot)
                 if oldest:
                     self._journal.delete_below(oldest)

@@ -24,6 +24,7 @@ from trex_paxos.core.replica import name_of
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
+    ComparedSoFar,
     Divergence,
     Fingerprints,
     PeerView,
@@ -142,6 +143,7 @@ class StatusReporter:
         machine = replica.machine
         self._service = ServiceReporter(machine) if isinstance(machine, ServiceMachine) else None
         self.divergence: Divergence | None = None
+        self.compared: ComparedSoFar | None = None
         self.agreed: Fingerprints | None = None
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
         self._write_error = self._read_error = ""
@@ -287,6 +289,7 @@ class StatusReporter:
             snapshot_error=self.snapshot_error,
             differing_listeners=self.differing_listeners,
             restored_slot=self._replica.hashes.restored,
+            compared=self.compared,
             used=self._replica.used,
             machine=name_of(self._replica.machine),
             service_warnings=self._replica.service_warnings,

@@ -39,6 +39,7 @@ from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
 from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step, window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation, check_step
@@ -960,9 +961,9 @@ class Voter(OwnClients):
         for voter in self._seats.peers:
             self._transport.send(voter, message)
 
-    def _hashed(self, slot: int, value: int) -> None:
+    def _hashed(self, slot: int, hashed: StateHash) -> None:
         """Take the hash of the state after ``slot``, and tell the other voters."""
-        self.replica.hashes.add_state(slot, value)
+        self.replica.hashes.add_state(slot, hashed.value, hashed.basis)
         self._guarded(lambda: self._divergence.tell(self.state))
 
     def _each_second(self) -> None:

@@ -440,7 +440,7 @@ class ShardedMachine(ServiceMachine):
             yield piece_of(head)
             for kind, bucket, source in sources:
                 for chunk in source:
-                    yield piece_of(bytes((kind, bucket)), chunk) if chunk else b""
+                    yield piece_of(bytes((kind, bucket)), chunk) if chunk else chunk
 
         return chunks()
 

@@ -124,9 +124,9 @@ class Voters:
             side.use_voters(self.disks.values())
 
     def send(self, sender, to):
-        heard, compared = self.own[sender].fingerprints(), self.sides[sender].compared()
+        heard, compared = self.sides[sender].fingerprints(), self.sides[sender].compared()
         if sender in self.older:
-            heard = replace(heard, restored=None)
+            heard = replace(heard, restored=None, recent=())
             compared = tuple(replace(each, witness=False) for each in compared)
         self.sides[to].hear(self.disks[sender], self.boots[sender], heard, compared)
         self.sides[to].compare()

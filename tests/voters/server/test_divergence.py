@@ -135,10 +135,12 @@ async def test_a_leader_with_other_results_hands_over_each_time_and_is_not_ready
         await submit(driver, b"x")
         await here.until(lambda: outvoted(here) == [me] and here.leading() not in (None, odd))
         others = tuple(sorted(set(here.running) - {me}))
-        assert found(here)[me] == Divergence(CHAIN_CHECK_SLOTS, others, True, False, 0, (0, 0))
+        since = found(here)[me].since
+        assert found(here)[me] == Divergence(since, others, True, False, 0, (0, 0))
+        assert 0 < since <= CHAIN_CHECK_SLOTS
         failing, metrics = monitored(odd)
         assert "state" in failing and "state" not in monitored(here.running[others[0]])[0]
-        assert (metrics["trex_diverged_slot"], metrics["trex_outvoted"]) == (CHAIN_CHECK_SLOTS, 1)
+        assert (metrics["trex_diverged_slot"], metrics["trex_outvoted"]) == (since, 1)
         said = [each for each in logged(caplog, "voter.divergence.found") if each["voter"] == me]
         assert f"trex voters replace {me}" in said[-1]["advice"]
         resigned = len(logged(caplog, "voter.leader.resigns"))

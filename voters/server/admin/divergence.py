@@ -32,7 +32,6 @@ class DivergenceWatch:
         send_to_all: Callable[[ChainReport], None],
     ) -> None:
         self._voter = config.voter
-        self._replica = replica
         self._report = report
         self._send_to_all = send_to_all
         self._machine = name_of(replica.machine)
@@ -53,7 +52,7 @@ class DivergenceWatch:
         self._update()
         marks = state.chain_marks
         slot, chain = marks[-1] if marks else (0, b"")
-        fingerprints = self._replica.hashes.fingerprints()
+        fingerprints = self._comparison.fingerprints()
         self._send_to_all(ChainReport(slot, chain, fingerprints, self._comparison.compared()))
 
     def hear(self, state: State, event: Receive, report: ChainReport) -> None:
@@ -72,6 +71,7 @@ class DivergenceWatch:
         found, before = self._comparison.divergence(), self._report.divergence
         self._report.divergence = found
         self._report.agreed = self._comparison.agreed()
+        self._report.compared = self._comparison.so_far()
         if found != before:
             self._log(found)
 

@@ -30,7 +30,7 @@ class StateHasher:
     """Hashes the state of ``replica``, and passes each slot and hash to ``on_hashed``."""
 
     def __init__(
-        self, replica: Replica, report: StatusReporter, on_hashed: Callable[[int, int], None]
+        self, replica: Replica, report: StatusReporter, on_hashed: Callable[[int, StateHash], None]
     ) -> None:
         self._replica = replica
         self._report = report
@@ -79,7 +79,7 @@ class StateHasher:
         self._ended(captured_s + worked_s, why)
         if not why:
             self._report.state_size = hashed.size_bytes, slot
-            self._on_hashed(slot, hashed.value)
+            self._on_hashed(slot, hashed)
 
     def _read(self, hashed: StateHash) -> tuple[float, str | None]:
         """Read the chunks in a thread, with pauses that leave the GIL to the voter's loop. Returns

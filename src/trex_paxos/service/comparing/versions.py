@@ -1,0 +1,76 @@
+"""The versions on which the form of a service's objects depends.
+
+Replicas with other versions may write equal objects as different bytes. So they compare such states
+only if they name the same versions (``fingerprints.BasisChunk``).
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import sys
+from collections.abc import Iterable
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+_INSTALLED: Final = frozenset(("site-packages", "dist-packages"))
+
+
+def object_versions(cls: type, packages: Iterable[str] = ()) -> tuple[str, ...]:
+    """The versions of Python, of ``packages`` and of the source of ``cls`` and its bases.
+
+    Each package is read once. So call this when the class is loaded: later, a deployment may have
+    replaced the files of a replica that still runs the old code.
+    """
+    own = _top_level(base.__module__ for base in cls.__mro__)
+    versions = {f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"}
+    versions.update(map(_source_version, own))
+    versions.update(map(_package_version, _top_level(packages) - own))
+    return tuple(sorted(versions))
+
+
+def _top_level(modules: Iterable[str]) -> set[str]:
+    """The packages of ``modules``, without those that come with Python."""
+    return {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
+
+
+def _places(package: str) -> list[Path]:
+    """The folders of a package, or the file of a module. Nothing is imported."""
+    if (module := sys.modules.get(package)) is not None:
+        folders, file = getattr(module, "__path__", None), getattr(module, "__file__", None)
+    elif (spec := find_spec(package)) is not None:
+        folders, file = spec.submodule_search_locations, spec.origin
+    else:
+        return []
+    return [Path(each) for each in folders or [file] if each]
+
+
+@functools.cache
+def _package_version(package: str) -> str:
+    """The number of an installed release. Any other code may change without a new number."""
+    if not any(_INSTALLED.intersection(place.parts) for place in _places(package)):
+        return _source_version(package)
+    from importlib import metadata  # it takes long to import, and most services never get here
+
+    try:
+        numbers = {metadata.version(package)}
+    except metadata.PackageNotFoundError:  # it is installed under another name, as yaml is
+        numbers = set(map(metadata.version, metadata.packages_distributions().get(package, ())))
+    return f"{package} {' '.join(sorted(numbers))}" if numbers else _source_version(package)
+
+
+@functools.cache
+def _source_version(package: str) -> str:
+    """A hash of all the package's files: which of them are imported differs between programs."""
+    hashes = []
+    for place in _places(package):
+        for file in place.rglob("*.py") if place.is_dir() else [place]:
+            try:
+                source = file.read_bytes().replace(b"\r\n", b"\n")
+            except OSError:  # such as a dead link, which Python cannot import either
+                continue
+            name = file.relative_to(place).as_posix()
+            hashes.append(hashlib.blake2b(f"{name!a}".encode() + source).digest())
+    digest = hashlib.blake2b(b"".join(sorted(hashes)), digest_size=4)
+    return f"{package} (source {digest.hexdigest()})"
