@@ -34,6 +34,8 @@ Comparable: TypeAlias = Callable[[bytes, bytes], bytes]
 """(command, result) -> the part of the result that must be equal at all replicas."""
 
 _FAILED: Final = OutcomeStatus.FAILED
+_CRC_MASK: Final = (1 << 32) - 1
+"""``crc32`` ignores the higher bits of its start, but since Python 3.15 it warns of them."""
 _HALF_BITS: Final = 31
 _HALF: Final = (1 << _HALF_BITS) - 1
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -141,7 +143,8 @@ class OwnHashes:
             elif self._comparable is not None:
                 body = self._comparable(command, body)
             seed = 2 * slot + delivered.status
-            self._hash, outcome = crc32(body, self._hash + seed), crc32(body, seed)
+            self._hash = crc32(body, (self._hash + seed) & _CRC_MASK)
+            outcome = crc32(body, seed & _CRC_MASK)
         self._outcomes.append(outcome)
         if not slot % self.span_slots:
             self._next = 0

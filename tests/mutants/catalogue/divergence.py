@@ -15,8 +15,8 @@ MUTANTS = (
         "results-are-not-hashed",
         "every result counts",
         "trex_core/monitoring/fingerprints.py",
-        "crc32(body, self._hash",
-        "crc32(b'', self._hash",
+        "crc32(body, (self._hash",
+        "crc32(b'', (self._hash",
         "core/monitoring/test_comparison.py::test_every_result_counts_with_its_slot_and_status",
     ),
     one(
