@@ -24,7 +24,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from trex_paxos.service.values.packing import FoldedTime, decode_as, encode_unsorted
-from trex_paxos.service.values.zones import AnyTime, ZonedTime, encode_zone
+from trex_paxos.service.values.zones import AnyTime, encode_zone, zoned
 
 Column: TypeAlias = list[Any]
 
@@ -227,7 +227,7 @@ class ScalarKind(ValueKind):
                     if key not in zones:
                         zones[key] = _zone_at(at, value)
                         walk.has_kept_more = True
-                    packed[at] = ZonedTime(value, zones[key])
+                    packed[at] = zoned(value, zones[key])
                 elif cls is dt.time and not _has_plain_zone(value):
                     fault = "has a zone that would be lost. Use an offset of whole minutes, or none"
                     raise Unfaithful(at, fault)

@@ -2,7 +2,7 @@
 
 msgspec does the work. This module adds what it lacks. Sets can be written sorted while dictionaries
 keep their order. Extension 1 is an integer beyond 64 bits (big endian, signed). Extension 2 is a
-date and time, or a time, whose ``fold`` is 1 (ISO 8601). Only a state may have extensions 3 and 4:
+date and time, or a time, whose ``fold`` is 1 (ISO 8601). Only a state may have extension 3:
 see ``zones``.
 """
 
@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from trex_paxos.service.values.zones import ZONED_CODES, ZonedTime, decode_zoned
+from trex_paxos.service.values.zones import ZONED_CODE, ZonedTime, decode_zoned
 
 DEPTH_MAX: Final = 32
 """How deep the containers and objects in an argument may be nested."""
@@ -34,7 +34,6 @@ IS_STATE: Final = ContextVar("is_state", default=False)
 as 0.2.0 did."""
 
 _BIG_CODE, _FOLDED_CODE = 1, 2
-_ZONED_CODES: Final = frozenset(ZONED_CODES.values())
 _SMALL: Final = range(-(1 << 63), 1 << 64)
 _SHORT_MAP, _SHORT_ARRAY, _LONG_ARRAYS = 0x8, 0x9, (0xDC, 0xDD)
 _LONG_MAPS: Final = {0xDE: 3, 0xDF: 5}
@@ -56,7 +55,7 @@ class FoldedTime:
 
 def _extension(value: object) -> msgspec.msgpack.Ext:
     if type(value) is ZonedTime:
-        return value.extension
+        return msgspec.msgpack.Ext(ZONED_CODE, value)
     if type(value) is FoldedTime:
         return msgspec.msgpack.Ext(_FOLDED_CODE, value.text.encode())
     if type(value) is not _BigInteger:
@@ -65,7 +64,8 @@ def _extension(value: object) -> msgspec.msgpack.Ext:
     return msgspec.msgpack.Ext(_BIG_CODE, data)
 
 
-def _extended(code: int, data: memoryview) -> int | dt.datetime | dt.time:
+def extension_value(code: int, data: memoryview) -> int | dt.datetime | dt.time:
+    """The value of an extension that an argument may have, too."""
     if code == _BIG_CODE:
         return int.from_bytes(data, signed=True)
     if code != _FOLDED_CODE:
@@ -74,17 +74,18 @@ def _extended(code: int, data: memoryview) -> int | dt.datetime | dt.time:
     return (dt.datetime if "T" in text else dt.time).fromisoformat(text).replace(fold=1)
 
 
-def extended_in_state(code: int, data: memoryview) -> object:
-    """The value of any extension that a state may have."""
-    return decode_zoned(code, bytes(data)) if code in _ZONED_CODES else _extended(code, data)
+def _value_in_state(code: int, data: memoryview) -> object:
+    if code == ZONED_CODE:
+        return decode_zoned(data.tobytes())
+    return extension_value(code, data)
 
 
 _encoder: Final = msgspec.msgpack.Encoder(enc_hook=_extension)
 _filling: Final = msgspec.msgpack.Encoder(
     enc_hook=lambda value: None if value is msgspec.UNSET else _extension(value)
 )
-_untyped: Final = msgspec.msgpack.Decoder(ext_hook=_extended)
-_of_state: Final = msgspec.msgpack.Decoder(ext_hook=extended_in_state)
+_untyped: Final = msgspec.msgpack.Decoder(ext_hook=extension_value)
+_of_state: Final = msgspec.msgpack.Decoder(ext_hook=_value_in_state)
 _array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _HIDDEN_KEY, _CONTENT_KEY = map(_encoder.encode, (HIDDEN, CONTENT))
 

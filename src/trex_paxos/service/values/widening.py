@@ -63,7 +63,8 @@ def _widened_class(cls: type[Any], copies: dict[type, type]) -> type:
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
         hints = cls.__annotations__
         defaults = [UNSET] * len(cls._field_defaults)  # type: ignore[attr-defined]
-        copy = namedtuple("Row", cls._fields, defaults=defaults)  # type: ignore[misc]  # noqa: PYI024
+        named_tuple: Any = namedtuple
+        copy = named_tuple("Row", cls._fields, defaults=defaults)  # noqa: PYI024
         copy.__annotations__ = {}
     else:
         return cls

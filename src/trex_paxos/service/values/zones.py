@@ -1,14 +1,13 @@
 """The zones of dates and times in a state, from feature level 7 on.
 
-msgspec writes a ``datetime`` with a zone as a moment in UTC. A :class:`ZonedTime` has its local
-time and ``fold``, in the bytes that pickle uses for them, and after these its zone.
+msgspec writes a ``datetime`` with a zone as a moment in UTC. A :class:`ZonedTime` has three parts:
+a length, that many bytes as pickle has them for the local time and ``fold``, and the zone.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 import importlib
-from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
@@ -18,11 +17,11 @@ import msgspec
 
 AnyTime: TypeAlias = dt.datetime | dt.time
 
-ZONED_CODES: Final = {dt.datetime: 3, dt.time: 4}
-"""Their extensions of MessagePack."""
-_CLASSES: Final[dict[int, tuple[Any, int]]] = {3: (dt.datetime, 10), 4: (dt.time, 6)}
-"""The class for each extension, and the length of its local time."""
-_MICROSECOND: Final = dt.timedelta(microseconds=1)
+ZONED_CODE: Final = 3
+"""The extension of MessagePack for it."""
+_CLASSES: Final[dict[int, Any]] = {10: dt.datetime, 6: dt.time}
+"""By the length of the local time."""
+MICROSECOND: Final = dt.timedelta(microseconds=1)
 
 
 class StoredZone(msgspec.Struct, array_like=True):
@@ -37,24 +36,25 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 decode_zone: Final = msgspec.msgpack.Decoder(StoredZone).decode
 
 
-class ZonedTime:
+class ZonedTime(bytes):
     """The wire form of a time with its zone. Unlike an extension, it can be the key of a dict."""
 
-    __slots__ = ("extension",)
+    __slots__ = ()
 
-    def __init__(self, value: AnyTime, zone: bytes) -> None:
-        local: bytes = value.__reduce_ex__(4)[1][0]  # type: ignore[assignment]
-        self.extension: Final = msgspec.msgpack.Ext(ZONED_CODES[type(value)], local + zone)
+
+def zoned(value: AnyTime, zone: bytes) -> ZonedTime:
+    """The wire form of a time. ``zone`` is from :func:`encode_zone`."""
+    local: bytes = value.__reduce_ex__(4)[1][0]  # type: ignore[assignment]
+    return ZonedTime(b"%c%b%b" % (len(local), local, zone))
 
 
 def encode_zone(zone: Any) -> bytes:  # noqa: ANN401 - of any class
     """The bytes of a zone. None of them if it would not come back as it is."""
     cls = type(zone)
     if cls is dt.timezone:
-        offset, *name = zone.__getinitargs__()  # tzname() would invent a name
-        return _encode(StoredZone("timezone", offset // _MICROSECOND, *name))
+        return _encoded_offset("timezone", *zone.__getinitargs__())  # tzname() invents a name
     if cls.__name__ == "TzInfo" and cls.__module__.startswith("pydantic_core"):
-        return _encode(StoredZone("TzInfo", zone.utcoffset(None) // _MICROSECOND))
+        return _encoded_offset("TzInfo", zone.utcoffset(None))
     if cls is ZoneInfo and zone.key:
         with suppress(LookupError, ValueError):
             if ZoneInfo(zone.key) is zone:  # else it may have other rules, read from a file
@@ -62,9 +62,15 @@ def encode_zone(zone: Any) -> bytes:  # noqa: ANN401 - of any class
     return b""
 
 
+@lru_cache(maxsize=1024)
+def _encoded_offset(sort: str, offset: dt.timedelta, name: str | None = None) -> bytes:
+    """Each time that was parsed from a text has a zone of its own."""
+    return _encode(StoredZone(sort, offset // MICROSECOND, name))
+
+
 def zone_of(stored: StoredZone) -> dt.tzinfo:
     """The zone itself. Raises ``ValueError``."""
-    offset = stored.offset_us * _MICROSECOND
+    offset = stored.offset_us * MICROSECOND
     if stored.sort == "timezone":
         return dt.timezone(offset) if stored.name is None else dt.timezone(offset, stored.name)
     try:
@@ -87,10 +93,14 @@ def _zone_in(data: bytes) -> dt.tzinfo:
     return zone_of(decode_zone(data))
 
 
-def decode_zoned(
-    code: int, data: bytes, zone_in: Callable[[bytes], dt.tzinfo] = _zone_in
-) -> AnyTime:
-    """The time that the extension of a :class:`ZonedTime` stands for."""
-    cls, length = _CLASSES[code]
-    value: AnyTime = cls(data[:length], zone_in(data[length:]))
+def decode_zoned(data: bytes) -> AnyTime:
+    """The time that the bytes of a :class:`ZonedTime` stand for."""
+    end = data[0] + 1
+    value: AnyTime = _CLASSES[data[0]](data[1:end], _zone_in(data[end:]))
     return value
+
+
+def split_zoned(data: bytes) -> tuple[AnyTime, bytes]:
+    """As :func:`decode_zoned`, but the local time and the bytes of its zone."""
+    end = data[0] + 1
+    return _CLASSES[data[0]](data[1:end]), data[end:]
