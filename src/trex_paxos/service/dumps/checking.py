@@ -14,13 +14,21 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable
 from decimal import Decimal
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
 from trex_paxos.service.dumps.dumping import DumpError
-from trex_paxos.service.dumps.showing import EXACT_MAX, OF_MODEL, escaped, has_text_keys
+from trex_paxos.service.dumps.showing import (
+    EXACT_MAX,
+    OF_MODEL,
+    Place,
+    escaped,
+    has_text_keys,
+    path_of,
+)
+from trex_paxos.service.dumps.times import OF_PYDANTIC, has_unusual_zone, time_in
 from trex_paxos.service.values.containers import (
     DequeKind,
     DictKind,
@@ -31,13 +39,11 @@ from trex_paxos.service.values.containers import (
 from trex_paxos.service.values.kinds import ScalarKind, TextKind, ValueKind, Walk
 from trex_paxos.service.values.models import ModelKind
 from trex_paxos.service.values.objects import ObjectKind
-from trex_paxos.service.values.packing import encode_unsorted
+from trex_paxos.service.values.packing import encode_unsorted, unpacking_state
 from trex_paxos.service.values.unions import ClassUnionKind, UnionKind
-from trex_paxos.service.values.untyped import CONTAINERS, SCALARS, encode_attributes
+from trex_paxos.service.values.untyped import CONTAINERS, LOCALS, SCALARS, encode_attributes
 
 FAULTS_MAX: Final = 20
-Place: TypeAlias = "tuple[Place, str | int] | None"
-"""The way to a value: that to its parent, and its key or index."""
 
 _MARKS: Final = ("$int", "$float", "$base64", "$fold")
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]*")
@@ -66,27 +72,19 @@ def parsed(data: bytes) -> object:
         raise DumpError(f"it is cut off, or is not valid JSON: {error}") from error
 
 
-def _path(place: Place) -> str:
-    """A path as jq takes it."""
-    if place is None:
-        return ""
-    outer, step = _path(place[0]), place[1]
-    if isinstance(step, str) and step.isascii() and step.isidentifier():
-        return f"{outer}.{step}"
-    return f"{outer or '.'}[{json.dumps(step, ensure_ascii=False)}]"
-
-
 class JsonReader:
     """Collects the faults of one file. Its methods return None for a value with a fault."""
 
     def __init__(self) -> None:
         self.faults: Final[list[str]] = []
+        self.exact: Collection[str] = ()
+        """The paths of the values whose JSON hides their class."""
         self._fields: dict[ValueKind, dict[str, ValueKind]] = {}
         self._required: dict[ValueKind, set[str]] = {}
 
     def fault(self, place: Place, text: str) -> None:
         """Note a fault. Raises :class:`DumpError` when there are enough."""
-        self.faults.append(f"{_path(place) or '.'}: {text}")
+        self.faults.append(f"{path_of(place) or '.'}: {text}")
         if len(self.faults) >= FAULTS_MAX:
             raise DumpError(*self.faults, "there may be more faults")
 
@@ -115,24 +113,25 @@ class JsonReader:
     def value(self, kind: ValueKind, value: object, place: Place) -> Any:  # noqa: ANN401
         """The value of the type ``kind`` that the JSON stands for."""
         before = len(self.faults)
-        wire = self._wire(kind, value, place)
-        try:
-            return kind.unpack([wire])[0] if len(self.faults) == before else None
-        except Exception as error:  # noqa: BLE001 - whatever a field's default raises
-            self.fault(place, f"its objects cannot be made: {error!r:.200}")
-            return None
+        with unpacking_state():
+            wire = self._wire(kind, value, place)
+            try:
+                return kind.unpack([wire])[0] if len(self.faults) == before else None
+            except Exception as error:  # noqa: BLE001 - whatever a field's default raises
+                self.fault(place, f"its objects cannot be made: {error!r:.200}")
+                return None
 
     def _misfit(self, place: Place, wanted: str, value: object, why: object = "") -> Any:  # noqa: ANN401
         found = "a list" if type(value) is list else "an object"
         found = found if isinstance(value, list | dict) else json.dumps(value)
         self.fault(place, f"expected {wanted}, found {found:.60}{f' ({why})' if why else ''}")
 
-    def _wire(self, kind: ValueKind, value: Any, place: Place) -> Any:  # noqa: ANN401
-        cls = type(kind)
+    def _wire(self, kind: ValueKind, value: Any, place: Place, *, is_key: bool = False) -> Any:  # noqa: ANN401
         try:
-            if cls is ScalarKind:
-                return _single(kind, value)
-            if cls is UnionKind or cls is ClassUnionKind:
+            if type(kind) is ScalarKind:
+                made = _single(kind, value)
+                return self._exactly(kind, made, place) if self.exact and not is_key else made
+            if type(kind) in (UnionKind, ClassUnionKind):
                 return self._union(kind, value, place)
             if isinstance(kind, ObjectKind | TypedDictKind | DictKind | DequeKind):
                 if isinstance(value, dict):
@@ -151,6 +150,15 @@ class JsonReader:
             self._misfit(place, kind.name, value)
         return None
 
+    def _exactly(self, kind: ScalarKind, value: Any, place: Place) -> Any:  # noqa: ANN401
+        """``value`` with the class that it had, if its path is listed and it still fits that."""
+        cls = type(value)
+        is_int = cls is float and kind.keeps_ints and value.is_integer()
+        is_offset = cls in (dt.datetime, dt.time) and type(value.tzinfo) is dt.timezone
+        if not (is_int or is_offset) or path_of(place) not in self.exact:
+            return value
+        return int(value) if is_int else time_in(value.isoformat() + OF_PYDANTIC, fold=value.fold)
+
     def _union(self, kind: ValueKind, value: Any, place: Place) -> Any:  # noqa: ANN401
         members = {
             each: member
@@ -160,7 +168,7 @@ class JsonReader:
         if type(value) is list:
             fit = [it for it in members if type(it) in (ItemsKind, TupleKind)]
         elif not isinstance(value, dict) or any(mark in value for mark in _MARKS):
-            fit = [it for it in members if type(it) is TextKind and type(value) is str]
+            fit = [it for it in members if isinstance(it, TextKind) and type(value) is str]
             fit = fit or [it for it in members if type(it) is ScalarKind]
         else:
             objects = {_type_of(it): it for it in members if isinstance(it, ObjectKind)}
@@ -247,7 +255,8 @@ class JsonReader:
             is_number = forms[0].sort in ("int", "enum of int")
             for text in list(self.entries(value, place)):
                 places.append(at := (place, text))
-                keys.append(self._wire(kind.key, _key_in(text, is_number=is_number), at))
+                key = _key_in(text, is_number=is_number)
+                keys.append(self._wire(kind.key, key, at, is_key=True))
                 items.append(self._wire(kind.value, value.pop(text), at))  # frees its memory
         if len(self.faults) == before:
             self._check_distinct(kind.key, keys, places)
@@ -260,18 +269,20 @@ class JsonReader:
         for mark in OF_MODEL[1:]:
             named = self.entries(given[mark], (place, mark)) if mark in given else {}
             values = {key: self._named(it, ((place, mark), key)) for key, it in named.items()}
-            groups.append(encode_attributes(values, Walk(is_state=False)))
+            groups.append(encode_attributes(values, Walk(is_state=True, keeps_more=True)))
         if not kind.takes_others(named):
             raise ValueError('"$other" names an attribute that this class cannot have')
         return encode_unsorted((unset, *groups) if isinstance(kind, ModelKind) else groups[-1])
 
     def _named(self, value: object, place: Place) -> object:
-        given = self.entries(value, place, (*SCALARS, *CONTAINERS))
+        given = self.entries(value, place, (*SCALARS, *CONTAINERS, *LOCALS))
         if len(given) != 1:
             return self._misfit(place, 'one class and its value, as in {"int": 1}', value)
         ((name, inner),) = given.items()
         if name in SCALARS:
             return self._wire(SCALARS[name][0], inner, (place, name))
+        if name in LOCALS:
+            return self.value(LOCALS[name], inner, (place, name))
         if type(inner) is not list:
             return self._misfit((place, name), "a list", inner)
         items = [self._named(each, ((place, name), at)) for at, each in enumerate(inner)]
@@ -297,12 +308,18 @@ def _key_in(text: str, *, is_number: bool) -> object:
     return {mark: rest}
 
 
-def _single(kind: ValueKind, value: Any) -> Any:  # noqa: ANN401
+def _single(kind: ScalarKind, value: Any) -> Any:  # noqa: ANN401
     """A value that holds no others. Raises ``ValueError``."""
     cls = type(value)
     classes: tuple[Any, ...] = kind.classes
     if isinstance(value, dict):
         value = _marked(value)
+        if type(value) is int and kind.keeps_ints:
+            if kind.wire is not float:
+                msgspec.convert(value, kind.wire)  # it checks the limits
+            return value
+    elif cls is str and (dt.datetime in classes or dt.time in classes) and has_unusual_zone(value):
+        value = time_in(value)
     elif cls is int and abs(value) > EXACT_MAX and (int in classes or float not in classes):
         raise ValueError('jq rounds such a number. Write it as {"$int": "DIGITS"}')
     elif cls is float and not math.isfinite(value):
@@ -332,5 +349,5 @@ def _marked(value: dict[str, Any]) -> object:
             raise ValueError('"$int" takes decimal digits')
         return int(Decimal(text))
     if mark == "$fold":
-        return (dt.datetime if "T" in text else dt.time).fromisoformat(text).replace(fold=1)
+        return time_in(text, fold=1)
     return float(text) if mark == "$float" else base64.b64decode(text, validate=True)

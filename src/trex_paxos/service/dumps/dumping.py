@@ -20,13 +20,15 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.seed import Seed, commands_in, encode_seed, merge
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.service.buckets import GroupTable, bucket_of
-from trex_paxos.service.dumps.showing import JsonView
+from trex_paxos.service.dumps.showing import JsonView, Place, decode_stored
 from trex_paxos.service.sharded import split_holdings
-from trex_paxos.service.values.packing import decode_untyped, encode_unsorted
+from trex_paxos.service.values.packing import encode_unsorted
 
 FORMAT: Final = 1
 OWN: Final = "$snapshot"
 """The only attribute in the dump of a class that has its own ``snapshot``."""
+EXACT: Final = "exact"
+"""The key of the paths of values whose JSON hides their class. Most dumps lack it."""
 
 _MISFITS: Final = (ValueError, LookupError, TypeError, AttributeError, RuntimeError, OverflowError)
 _piece: Final = msgspec.msgpack.Decoder(tuple[str, memoryview, msgspec.Raw])
@@ -87,6 +89,7 @@ class ServiceDump:
     def __init__(self) -> None:
         self._sources: Sequence[SavedService] = ()
         self._holders: dict[int, SavedService] = {}
+        self._exact: list[str] = []
 
     def add(self, sources: Sequence[SavedService]) -> list[int]:
         """Take the buckets that are still missing from one backup of each group. Returns those that
@@ -131,7 +134,11 @@ class ServiceDump:
         yield b'{\n  "format": %d,\n  "service": %b,\n' % (FORMAT, _json(heads[0].name))
         yield b'  "level": %d,\n' % max(it.level for it in heads)
         yield b'  "time_ms": %d,\n  "state": ' % max(it.time_ms for it in heads)
+        self._exact.clear()
         yield from _members(((name, self._attribute(name, b"    ")) for name in names), b"  ")
+        if self._exact:
+            yield b",\n  %b: " % _json(EXACT)
+            yield from _joined([self._exact], b"  ")
         yield b',\n  "clusters": '
         yield from _joined([[base64.b64encode(it.rest).decode() for it in self._sources]], b"  ")
         yield b"\n}"
@@ -140,17 +147,22 @@ class ServiceDump:
         held = sorted(self._holders.items())
         held = [(at, it) for at, it in held if name == OWN or name in it.view.attributes]
 
-        def shown(at: int, source: SavedService) -> Iterator[object]:
-            return (source.view.part(name, bytes(data)) for data in source.parts(at, name))
+        def shown(at: int, source: SavedService, place: Place) -> Iterator[object]:
+            return source.view.parts(name, source.parts(at, name), place, self._exact)
 
         def is_at_home(at: int, source: SavedService) -> bool:
-            parts: Iterator[Any] = map(decode_untyped, source.parts(at, name))
+            parts: Iterator[Any] = map(decode_stored, source.parts(at, name))
             keys = chain.from_iterable(parts)
             return source.view.is_spread(name) and all(bucket_of(key) == at for key in keys)
 
+        place = (None, "state"), name
         if not self._sources[0].head.is_sharded or all(is_at_home(*each) for each in held):
-            return _joined(chain.from_iterable(shown(*each) for each in held), indent)
-        buckets = ((str(at), _joined(shown(at, it), indent + b"    ")) for at, it in held)
+            return _joined(chain.from_iterable(shown(*each, place) for each in held), indent)
+        inner = indent + b"    "
+        buckets = (
+            (str(at), _joined(shown(at, it, ((place, "$buckets"), str(at))), inner))
+            for at, it in held
+        )
         return _members([("$buckets", _members(buckets, indent + b"  "))], indent)
 
 

@@ -20,9 +20,9 @@ from trex_paxos.service import state
 from trex_paxos.service.buckets import GroupTable, bucket_of, founded
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.definition import Service
-from trex_paxos.service.dumps.checking import JsonReader, Place
-from trex_paxos.service.dumps.dumping import FORMAT, OWN, DumpError, seed_with
-from trex_paxos.service.dumps.showing import is_spread
+from trex_paxos.service.dumps.checking import JsonReader
+from trex_paxos.service.dumps.dumping import EXACT, FORMAT, OWN, DumpError, seed_with
+from trex_paxos.service.dumps.showing import Place, is_spread
 from trex_paxos.service.sharded import Holdings, machine_for, split_holdings
 from trex_paxos.service.values.containers import DictKind
 
@@ -47,7 +47,9 @@ def seed_of(document: object, cls: type, metadata_of: int | None = None) -> Iter
             "it is no whole dump, so a load would lose the other attributes and the metadata. Run "
             "`trex service dump` without an attribute, and change that: jq '.state.NAME = ...'"
         )
-    given = reader.entries(document, None, names, names)
+    given = reader.entries(document, None, (*names, EXACT), names)
+    exact = reader.value(Codec(list[str]).kind, given.get(EXACT, []), (None, EXACT))
+    reader.exact = set(exact or ())
     head = {
         name: reader.value(Codec(hint).kind, given[name], (None, name))
         for name, hint in _HEAD.items()

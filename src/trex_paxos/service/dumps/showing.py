@@ -2,31 +2,55 @@
 
 A key that begins with ``$`` marks what plain JSON would lose, also on its way through jq, which
 keeps each number as a float. A user's key that begins with ``$`` gets a second one.
+
+A number stays a number, and a time with an offset a plain text, even if that hides its class: an
+int in a float, or pydantic's class of offsets. A whole dump lists the paths of such values.
 """
 
 from __future__ import annotations
 
 import base64
 import datetime as dt
+import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.service.dumps.times import OF_PYDANTIC, ZonedText
 from trex_paxos.service.values.kinds import StoredForm
-from trex_paxos.service.values.packing import CONTENT, HIDDEN, decode_untyped, split
+from trex_paxos.service.values.packing import (
+    CONTENT,
+    HIDDEN,
+    decode_untyped,
+    extension_value,
+    split,
+)
+from trex_paxos.service.values.zones import ZONED_CODE
 
 EXACT_MAX: Final = 1 << 53
 """Up to here, a float holds each integer."""
 OF_MODEL: Final = ("$unset", "$extra", "$private", "$other")
 """What a pydantic model holds beside its fields. Other objects have only the last."""
+Place: TypeAlias = "tuple[Place, str | int] | None"
+"""The way to a value: that to its parent, and its key or index."""
 
 _SEQUENCES: Final = ("list", "set", "frozenset", "tuple")
 _OBJECTS: Final = ("object", "array", "as_")
 _MAPS: Final = ("dict", "typed dict", "deque")
+
+
+def path_of(place: Place) -> str:
+    """A path as jq takes it."""
+    if place is None:
+        return ""
+    outer, step = path_of(place[0]), place[1]
+    if isinstance(step, str) and step.isascii() and step.isidentifier():
+        return f"{outer}.{step}"
+    return f"{outer or '.'}[{json.dumps(step, ensure_ascii=False)}]"
 
 
 def escaped(key: str) -> str:
@@ -57,9 +81,60 @@ def single(value: Any) -> Any:  # noqa: ANN401
             if (text := value.decode()).isprintable():
                 return text
         return {"$base64": base64.b64encode(value).decode()}
+    if cls is ZonedText:
+        whole = _folded(value.iso + value.brackets, value.fold)
+        if value.brackets == OF_PYDANTIC:
+            return _Listed(_folded(value.iso, value.fold), whole)
+        return whole
     if cls in (dt.datetime, dt.time):
         return {"$fold": value.isoformat()} if value.fold else msgspec.to_builtins(value)
     return value
+
+
+def _folded(text: str, fold: int) -> object:
+    return {"$fold": text} if fold else text
+
+
+class _Listed:
+    """A value that is shown ``plain``, and whose path is listed. A key has no path of its own, so
+    it is shown ``whole``."""
+
+    def __init__(self, plain: object, whole: object = None) -> None:
+        self.plain, self.whole = plain, whole
+
+
+def _has_listed(shown: object) -> bool:
+    """By encoding it, which is much quicker than a walk."""
+    found: list[object] = []
+    msgspec.json.encode(shown, enc_hook=found.append)
+    return bool(found)
+
+
+def _plain(shown: Any, place: Place, paths: list[str], start: int = 0) -> Any:  # noqa: ANN401
+    """``shown`` without :class:`_Listed`. Its outermost list goes on at the index ``start``."""
+    cls = type(shown)
+    if cls is _Listed:
+        paths.append(path_of(place))
+        return shown.plain
+    if cls is dict:
+        return {key: _plain(each, (place, key), paths, start) for key, each in shown.items()}
+    if cls in (list, tuple):
+        return [_plain(each, (place, at), paths) for at, each in enumerate(shown, start)]
+    return shown
+
+
+def _extension(code: int, data: memoryview) -> object:
+    if code == ZONED_CODE:
+        return ZonedText(bytes(data))
+    return extension_value(code, data)
+
+
+_decoder: Final = msgspec.msgpack.Decoder(ext_hook=_extension)
+
+
+def decode_stored(data: bytes) -> object:
+    """Decode a part of a state without its class."""
+    return decode_untyped(data, _decoder)
 
 
 class _Choice:
@@ -70,6 +145,7 @@ class _Choice:
         self.has_text_keys = has_text_keys(forms)
         self.is_typed = sum(form.sort.startswith(_OBJECTS + _MAPS) for form in forms) > 1
         self.has_ints = "int" in self.sorts or "enum of int" in self.sorts
+        self.keeps_ints = "float" in self.sorts and not self.has_ints
         self.names: dict[int, str] = {}
         if self.sorts.keys() - {"NoneType", "UnsetType"} == {"enum of int"}:
             self.names = {
@@ -89,7 +165,7 @@ class _Entries(dict[Any, Any]):
 
 def _with_all_entries(data: bytes) -> object:
     if (found := split(data)) is None:
-        return decode_untyped(data)
+        return decode_stored(data)
     values = map(_with_all_entries, found.items)
     return _Entries(list(zip(values, values, strict=True))) if found.is_map else list(values)
 
@@ -115,11 +191,24 @@ class JsonView:
         is_dict = first.sort == "dict" and not others
         return is_dict and is_spread(self._kinds[first.parts["{key}"]].forms)
 
-    def part(self, name: str, data: bytes) -> object:
-        """One part of an attribute. A database, or the bytes of a class's own, have only one."""
+    def parts(
+        self, name: str, stored: Iterable[bytes], place: Place, paths: list[str]
+    ) -> Iterator[object]:
+        """The parts of the attribute that is shown at ``place``. A database, or the bytes of a
+        class's own, have only one. It adds to ``paths`` those of values that hide their class."""
+        start = 0
+        for data in stored:
+            shown: Any = self._part(name, bytes(data))
+            yield _plain(shown, place, paths, start) if _has_listed(shown) else shown
+            if type(shown) is dict:
+                shown = shown.get("$pairs") or shown.get("$items")
+            if type(shown) is list:
+                start += len(shown)
+
+    def _part(self, name: str, data: bytes) -> object:
         if (number := self.attributes.get(name, 1)) == 1:
             return single(data)
-        decode = _with_all_entries if self._has_equal_keys else decode_untyped
+        decode = _with_all_entries if self._has_equal_keys else decode_stored
         return self._shown(number, decode(data))
 
     def _shown(self, number: int, value: Any) -> Any:  # noqa: ANN401
@@ -127,6 +216,8 @@ class JsonView:
         if cls is str:
             return value
         kind = self._kinds[number]
+        if cls is int and kind.keeps_ints and abs(value) <= EXACT_MAX:
+            return _Listed(value)
         if cls is int:
             return kind.names.get(value) or single(value)
         if isinstance(value, dict):
@@ -180,6 +271,8 @@ class JsonView:
 
 
 def _text_of(key: object) -> str:
+    if isinstance(key, _Listed):
+        key = key.whole
     if isinstance(key, dict):
         ((mark, text),) = key.items()
         return str(text) if mark == "$int" else f"{mark}:{text}"
@@ -198,4 +291,4 @@ def _named(data: bytes) -> object:
     name, items = stored
     if name in (*_SEQUENCES, "dict"):
         return {name: list(map(_named, items))}
-    return {name: single(decode_untyped(items[0]))}
+    return {name: single(decode_stored(items[0]))}

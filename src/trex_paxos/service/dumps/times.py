@@ -1,0 +1,73 @@
+"""Times with a zone as texts.
+
+A time that has only an offset is plain ISO 8601. Anything more follows in brackets, as in RFC 9557:
+``[Asia/Tokyo]`` for a ``ZoneInfo``, ``[name=JST]`` for a named offset, and ``[class=TzInfo]`` for
+pydantic's class of offsets.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from functools import lru_cache
+from typing import Final
+
+from msgspec.structs import replace
+
+from trex_paxos.service.values.zones import (
+    MICROSECOND,
+    AnyTime,
+    StoredZone,
+    decode_zone,
+    split_zoned,
+    zone_of,
+)
+
+OF_PYDANTIC: Final = "[class=TzInfo]"
+_MORE_THAN_MSGSPEC: Final = re.compile(r"(\]|[+-]\d\d:\d\d:[\d.]+)$")
+
+
+class ZonedText:
+    """The text for the extension of a ``ZonedTime``."""
+
+    def __init__(self, data: bytes) -> None:
+        local, stored = split_zoned(data)
+        zone, self.brackets = _shown_zone(stored)
+        self.iso: Final = local.replace(tzinfo=zone).isoformat()
+        self.fold: Final = local.fold
+
+
+@lru_cache(maxsize=1024)
+def _shown_zone(data: bytes) -> tuple[dt.tzinfo, str]:
+    stored = decode_zone(data)
+    if stored.sort == "TzInfo":  # a dump needs no pydantic
+        return zone_of(replace(stored, sort="timezone")), OF_PYDANTIC
+    if stored.sort == "ZoneInfo":
+        return zone_of(stored), f"[{stored.name}]"
+    return zone_of(stored), "" if stored.name is None else f"[name={stored.name}]"
+
+
+def has_unusual_zone(text: str) -> bool:
+    """Whether a time has brackets, or an offset with seconds. msgspec reads all others."""
+    return bool(_MORE_THAN_MSGSPEC.search(text))
+
+
+def time_in(text: str, *, fold: int = 0) -> AnyTime:
+    """The time, or date and time, that a text stands for. Raises ``ValueError``."""
+    iso, bracket, rest = text.partition("[")
+    given = (dt.datetime if "T" in iso else dt.time).fromisoformat(iso).replace(fold=fold)
+    if not bracket:
+        return given
+    name, offset = rest.removesuffix("]"), given.utcoffset()
+    if "=" not in name:
+        stored = StoredZone("ZoneInfo", name=name)
+    elif offset is not None and bracket + rest == OF_PYDANTIC:
+        stored = StoredZone("TzInfo", offset // MICROSECOND)
+    elif offset is not None and name.startswith("name="):
+        stored = StoredZone("timezone", offset // MICROSECOND, name.removeprefix("name="))
+    else:
+        raise ValueError("write a zone as [Asia/Tokyo], or as +09:00[name=JST]")
+    value = given.replace(tzinfo=zone_of(stored))
+    if offset not in (None, value.utcoffset()):
+        raise ValueError(f"{name} has another offset at that time. Leave the offset out")
+    return value
