@@ -397,7 +397,8 @@ class Mover:
                 f"{target.name} is at level {new.level} of the service, and {source.name} at "
                 f"{old.level}. Raise the first with `trex upgrade raise`"
             )
-        if new.level_known == old.level_known and new.shape != old.shape:
+        shared = {new.shape, new.stable_shape} & {old.shape, old.stable_shape} - {b""}
+        if new.level_known == old.level_known and not shared:
             raise ConfigError(
                 f"the class {old.name} has other attributes in {target.name} than in "
                 f"{source.name}. Run the same version in both"

@@ -84,7 +84,8 @@ class GroupTable(msgspec.Struct, frozen=True, array_like=True):
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     """A group's table, and its class: see ``definition.Service``. ``keys`` has every method, with
-    "" for one that has no key."""
+    "" for one that has no key. ``shape`` is the one for parts, and ``stable_shape`` the one that
+    does not depend on the feature level; older versions lack it."""
 
     table: GroupTable
     name: str
@@ -92,6 +93,7 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     level_known: int
     shape: bytes
     keys: dict[str, str]
+    stable_shape: bytes = b""
 
 
 class StepResult(msgspec.Struct, frozen=True, array_like=True):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import hashlib
 import importlib
 import inspect
 import sys
@@ -17,6 +16,7 @@ from trex_paxos.service.marks import LEVEL_MAX, MARK, ClassFaults, ServiceError
 from trex_paxos.service.methods import Method, codec_for, hints_of
 from trex_paxos.service.values.kinds import ValueKind
 from trex_paxos.service.values.layout import StateLayout
+from trex_paxos.service.values.reading import AnnotationReader
 
 NAME_CHARS_MAX: Final = 100
 _SETTINGS: Final = ("service_name", "raises", "level_known")
@@ -75,10 +75,17 @@ class Service:
             raise ServiceError.of_all(cls.__name__, faults)
         kinds = {name: it.kind if it else None for name, it in self.attributes.items()}
         self.layout: Final = StateLayout(kinds)
-        self.shape: Final = hashlib.blake2b(
-            b"%d %b" % (self.level_known, self.layout.data), digest_size=8
-        ).digest()
+        self.shape: Final = self.layout.shape(self.level_known)
         """Equal for versions of the class that write equal states as equal bytes."""
+
+    @functools.cached_property
+    def shape_below_7(self) -> bytes:
+        """The :attr:`shape` that voters without feature level 7 compute, and have logged."""
+        kinds = {
+            name: AnnotationReader(codec.annotation, as_written=True).kind if codec else None
+            for name, codec in self.attributes.items()
+        }
+        return StateLayout(kinds).shape(self.level_known)
 
     @functools.cached_property
     def pristine(self) -> Pristine:

@@ -70,6 +70,8 @@ EXPORT_KEPT_S: Final = 60.0
 PARTS_KEPT_MS: Final = 3_600_000
 """How long a group keeps the parts of a bucket after the newest one, by the time in its log."""
 
+_STABLE_SHAPE_LEVEL: Final = 7
+"""Below this feature level, parts must have the shape that older voters compute."""
 _STATE, _PART = 0, 1
 _HELD: Final = ("serving", "frozen")
 _WRONG_DIGEST: Final = Declined("the bucket's data does not match its digest")
@@ -184,6 +186,7 @@ class ShardedMachine(ServiceMachine):
         super().__init__(cls)
         check_separate(self.service, self.instance, new_instance(self.service))
         self.instance: Holdings = Holdings(GroupTable(), {}, {})
+        self._shapes: Final = self.shape, self.service.shape_below_7
         self._trial: _Trial | None = None
         """A cache of the newest trial, which a thread may fill."""
 
@@ -204,7 +207,7 @@ class ShardedMachine(ServiceMachine):
             return super()._why_not_proposed(request)
         if isinstance(request, ShardsInit) or (part := request.part) is None:
             return ""
-        if part.shape != self.shape:  # a replica with another shape may stop at this part
+        if part.shape not in self._shapes:  # a replica with another shape may stop at this part
             return "this group's class has changed meanwhile. Repeat the command"
         if len(part.data) >= part.size and not self._why_unfit(part):
             result = self._tried((part.data,), part)
@@ -323,7 +326,7 @@ class ShardedMachine(ServiceMachine):
         if isinstance(loaded, Declined):
             if loaded is _WRONG_DIGEST:
                 del held.arriving[bucket]
-            elif is_last and part.shape != self.shape:  # the leader's class has loaded it
+            elif is_last and part.shape not in self._shapes:  # the leader's class has loaded it
                 raise ClassTooOld(f"in slot {slot}, {loaded.why}")
             return loaded
         if not is_last:
@@ -390,7 +393,9 @@ class ShardedMachine(ServiceMachine):
             case ShardsAsk():
                 keys = {name: method.key or "" for name, method in service.methods.items()}
                 levels = self.service_level, service.level_known
-                report = GroupReport(held.table, service.name, *levels, self.shape, keys)
+                is_old = self.level < _STABLE_SHAPE_LEVEL
+                shape = service.shape_below_7 if is_old else self.shape
+                report = GroupReport(held.table, service.name, *levels, shape, keys, self.shape)
                 return Returned(encode_unsorted(report))
             case BucketSize(bucket):
                 return self._size(bucket)

@@ -7,6 +7,7 @@ would give other meanings to the same bytes must not load it.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -45,6 +46,10 @@ class StateLayout:
                 self._table.append(list(map(numbered, kind.forms())))
         self.data: Final = encode_unsorted(self._table)
         """The bytes for a snapshot."""
+
+    def shape(self, level: int) -> bytes:
+        """A hash that is equal for classes of this ``level`` that write states as equal bytes."""
+        return hashlib.blake2b(b"%d %b" % (level, self.data), digest_size=8).digest()
 
     def faults(self, title: str, written: bytes, *, is_newer: bool) -> list[str]:
         """How the class ``title`` would misread a state with the layout ``written``. The writer

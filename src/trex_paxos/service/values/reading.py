@@ -55,9 +55,11 @@ _VALIDATED_AS: Final = {
 
 
 class AnnotationReader:
-    """Reads one annotation into :attr:`kind`. Raises ``TypeError`` with all its faults."""
+    """Reads one annotation into :attr:`kind`. Raises ``TypeError`` with all its faults. The kinds
+    have the names of :func:`stable_name_of`, unless they are named ``as_written``."""
 
-    def __init__(self, annotation: object) -> None:
+    def __init__(self, annotation: object, *, as_written: bool = False) -> None:
+        self._name_of = name_of if as_written else stable_name_of
         self.is_native = True
         """Whether msgspec knows all its types, so that TRex took it before feature level 6."""
         self._objects: dict[object, ValueKind] = {}
@@ -76,7 +78,7 @@ class AnnotationReader:
 
     def _read(self, annotation: Any) -> ValueKind:  # noqa: ANN401
         origin, args = get_origin(annotation) or annotation, get_args(annotation)
-        name = name_of(annotation)
+        name = self._name_of(annotation)
         if origin is Annotated:
             return _constrained(self._read(args[0]), args[1:])
         if args and origin in (Final, typing.Required, typing.NotRequired):
@@ -333,4 +335,21 @@ def name_of(annotation: object) -> str:
         return "None"
     if isinstance(annotation, type):
         return annotation.__name__
-    return re.sub(r"(?:[\w<>]+\.)+(?=[A-Za-z_])", "", repr(annotation))
+    text = re.sub(r" at 0x[0-9a-fA-F]+(?=>)", "", repr(annotation))  # a validator's address
+    return re.sub(r"(?:[\w<>]+\.)+(?=[A-Za-z_])", "", text)
+
+
+def stable_name_of(annotation: object) -> str:
+    """As :func:`name_of`, but equal for all versions of Python and pydantic. Snapshots hold these
+    names, and replicas compare their snapshots."""
+    origin, args = get_origin(annotation), get_args(annotation)
+    if origin is Annotated:
+        return stable_name_of(args[0])
+    if origin in (Union, types.UnionType):  # Python 3.14 writes Optional[int] as int | None
+        return " | ".join(map(stable_name_of, args))
+    if args and origin is not Literal:
+        generic = name_of(annotation).partition("[")[0]
+        return f"{generic}[{', '.join(map(stable_name_of, args))}]"
+    if local := local_kind(annotation):  # threading.Lock is a function before Python 3.13
+        return local.name
+    return "..." if annotation is ... else name_of(annotation)

@@ -91,7 +91,7 @@ MUTANTS = (
           "max(self._time_ms, part.source.time_ms)", "self._time_ms",
           "the_time_of_a_bucket_never_goes_back"),
     group("part-for-another-class", "no part stops the replicas of the leader's class",
-          "if part.shape != self.shape:  # a replica", "if False:  # a replica",
+          "if part.shape not in self._shapes:  # a replica", "if False:  # a replica",
           "only_a_replica_with_another_class_than_its_leader_stops"),
     one("bucket-any-digest", "the last part checks the digest", GROUP,
         "if hashed.digest() != part.digest:", "if False:",
