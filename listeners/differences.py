@@ -7,11 +7,16 @@ import logging
 import time
 from typing import Final
 
-from trex_paxos.core.machine import StateUnwritable
+from trex_paxos.core.machine import StateOvertaken, StateUnwritable
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.monitoring.alarms import LISTENER_ADVICE, listener_words
+from trex_paxos.core.monitoring.alarms import (
+    LISTENER_ADVICE,
+    UNCOMPARED_ADVICE,
+    UNCOMPARED_WORDS,
+    listener_words,
+)
 from trex_paxos.core.monitoring.comparison import ListenerComparison
-from trex_paxos.core.monitoring.fingerprints import StateHash
+from trex_paxos.core.monitoring.fingerprints import StateBasis, StateHash
 from trex_paxos.core.replica import Capture, MachineReplica
 from trex_paxos.core.wire.messages import Fingerprints
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -37,6 +42,8 @@ class Differences:
         self._is_resting = False
         self.since = 0
         """The slot at which the replica was first seen to differ; 0 if it does not differ."""
+        self.is_uncompared = False
+        """Whether its state should be compared, and cannot be."""
         self.use(replica)
 
     def use(self, replica: MachineReplica[MetadataMachine]) -> None:
@@ -62,9 +69,9 @@ class Differences:
                 replica, capture, captured_s = await self._captured.get()
                 hashed, hashed_s = await thread.run(_hash_of, capture)
                 if hashed is not None:
-                    replica.hashes.add_state(capture.slot, hashed.value, hashed.basis)
+                    replica.hashes.add_state(capture.slot, *hashed)
                     self._conclude()
-                del replica, capture, hashed
+                del replica, capture
                 await asyncio.sleep(REST_RATIO * (captured_s + hashed_s))
                 self._is_resting = False
         finally:
@@ -78,14 +85,24 @@ class Differences:
             log_event(_log, logging.ERROR, "listener.replica.differs", fields)
         elif before and not self.since:
             log_event(_log, logging.INFO, "listener.replica.agrees", {"name": self._name})
+        was_uncompared = self.is_uncompared
+        self.is_uncompared = self._states and self._comparison.is_apart
+        if self.is_uncompared and not was_uncompared:
+            advice = self._replica.hashes.basis.why_not or UNCOMPARED_ADVICE
+            why = f"Listener {self._name} {UNCOMPARED_WORDS}. {advice}"
+            fields = {"name": self._name, "why": why}
+            log_event(_log, logging.WARNING, "listener.replica.uncompared", fields)
 
 
-def _hash_of(capture: Capture) -> tuple[StateHash | None, float]:
-    """The hash of a state, and the processor time that it took. None if the state cannot be
-    written: that may depend on this host, such as on its memory."""
+def _hash_of(capture: Capture) -> tuple[tuple[int, StateBasis] | None, float]:
+    """The hash of a state with its basis, and the processor time that it took. None if a command
+    has overtaken it. Whether a state can be written may depend on this host's memory."""
     began_s = time.thread_time()
     try:
-        hashed = StateHash(capture.sessions, capture.machine).read()
-    except StateUnwritable:
+        state = StateHash(capture.sessions, capture.machine).read()
+        hashed = state.value, state.basis
+    except StateOvertaken:
         hashed = None
+    except StateUnwritable as error:
+        hashed = 0, StateBasis(why_not=f"Its state gives no snapshot: {error}")
     return hashed, time.thread_time() - began_s

@@ -128,6 +128,7 @@ class Reports:
                 lost=bool(replica.trouble),
                 lacks_keys=replica.lacks_keys,
                 differs_since=replica.differences.since,
+                is_uncompared=replica.differences.is_uncompared,
                 service_level_known=replica.service.service.level_known if replica.service else 0,
                 etcd=self.etcd,
                 http=self.http,

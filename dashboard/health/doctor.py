@@ -16,6 +16,7 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, EtcdState
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard import fmt
@@ -27,6 +28,7 @@ from trex_paxos.dashboard.health import (
     rules,
     status_report,
     topics,
+    uncompared,
 )
 from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Health, listed
@@ -631,9 +633,27 @@ def _lag(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _replicas(evidence: Evidence) -> Iterator[Finding]:
+    """What is not compared is a note, so that an upgrade changes no exit code."""
+    gaps = uncompared.gaps(evidence.statuses)
+    for gap in gaps:
+        yield Finding("replicas", "note", "cluster", gap.words, gap.advice, "not_compared")
+    listeners = evidence.view.listeners.values()
+    names = sorted(
+        {it.report.name for it in listeners if it.report.is_uncompared and not it.silent}
+    )
+    for name in names:
+        yield Finding(
+            "replicas", "note", f"listener {name}", alarms.UNCOMPARED_WORDS,
+            alarms.UNCOMPARED_ADVICE, "not_compared",
+        )  # fmt: skip
+    if gaps or names:
+        return
     known = [each.digest.agreed for each in evidence.view.voters if each.digest is not None]
-    slots = [slot for each in known if each for slot, _ in (*each.results, *each.states)]
-    words = f"; a majority was last equal at slot {count(max(slots))}" if slots else ""
+    slots = [slot for each in known if each for slot, _ in each.states]
+    slots += [each.compared.states for each in evidence.statuses.values() if each.compared]
+    words = "; their states have not been compared"
+    if any(slots):
+        words = f"; the states of a majority were last equal at slot {count(max(slots))}"
     yield Finding("replicas", "ok", "cluster", f"no voter reports a difference{words}")
 
 

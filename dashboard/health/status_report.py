@@ -15,7 +15,7 @@ from trex_paxos.core.machine import METADATA
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
-from trex_paxos.dashboard.health import divergence, feature_levels, rules
+from trex_paxos.dashboard.health import divergence, feature_levels, rules, uncompared
 from trex_paxos.dashboard.health.rules import Cause, Health
 from trex_paxos.runtime.credentials import TlsFault, tls_fault
 from trex_paxos.voters.driver.errors import Unavailable
@@ -121,6 +121,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
         lines += [f"Voter {voter} {cause.words}. {cause.advice}" for cause in causes]
     lines += _machine(found)
     lines += [f"Warning from {voters}: {text}" for text, voters in service_warnings(found).items()]
+    lines += _uncompared(found)
     lines += _differing_listeners(found)
     lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
     lines += coming(eras_of(found))
@@ -168,6 +169,16 @@ def service_warnings(
         for text in each.service_warnings if isinstance(each, Status) else ():
             voters.setdefault(text, []).append(voter)
     return {text: rules.listed(ids) for text, ids in voters.items()}
+
+
+def _uncompared(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    """Sentences on states that are not compared. With the built-in machine, which runs no code of
+    the user's, a comparison that is only late is left to the doctor."""
+    statuses = {voter: each for voter, each in found.items() if isinstance(each, Status)}
+    is_built_in = machine_of_cluster(statuses.values()) == METADATA
+    for gap in uncompared.gaps(statuses):
+        if gap.is_lasting or not is_built_in:
+            yield f"{gap.words[0].upper()}{gap.words[1:]}. {gap.advice}"
 
 
 def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:

@@ -18,6 +18,11 @@ LISTENER_ADVICE: Final = (
     "it runs other code, its program has changed the state, or its memory or store is damaged. "
     f"Only if the voters are right, correct that, and start it with an empty folder. {_PAGE}"
 )
+UNCOMPARED_WORDS: Final = "cannot compare its state with that of the voters"
+UNCOMPARED_ADVICE: Final = (
+    "A difference may stay unseen. Run it with the voters' versions of the class, of TRex, of "
+    f"Python and of the libraries in its state. {_PAGE}"
+)
 SNAPSHOT_ADVICE: Final = (
     "Nothing is lost: its journal stays, and grows until a snapshot succeeds. Never delete it, for "
     "it may be the only copy. If the state is the cause, repair it with a command, or correct the "
@@ -62,6 +67,13 @@ def _restores(found: Divergence, voter: int) -> str:
 
 def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
     """The backup, likely causes and remedy, for ``voter`` in a cluster that runs ``machine``."""
+    if found.only_bytes and machine.startswith(SERVICE_PREFIX):
+        return (
+            "The states may be equal: TRex could not compare what these bytes mean. The class's "
+            "own `snapshot` method may write equal states as different bytes, as pickle and sets "
+            "do: make it write one form, or remove it and `restore`. Versions of SQLite may have "
+            f"written different pages. Otherwise the code is not deterministic. {_PAGE}"
+        )
     if found.only_bytes:
         return (
             "This is harmless if `snapshot` can give different bytes for equal states, as pickle "

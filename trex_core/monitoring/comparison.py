@@ -309,9 +309,10 @@ class VoterComparison:
         own, peers = self._own, self._peers.values()
         results = self._shared(own.results, [peer.results for peer in peers])
         states = self._shared(own.states, [peer.states for peer in peers if peer.is_same_shape])
+        recent = self._shared_recent()
         if not self._states_count:
-            states = ()
-        return Fingerprints(own.machine, own.shape, results, states, recent=self._shared_recent())
+            return Fingerprints(own.machine, own.shape, results, recent=recent, is_loose=True)
+        return Fingerprints(own.machine, own.shape, results, states, recent=recent)
 
     def _shared_recent(self) -> tuple[Recent, ...]:
         if self._majority == 1:
@@ -363,7 +364,8 @@ class ListenerComparison:
     @property
     def is_apart(self) -> bool:
         """Whether it is known that this listener's state cannot be compared with the voters'."""
-        return self._voters.is_apart or bool(self._own.basis.why_not)
+        voters, basis = self._voters, self._own.basis
+        return voters.is_apart or voters.is_loose or basis.is_loose or bool(basis.why_not)
 
     @property
     def differs_since(self) -> int:

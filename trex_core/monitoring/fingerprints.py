@@ -90,6 +90,19 @@ class BasisChunk(bytes):
         return chunk
 
 
+class LazyChunks(bytes):
+    """An empty chunk of a snapshot, in place of empty ``chunks`` that take long to compute. Only a
+    :class:`StateHash` reads them, so other readers of the snapshot do not wait."""
+
+    chunks: Iterable[bytes]
+
+    def __new__(cls, chunks: Iterable[bytes]) -> Self:
+        """``chunks`` is usually a generator."""
+        chunk = super().__new__(cls)
+        chunk.chunks = chunks
+        return chunk
+
+
 def keep(hashes: Hashes, slot: int, value: int) -> None:
     """Add a hash, and drop the oldest if there are more than HASHES_KEPT."""
     hashes[slot] = value
@@ -223,7 +236,7 @@ class StateHash:
             each = opened[name]
             fields = (name, each.next, each.unanswered, each.used_slot, each.owner)
             self._hash.update(_encoder.encode(fields))
-        for chunk in self._machine:
+        for chunk in _unfolded(self._machine):
             if isinstance(chunk, BasisChunk):
                 self._note(chunk)
             elif self._content is not None and not self._is_replaced:
@@ -252,6 +265,14 @@ class StateHash:
         """Read all chunks at once. It takes about as long as encoding a snapshot."""
         deque(self.chunks(), 0)
         return self
+
+
+def _unfolded(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if isinstance(chunk, LazyChunks):
+            yield from chunk.chunks
+        else:
+            yield chunk
 
 
 def state_hash(sessions: Sessions, machine: Iterable[bytes]) -> int:

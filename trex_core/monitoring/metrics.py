@@ -166,7 +166,7 @@ VOTER: Final = (
     Metric(
         "trex_snapshots_differ_slot",
         "gauge",
-        "Slot since which only the snapshots of your own `Machine` differ; 0: they do not",
+        "Slot since which only the bytes of snapshots are known to differ; 0: they do not",
         lambda v, _: _differs_since(v.status.divergence, only_bytes=True),
     ),
     Metric(

@@ -620,6 +620,8 @@ class ListenerReport(
     """Equal for endpoints that a client can use for one another; 0: none, or not known yet."""
     lease: Number = 0
     """The newest lease that its process has kept for the member of the same name; 0: none."""
+    is_uncompared: bool = False
+    """Whether it is a read replica whose state cannot be compared with that of the voters."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -6,7 +6,13 @@ import pytest
 
 from tests.core.monitoring.test_comparison import NONE, SPAN, Voters, restarted, third_differs
 from trex_paxos.core.monitoring.comparison import ListenerComparison
-from trex_paxos.core.monitoring.fingerprints import BasisChunk, OwnHashes, StateBasis, StateHash
+from trex_paxos.core.monitoring.fingerprints import (
+    BasisChunk,
+    LazyChunks,
+    OwnHashes,
+    StateBasis,
+    StateHash,
+)
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered
 from trex_paxos.core.wire.messages import ComparedSoFar
 
@@ -161,7 +167,7 @@ def test_states_with_a_content_are_equal_if_that_is_or_their_bytes_are(third, is
 
 
 def test_the_basis_of_a_state_is_that_of_all_its_parts():
-    chunks = [BasisChunk(["b", "a"], is_loose=True, content=b""), BasisChunk(["c", "a"])]
+    chunks = [BasisChunk(["b", "a"], is_loose=True, content=b""), LazyChunks([BasisChunk("ca")])]
     assert StateHash(NO_SESSIONS, chunks).read().basis == StateBasis(tuple("abc"), "", True, True)
 
 
@@ -170,6 +176,9 @@ def test_loose_hashes_only_warn_also_after_a_restart_and_once_they_are_exact_aga
     states = [meaning(data, data, is_loose=True) for data in (b"a", b"a", b"b")]
     assert all(each.only_bytes for each in hashed(voters, 5, *states))
     assert voters.sides[1].agreed().states == ()
+    listener = ListenerComparison(OwnHashes("metadata"))
+    listener.hear(voters.sides[1].agreed())
+    assert listener.is_apart
     voters.start(3)
     assert all(each.only_bytes and not each.outvoted for each in voters.talk())
     for voter, own in voters.own.items():
@@ -182,7 +191,7 @@ def test_loose_hashes_only_warn_also_after_a_restart_and_once_they_are_exact_aga
     [
         (meaning(b"a", b"other bytes"), 0, False),
         (meaning(b"b", b"b"), 5, False),
-        (meaning(b"b", b"b", is_loose=True), 0, False),
+        (meaning(b"b", b"b", is_loose=True), 0, True),
         (meaning(b"b", b"b", versions=["x 2"]), 0, True),
     ],
 )

@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from tests.dashboard.health.test_doctor import VOTERS, evidence, replies, said, tip, view
 from tests.dashboard.health.test_status import Cluster
-from trex_paxos.core.wire.messages import Divergence, Fingerprints, ListenerReport
+from trex_paxos.core.wire.messages import ComparedSoFar, Divergence, Fingerprints, ListenerReport
 from trex_paxos.dashboard.health import advice, status_report
 from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG
 from trex_paxos.dashboard.tui.explanations import explain_voter
@@ -84,3 +85,50 @@ def test_a_warning_about_the_service_is_shown_once_and_changes_no_exit_code():
     (line,), exit_code = said(evidence(replies=replies(**warned)), "service")
     assert line.words == "warning from voters 1, 2, 3, 4 and 5: Logins.enter reads the clock."
     assert exit_code == ALL_WELL
+
+
+def apart(others, *versions, results=False):
+    return {"compared": ComparedSoFar(0, 0, others, others if results else (), versions)}
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        (
+            {1: apart((5,), "a 1", "b 1"), 2: apart((5,), "a 1", "b 1"), 5: apart((1, 2), "a 1")},
+            "states of voters 1 and 2 are not compared with those of voter 5: their snapshots "
+            "depend on versions that differ (b 1 at voters 1 and 2)",
+        ),
+        ({5: apart((1,), "a 1")}, "those of voter 1: they run different versions of the service's"),
+        ({1: apart((5,), results=True)}, "results and states of voter 1 are not compared"),
+        ({5: {"compared": ComparedSoFar(why_not="It\nis odd.")}}, "only the results"),
+        ({5: {"compared": ComparedSoFar(9, 0)}}, "has not been compared with a majority yet"),
+        ({5: {"compared": ComparedSoFar(9, 1024)}}, "with a majority after slot 1,024"),
+    ],
+)
+def test_status_and_doctor_say_once_what_is_not_compared_and_claim_no_equality(changes, words):
+    changes = {voter: {"machine": "service:Shop", **changes.get(voter, {})} for voter in VOTERS}
+    cluster = Cluster(changes=changes)
+    assert words in cluster.said and cluster.said.count("compared") == 1
+    rows = json.loads(json.dumps(status_report.status_json(cluster.found, cluster.judged)))
+    assert not any(row["problems"] for row in rows), "scripts that upgrade must not wait for it"
+    agreed = Fingerprints(1, 1, (), ((1024, 6),))
+    shown = view({voter: tip(voter, agreed=agreed) for voter in VOTERS})
+    answers = tuple(replace(each, status=cluster.found[each.voter]) for each in replies())
+    (line,), _ = said(evidence(view=shown, replies=answers), "replicas")
+    assert line.level == "note" and words in line.words and line.advice in cluster.said
+
+
+def test_equal_results_are_no_claim_about_states():
+    shown = view({voter: tip(voter, agreed=Fingerprints(1, 1, ((1024, 5),))) for voter in VOTERS})
+    (line,), _ = said(evidence(view=shown), "replicas")
+    assert "states have not been compared" in line.words
+
+
+def test_the_doctor_names_a_read_replica_that_is_not_compared():
+    report = ListenerReport(
+        "web", 1, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, "1.0", is_uncompared=True
+    )
+    shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
+    (line,), exit_code = said(evidence(view=shown), "replicas")
+    assert (line.subject, line.level, exit_code) == ("listener web", "note", ALL_WELL)

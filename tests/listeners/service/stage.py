@@ -12,7 +12,7 @@ from tests.credentials import folder
 from tests.listeners.backbone import BALLOT, DIGEST, Backbone, commands, make_cluster
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.metadata.calls import ServiceRaise, encode_request
-from trex_paxos.core.monitoring.fingerprints import state_hash
+from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.stream.learner import LearnerConfig
 from trex_paxos.core.wire.messages import (
@@ -160,7 +160,8 @@ class Pretended(Backbone):
 
     def hash_state(self):
         held = self.replica.capture()
-        self.replica.hashes.add_state(held.slot, state_hash(held.sessions, held.machine))
+        hashed = StateHash(held.sessions, held.machine).read()
+        self.replica.hashes.add_state(held.slot, hashed.value, hashed.basis)
 
     def heartbeat(self, sender=0, **digest):
         if self.mute:

@@ -97,6 +97,20 @@ async def test_a_query_that_wrote_is_found_by_the_hash_of_the_state(monkeypatch)
         assert replica.status.differs_since == slot
 
 
+async def test_a_replica_whose_state_cannot_be_compared_says_so(caplog):
+    class Wider(Accounts):
+        service_name = "Accounts"
+        note: str = ""
+
+    async with pretended(Accounts) as voters, voters.read_replica(Wider) as replica:
+        voters.call("deposit", "ann", 1)
+        voters.hash_state()
+        await voters.until(lambda: "listener.replica.uncompared" in caplog.messages, SOON_S)
+        replica._reports.soon()
+        await voters.until(lambda: any(each.is_uncompared for each in voters.reports), SOON_S)
+        assert replica.ready
+
+
 @pytest.mark.slow
 async def test_a_replica_that_differs_from_real_voters_notices_and_an_equal_one_does_not():
     async with (

@@ -2,7 +2,49 @@
 
 from tests.mutants.tree import one
 
+TERMS = "core/monitoring/test_comparison_terms.py::"
+
 MUTANTS = (
+    one(
+        "newest-results-are-not-compared",
+        "a quiet cluster compares its results",
+        "trex_core/monitoring/comparison.py",
+        "self._recent = heard.recent",
+        "pass",
+        TERMS + "test_a_few_results_are_compared_without_waiting_for_the_end_of_their_span",
+    ),
+    one(
+        "newest-results-ignore-other-restores",
+        "voters compare all results since the later restore",
+        "trex_core/monitoring/fingerprints.py",
+        "(after, *others_restored)",
+        "(after,)",
+        TERMS + "test_voters_that_restarted_at_different_slots_compare_every_result_since",
+    ),
+    one(
+        "basis-ignores-versions",
+        "states are compared between equal versions",
+        "trex_core/monitoring/fingerprints.py",
+        "(basis.versions, basis.has_content))",
+        "basis.has_content)",
+        TERMS + "test_states_are_compared_only_between_equal_versions_and_the_others_are_named",
+    ),
+    one(
+        "basis-keeps-older-hashes",
+        "a hash counts only with its own basis",
+        "trex_core/monitoring/fingerprints.py",
+        "self.states.clear()",
+        "pass",
+        TERMS + "test_a_hash_is_never_compared_with_one_from_before_the_basis_changed",
+    ),
+    one(
+        "basis-is-loose-and-outvotes",
+        "a loose hash proves no difference",
+        "trex_core/monitoring/comparison.py",
+        "self._may_states_count and not is_loose",
+        "self._may_states_count",
+        TERMS + "test_loose_hashes_only_warn_also_after_a_restart_and_once_they_are_exact_again",
+    ),
     one(
         "part-of-a-span-is-hashed",
         "only a whole span has a hash",
@@ -55,15 +97,15 @@ MUTANTS = (
         "shapes-are-mixed",
         "states are compared between equal shapes",
         "trex_core/monitoring/comparison.py",
-        "if heard.shape == self._own.shape:",
-        "if True:",
+        "        if self.is_same_shape:",
+        "        if True:",
         "core/monitoring/test_comparison.py::test_other_shapes_compare_only_results_and_other_machines_nothing",
     ),
     one(
         "machines-are-mixed",
         "results are compared between equal machines",
         "trex_core/monitoring/comparison.py",
-        "if heard.machine == self._own.machine:",
+        "if self.is_same_machine:",
         "if True:",
         "core/monitoring/test_comparison.py::test_other_shapes_compare_only_results_and_other_machines_nothing",
     ),

@@ -19,6 +19,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.metrics import VOTER
 from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Divergence, ListenerReport
+from trex_paxos.dashboard.health import uncompared
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.service import command
 from trex_paxos.service.definition import service_of
@@ -371,6 +372,54 @@ async def test_a_busy_voter_hashes_its_state_at_the_end_of_a_span_and_then_rests
         await submit(driver, b"x")
         await here.until(lambda: here.running[1]._hasher._task is None)
         assert list(hashes.states) == [CHAIN_CHECK_SLOTS] and len(hashes.results) == 2
+
+
+async def test_a_long_quiet_ends_the_rest_once_for_each_new_state(tmp_path, monkeypatch):
+    for name, value in {"QUIET_S": 0, "AGAIN_S": 0, "HASH_REST_RATIO": 1e12}.items():
+        monkeypatch.setattr(state_hasher, name, value)
+    async with running(tmp_path, Own, 1) as (here, driver):
+        replica = here.running[1].replica
+        for _ in range(2):
+            slot = (await driver.submit(b"x", SOON_S)).slot
+            await here.until(lambda slot=slot: max(replica.hashes.states, default=0) >= slot)
+        replica.hashes.states.clear()
+        await each_second(here, 3)
+        assert not replica.hashes.states
+
+
+@pytest.mark.usefixtures("eager")
+async def test_a_quiet_cluster_without_snapshots_compares_results_and_says_what_it_does_not(
+    tmp_path,
+):
+    def gaps():
+        statuses = {voter: each.status() for voter, each in here.running.items()}
+        return [gap.words for gap in uncompared.gaps(statuses)]
+
+    async with running(tmp_path, lambda: ServiceMachine(Shop)) as (here, driver):
+        await submit(driver, call("count", 1), 1)
+        await agreed_at_the_end(here)
+        assert not gaps()
+        for each in here.running.values():
+            each.replica.machine.instance.db.execute("create temporary table lost (n)")
+        words = "the state of voters 1, 2 and 3 is not compared, only the results"
+        await here.until(lambda: gaps() == [words])
+        here.running[3].replica.machine.instance.stock = None  # so its next command raises
+        await submit(driver, call("count", 2), 1)
+        await here.until(lambda: outvoted(here) == [3])
+        assert here.running[3].replica.applied < CHAIN_CHECK_SLOTS
+
+
+@pytest.mark.usefixtures("snapshots_only")
+async def test_snapshots_at_one_slot_compare_the_states_now_as_the_status_advises(tmp_path):
+    def gaps():
+        return uncompared.gaps({voter: each.status() for voter, each in here.running.items()})
+
+    async with running(tmp_path, Own) as (here, driver):
+        await submit(driver, b"x", 1)
+        await here.until(lambda: least_applied(here) and gaps())
+        assert "trex snapshot --voter N" in gaps()[0].advice
+        await snapshot_all(here, driver)
+        await here.until(lambda: not gaps())
 
 
 async def test_a_status_names_a_listener_while_it_reports_a_difference(tmp_path):

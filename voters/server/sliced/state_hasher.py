@@ -7,6 +7,7 @@ the end of a span of results, and while the cluster is quiet. It writes no file.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from typing import Final
@@ -24,6 +25,9 @@ AGAIN_S: Final = 60.0
 HASH_REST_RATIO: Final = 1000.0
 """After a hash, the voter takes none for this multiple of the processor time that it needed."""
 REST_S_MIN: Final = 1.0
+LONG_QUIET_RATIO: Final = 20.0
+"""The rest ends once the cluster has been quiet for this multiple of that time. Otherwise the last
+writes to a large state would stay uncompared for many minutes."""
 
 
 class StateHasher:
@@ -41,6 +45,9 @@ class StateHasher:
         self._seen = -1
         """The applied slot at the last call of :meth:`each_second`."""
         self._due_s = 0.0
+        self._worked_s = 0.0
+        self._long_quiet_s = math.inf
+        """When the rest ends if the cluster stays quiet; never once that state has been hashed."""
 
     def close(self) -> None:
         """Abandon the hash that is being computed."""
@@ -53,8 +60,12 @@ class StateHasher:
         now_s = time.monotonic()
         if self._seen != self._replica.applied:
             self._seen, self._due_s = self._replica.applied, now_s + QUIET_S
-        elif now_s >= self._due_s and self._replica.genesis is not None and self.start():
-            self._due_s = now_s + AGAIN_S
+            self._long_quiet_s = self._due_s + LONG_QUIET_RATIO * self._worked_s
+        elif now_s >= self._due_s and self._replica.genesis is not None:
+            if now_s >= self._long_quiet_s:
+                self._rest_until_s = 0.0
+            if self.start():
+                self._due_s, self._long_quiet_s = now_s + AGAIN_S, math.inf
 
     def start(self) -> bool:
         """Begin to hash the current state, unless it is too early. Returns whether it began."""
@@ -100,5 +111,6 @@ class StateHasher:
         return time.thread_time() - began_s, why
 
     def _ended(self, worked_s: float, why: str) -> None:
+        self._worked_s = worked_s
         self._rest_until_s = time.monotonic() + max(REST_S_MIN, HASH_REST_RATIO * worked_s)
         self._report.state_read(why)
