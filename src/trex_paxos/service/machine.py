@@ -45,6 +45,7 @@ from trex_paxos.core.metadata.commands import CommandError
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import state
+from trex_paxos.service.comparing.versions import object_versions
 from trex_paxos.service.context import MOMENT, CommandMoment, with_room
 from trex_paxos.service.counts import counts_for
 from trex_paxos.service.databases import begun, ended
@@ -89,6 +90,8 @@ class ServiceMachine(MetadataMachine):
         self.service: Final = service_of(cls)
         self.name = service_machine(self.service.name)
         self.shape: Final = self.service.shape
+        if self.service.has_own_snapshot:
+            object_versions(cls)  # it reads the source now, before a deployment can replace it
         commands = [each for each in self.service.methods.values() if each.is_command]
         self.result_fields: Final = " ".join(sorted({*map(_fields_in_result, commands)} - {""}))
         """Versions of the class that differ in this write equal results as different bytes."""

@@ -22,6 +22,8 @@ from trex_paxos.core.metadata.calls import SERVICES_LEVEL
 from trex_paxos.core.metadata.encoding import piece_of, pieces_in
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service.codec import Codec
+from trex_paxos.service.comparing.own_snapshots import own_chunks
+from trex_paxos.service.comparing.rows import database_chunks
 from trex_paxos.service.context import with_room
 from trex_paxos.service.databases import load_pages, settings_of, size_of, why_lost
 from trex_paxos.service.definition import Service
@@ -250,7 +252,8 @@ def _pieces(
                 if each is not None:
                     body = encode_unsorted((name, each, codec.fields if codec else ()))
                     yield b""
-                    yield piece_of(body)
+                    piece = piece_of(body)
+                    yield from [piece] if codec else database_chunks(data, piece)
         except Exception as error:
             fault = f"is not of the type {codec.name}" if codec else "is damaged"
             if isinstance(error, StateUnwritable):
@@ -288,7 +291,7 @@ def _checked_own(service: Service, data: bytes) -> Iterator[bytes]:
         restored(service, data)
     except Exception as error:
         raise _unwritable(service, "restore", "cannot load the snapshot", error) from error
-    yield data
+    yield from own_chunks(service.cls, data)
 
 
 def _unwritable(service: Service, name: str, fault: str, error: Exception) -> StateUnwritable:
