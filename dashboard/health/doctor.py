@@ -637,10 +637,8 @@ def _replicas(evidence: Evidence) -> Iterator[Finding]:
     gaps = uncompared.gaps(evidence.statuses)
     for gap in gaps:
         yield Finding("replicas", "note", "cluster", gap.words, gap.advice, "not_compared")
-    listeners = evidence.view.listeners.values()
-    names = sorted(
-        {it.report.name for it in listeners if it.report.is_uncompared and not it.silent}
-    )
+    reports = [each.report for each in evidence.view.listeners.values() if not each.silent]
+    names = sorted({report.name for report in reports if report.is_uncompared})
     for name in names:
         yield Finding(
             "replicas", "note", f"listener {name}", alarms.UNCOMPARED_WORDS,

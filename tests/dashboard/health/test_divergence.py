@@ -96,8 +96,7 @@ def apart(others, *versions, results=False):
     [
         (
             {1: apart((5,), "a 1", "b 1"), 2: apart((5,), "a 1", "b 1"), 5: apart((1, 2), "a 1")},
-            "states of voters 1 and 2 are not compared with those of voter 5: their snapshots "
-            "depend on versions that differ (b 1 at voters 1 and 2)",
+            "voter 5: their snapshots depend on versions that differ (b 1 at voters 1 and 2)",
         ),
         ({5: apart((1,), "a 1")}, "those of voter 1: they run different versions of the service's"),
         ({1: apart((5,), results=True)}, "results and states of voter 1 are not compared"),

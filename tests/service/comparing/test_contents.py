@@ -81,9 +81,9 @@ def of_values(one, other, cls=Pickled):
         lambda it: it,
         lambda it: [Item(it), 10**5000],
         lambda it: {frozenset(it): (it,)},
-        lambda it: dict.fromkeys(it),
+        dict.fromkeys,
         lambda it: collections.defaultdict(list, {"a": it}),
-        lambda it: collections.Counter(it),
+        collections.Counter,
         lambda it: collections.deque([it], 5),
         lambda it: in_order(*it, cls=Tags),
     ],
@@ -167,7 +167,7 @@ def test_a_service_and_its_buckets_are_compared_by_what_their_snapshots_mean(is_
     class Tasks(Done):
         @command(key="name" if is_sharded else None)
         def finish(self, name: str, numbers: list[int]) -> None:
-            self.done.update(numbers)
+            self.done.update([*numbers, len(name)])
 
     def after(*numbers):
         local = LocalGroup(Tasks, "a") if is_sharded else Local(Tasks)
