@@ -7,7 +7,9 @@ feature level 6, the calls in the log are decoded by msgspec alone, which runs t
 from __future__ import annotations
 
 import enum
+import math
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
@@ -29,10 +31,15 @@ from trex_paxos.service.values.packing import (
     unpacking_state,
 )
 from trex_paxos.service.values.reading import AnnotationReader, name_of
+from trex_paxos.service.values.steps import PackedCounts, StepBudget, loose_json, spend
 from trex_paxos.service.values.unions import ClassUnionKind
 from trex_paxos.service.values.widening import state_wire
 
 _ALONE: Final = Walk(is_state=False)
+_NATIVE_STEPS: Final = 3
+"""The steps for a value of JSON that msgspec makes into an object, without a pause."""
+_UNCOUNTED_BYTES: Final = 4 << 10
+"""Decoding so many bytes takes few steps, whatever they hold."""
 
 
 class Codec:
@@ -64,6 +71,7 @@ class Codec:
         sets = [kind.item for kind in kinds if isinstance(kind, ItemsKind) and kind.is_set]
         keys = [kind.key for kind in kinds if isinstance(kind, DictKind)]
         self._has_sets = bool(sets)
+        self._has_decimals = any(Decimal in kind.classes for kind in kinds)
         self._hashed = list(filter(_has_known_hash, sets)), list(filter(_has_known_hash, keys))
 
     def encode(self, value: object) -> bytes:
@@ -76,7 +84,8 @@ class Codec:
             (packed,) = self.kind.pack([value], _ALONE)
         except Unfaithful as fault:
             try:
-                made = self.kind.made(value, is_json=False)
+                with StepBudget(math.inf):  # it remembers what a union has tried
+                    made = self.kind.made(value, is_json=False)
             except (Unfaithful, msgspec.ValidationError):
                 raise fault from None  # it has the path
             (packed,) = self.kind.pack([made], _ALONE)
@@ -116,8 +125,19 @@ class Codec:
             self._check_nothing_dropped(decode_untyped(data), value)
         return value
 
+    def check_cost(self, data: bytes) -> None:
+        """Spend the steps for decoding a caller's ``data``, and :meth:`check_keys`."""
+        if len(data) > _UNCOUNTED_BYTES:
+            counts = PackedCounts(data, len(data))
+            spend(counts.containers * (2 if self._has_pydantic else 1))
+            if self._has_decimals:
+                spend(counts.decimal_steps, "An integer in it is too large")
+            if not counts.has_long_map and not self._hashed[0]:
+                return
+        self.check_keys(data)
+
     def check_keys(self, data: bytes) -> None:
-        """Raise ``ValueError`` if a caller's ``data`` would take very long to decode."""
+        """Raise ``ValueError`` if too many keys in a caller's ``data`` have the same hash."""
         if len(data) > HARMLESS_BYTES:
             check_keys(data, *self._hashed)
 
@@ -134,24 +154,20 @@ class Codec:
         if self._native is None or self._has_pydantic:
             with suppress(ValueError):
                 return self.kind.made(text, is_json=True)
-            return self.kind.made(self._loose(text), is_json=True)
+            return self.kind.made(loose_json(text), is_json=True)
         with suppress(msgspec.ValidationError):
             return msgspec.convert(text, annotation)
         try:
-            loose = self._loose(text)
+            loose = loose_json(text, _NATIVE_STEPS)
         except msgspec.DecodeError:
             if not self.is_flat:
                 raise
             return msgspec.convert(text, annotation, strict=False)  # such as True or nan
+        self.check_keys(encode_unsorted(loose))
         value = msgspec.json.decode(text, type=annotation)
         if self.fields:
             self._check_nothing_dropped(loose, value)
         return value
-
-    def _loose(self, text: str) -> object:
-        loose = msgspec.json.decode(text)
-        self.check_keys(encode_unsorted(loose))
-        return loose
 
     def _check_nothing_dropped(self, given: object, value: object) -> None:
         """Raise ``ValueError`` if ``given``, the untyped form from which ``value`` was decoded, has

@@ -13,8 +13,12 @@ from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.calling.coroutines import as_plain
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
+from trex_paxos.service.values.hashes import HARMLESS_BYTES
+from trex_paxos.service.values.kinds import shown
 from trex_paxos.service.values.locks import LocalKind
-from trex_paxos.service.values.packing import check_depth, decode_untyped, encode_unsorted, keys_in
+from trex_paxos.service.values.packing import check_depth, decode_untyped, keys_in
+from trex_paxos.service.values.steps import StepBudget, path_of
+from trex_paxos.service.values.validation import fault_in
 
 _Parameter: Final = inspect.Parameter
 _KEY_TYPES: Final = (str, bytes, int, UUID)
@@ -85,6 +89,9 @@ class Method:
                 f"{self.title} has no annotation for its result. Add one, such as `-> None`"
             )
         self.result: Final = _sent_codec(f"the result of {self.title}", hints["return"])
+        codecs = self.parameters.values()
+        self.takes_objects: Final = any(codec.fields for codec in codecs)
+        self.has_validators: Final = False
         self.required: Final = {each.name for each in parameters if each.default is each.empty}
         self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
         self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
@@ -115,7 +122,7 @@ class Method:
     @property
     def summary(self) -> MethodSummary:
         """This method, for a caller without the class."""
-        shown = ", ".join(
+        listed = ", ".join(
             f"{name}: {self.parameters[name].name}"
             + ("" if name in self.required else f" = {each.default!r}")
             for name, each in self._signature.parameters.items()
@@ -124,7 +131,7 @@ class Method:
             self.name,
             self.is_command,
             self.level,
-            f"({shown}) -> {self.result.name}",
+            f"({listed}) -> {self.result.name}",
             (inspect.getdoc(self.function) or "").partition("\n")[0],
             tuple(self.parameters),
         )
@@ -174,7 +181,6 @@ class Method:
         for name, loose in given.items():
             codec = self.parameters[name]
             try:
-                codec.check_keys(encode_unsorted(loose))
                 values[name] = codec.kind.made(loose, is_json=True)
             except Exception as error:
                 raise self._bad(name, error) from error
@@ -186,13 +192,21 @@ class Method:
     ) -> tuple[list[Any], dict[str, Any]]:
         """The arguments of ``call``, by position and by name. Raises ``TypeError``. A call that
         ``is_logged`` has been accepted, so no newer limit applies to it."""
+        if is_logged or sum(map(len, call.arguments.values())) <= HARMLESS_BYTES:
+            return self._decoded(call, is_logged=is_logged, is_below_6=is_below_6)
+        with StepBudget():
+            return self._decoded(call, is_logged=False, is_below_6=is_below_6)
+
+    def _decoded(
+        self, call: ServiceCall, *, is_logged: bool, is_below_6: bool
+    ) -> tuple[list[Any], dict[str, Any]]:
         values = {}
         for name, data in call.arguments.items():
             if (codec := self.parameters.get(name)) is None:
                 raise TypeError(f"{self.title} has no argument {name[:100]!r}")
             try:
                 if not is_logged:
-                    codec.check_keys(data)
+                    codec.check_cost(data)
                 decode = codec.decode_below_6 if is_below_6 else codec.decode
                 values[name] = value = decode(data, is_whole=True)
                 if codec.may_be_deep:
@@ -232,7 +246,11 @@ class Method:
 
     def _bad(self, name: str, error: Exception) -> TypeError:
         expected = self.parameters[name].name
-        return TypeError(f"the argument {name!r} of {self.title} must be {expected}: {error}")
+        inner, fault = fault_in(error)
+        if path := (*path_of(error), *inner):
+            place = ".".join(each[:100] if isinstance(each, str) else shown(each) for each in path)
+            fault = f"at {name}.{place}: {fault}"
+        return TypeError(f"the argument {name!r} of {self.title} must be {expected}: {fault}")
 
 
 def _plain(annotation: object) -> object:

@@ -14,8 +14,10 @@ from typing import Annotated, Any, Final, TypedDict
 import msgspec
 
 from trex_paxos.service.values.factories import same_factory
+from trex_paxos.service.values.hashes import check_hashes
 from trex_paxos.service.values.kinds import Column, StoredForm, Unfaithful, ValueKind, Walk, shown
 from trex_paxos.service.values.packing import CONTENT, HIDDEN, ranked
+from trex_paxos.service.values.steps import loose_json, made_at
 
 DICTS: Final = (dict, defaultdict, Counter, OrderedDict)
 COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
@@ -97,7 +99,10 @@ class ItemsKind(ValueKind):
         if not isinstance(loose, COLLECTIONS):
             raise self.misfit(0, loose)
         given = sorted(loose, key=repr) if isinstance(loose, set | frozenset) else loose
-        return self.classes[0](self.item.made(each, is_json=is_json) for each in given)
+        items = [made_at(at, self.item, each, is_json=is_json) for at, each in enumerate(given)]
+        if self.is_set and is_json:
+            check_hashes(items)
+        return self.classes[0](items)
 
     def forms(self) -> list[StoredForm]:
         """By the class."""
@@ -184,8 +189,8 @@ class TupleKind(ValueKind):
         """From a list."""
         if not isinstance(loose, list | tuple) or len(loose) != len(self.parts):
             raise ValueError(f"{shown(loose)} is not of the type {self.name}")
-        pairs = zip(self.parts, loose, strict=True)
-        return tuple([part.made(each, is_json=is_json) for part, each in pairs])
+        parts = enumerate(self.parts)
+        return tuple([made_at(at, part, loose[at], is_json=is_json) for at, part in parts])
 
     def forms(self) -> list[StoredForm]:
         """By the length."""
@@ -267,20 +272,22 @@ class DictKind(ValueKind):
         """From any other mapping."""
         if not isinstance(loose, Mapping):
             raise self.misfit(0, loose)
-        made = self.new(
-            (self._made_key(key, is_json=is_json), self.value.made(value, is_json=is_json))
-            for key, value in loose.items()
-        )
+        keys = [self._made_key(key, is_json=is_json) for key in loose]
+        if is_json:
+            check_hashes(keys)
+        values = [made_at(key, self.value, each, is_json=is_json) for key, each in loose.items()]
+        made = self.new(zip(keys, values, strict=True))
         if type(loose) is type(made) is defaultdict:
             made.default_factory = loose.default_factory  # so that packing refuses another one
         return made
 
     def _made_key(self, key: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        loose = key
         if is_json:  # it has each key as text
             with suppress(ValueError):
-                return self.key.made(key, is_json=True)
-            key = msgspec.json.decode(key)
-        return self.key.made(key, is_json=is_json)
+                return made_at(key, self.key, key, is_json=True)
+            loose = loose_json(key)
+        return made_at(key, self.key, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
         """The same for all four classes, so that a new version may change between them."""
@@ -344,7 +351,7 @@ class TypedDictKind(ValueKind):
             raise self.misfit(0, loose)
         parts = dict(zip(self.keys, self.parts, strict=True))
         return {
-            key: parts[key].made(value, is_json=is_json) if key in parts else value
+            key: made_at(key, parts[key], value, is_json=is_json) if key in parts else value
             for key, value in loose.items()
         }
 

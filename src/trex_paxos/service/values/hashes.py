@@ -7,7 +7,6 @@ checked before anything decodes it.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from types import GenericAlias
@@ -17,20 +16,39 @@ import msgspec
 
 from trex_paxos.service.values.kinds import ValueKind
 from trex_paxos.service.values.packing import DEPTH_MAX, decode_untyped, encode_unsorted, split
+from trex_paxos.service.values.steps import spend
 
 EQUAL_HASHES_MAX: Final = 100
 """How many keys of one set or dict may have the same hash."""
 HARMLESS_BYTES: Final = 256
 """A value of this size has no room for more keys than that."""
+_COUNT_BYTES: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
+"""By the first byte of a long array or map: how many bytes follow with the number of its items."""
+_AS_LIST: Final = "Pass a list, or the keys as text"
+_MANY: Final = f"Many keys have the same hash. {_AS_LIST}"
 
 
-def check_hashes(keys: Iterable[object]) -> None:
-    """Raise ``ValueError`` if too many of ``keys`` have the same hash."""
-    if max(Counter(map(hash, keys)).values(), default=0) > EQUAL_HASHES_MAX:
-        raise ValueError(
-            f"more than {EQUAL_HASHES_MAX} keys of one set or dict have the same hash, which makes "
-            "it very slow. Pass a list, or the keys as text"
-        )
+def check_hashes(keys: Iterable[object], key_bytes: int = 0, repeats: int = 0) -> None:
+    """Raise ``ValueError`` if too many different ``keys`` have the same hash. Each comparison of
+    two such keys is a step, or several if they are as long as ``key_bytes``. So many ``repeats``
+    of keys have been left out."""
+    hashes = [(hash(key), key) for key in keys]
+    if len({each for each, _ in hashes}) == len(hashes):
+        return
+    steps = 1 + key_bytes // 64
+    by_hash: dict[int, list[object]] = {}
+    for each, key in hashes:
+        alike = by_hash.setdefault(each, [])
+        if len(alike) > 1:
+            spend(len(alike) * steps, _MANY)
+        if key not in alike:
+            alike.append(key)
+        if len(alike) > EQUAL_HASHES_MAX:
+            raise ValueError(
+                f"more than {EQUAL_HASHES_MAX} keys of one set or dict have the same hash, which "
+                f"makes it very slow. {_AS_LIST}"
+            )
+    spend(repeats * steps * (max(map(len, by_hash.values())) - 1), _MANY)
 
 
 def check_keys(
@@ -38,6 +56,8 @@ def check_keys(
 ) -> None:
     """Apply :func:`check_hashes` to each array and map in ``data``. It tries each of the kinds that
     the annotation has in sets, and as keys of dicts."""
+    if data and data[0] in _COUNT_BYTES:
+        spend(int.from_bytes(data[1 : 1 + _COUNT_BYTES[data[0]]]))
     if (found := split(data)) is None:
         return
     if depth > 2 * DEPTH_MAX:  # a deque takes two levels
@@ -47,12 +67,13 @@ def check_keys(
             check_keys(each, in_sets, in_dicts, depth + 1)
     keys = found.items[::2] if found.is_map else found.items
     if len(keys) > EQUAL_HASHES_MAX and (found.is_map or in_sets):
-        runs = list(_decoded(list(dict.fromkeys(keys))))
+        runs, key_bytes = list(_decoded(keys)), max(map(len, keys))
+        repeats = len(keys) - sum(map(len, runs))
         if found.is_map:
-            check_hashes(key for run in runs for key in run)
+            check_hashes((key for run in runs for key in run), key_bytes, repeats)
         for kind in in_dicts if found.is_map else in_sets:
             with suppress(TypeError):  # its values have no hash, so decoding ends at the first
-                check_hashes(_of_kind(kind, runs))
+                check_hashes(_of_kind(kind, runs), key_bytes, repeats)
 
 
 def _decoded(keys: list[bytes]) -> Iterator[list[Any]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
@@ -19,6 +18,7 @@ from trex_paxos.service.values.kinds import (
     Walk,
 )
 from trex_paxos.service.values.objects import ObjectKind
+from trex_paxos.service.values.steps import made_at, made_by_first
 
 
 class UnionKind(ValueKind):
@@ -59,7 +59,7 @@ class UnionKind(ValueKind):
         """By the member of its class, or else by the first that takes it."""
         fitting = [member for member in self.parts if isinstance(loose, member.classes)]
         members = fitting or sorted(self.parts, key=lambda each: each is not self._scalar)
-        return _made_by_first(members, loose, is_json=is_json)
+        return made_by_first(members, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
         """Those of all members."""
@@ -123,11 +123,11 @@ class ClassUnionKind(ValueKind):
         """By its class or its key, or else by the first class that takes it."""
         for member, key in self.keys.items():
             if isinstance(loose, Mapping) and loose.keys() == {key}:
-                return member.made(loose[key], is_json=is_json)
+                return made_at(key, member, loose[key], is_json=is_json)
         if isinstance(loose, self.classes) and type(loose) not in self.classes:
             raise self.misfit(0, loose)
         fitting = [each for each in self.parts if type(loose) in each.classes]
-        return _made_by_first(fitting or self.parts, loose, is_json=is_json)
+        return made_by_first(fitting or self.parts, loose, is_json=is_json)
 
     def forms(self) -> list[StoredForm]:
         """That of the first class, whose name now matters, and one for each key."""
@@ -158,10 +158,3 @@ def _by_member(column: Column, chosen: list[Any], work: Callable[[Any, Column], 
         for at, value in zip(places, values, strict=True):
             done[at] = value
     return done
-
-
-def _made_by_first(members: Sequence[ValueKind], loose: object, *, is_json: bool) -> object:
-    for member in members[:-1]:
-        with suppress(ValueError, TypeError):
-            return member.made(loose, is_json=is_json)
-    return members[-1].made(loose, is_json=is_json)

@@ -1,0 +1,169 @@
+"""The budget of steps for reading the arguments of one call.
+
+A small argument can take very long to read: each member of a union may be tried at each level of a
+tree. So all code that reads arguments calls :func:`spend` before it works. Steps are counted, not
+timed, so a call is accepted or refused alike on every machine. Outside a :class:`StepBudget`
+nothing is counted: a call in the log, a result and a state are never refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextvars import ContextVar
+from typing import Any, Final
+
+import msgspec
+
+from trex_paxos.service.values.kinds import ValueKind
+
+STEPS_MAX: Final = 250_000
+"""How many steps the arguments of one call may take."""
+CHARS_PER_STEP: Final = 128
+"""A text costs a further step for so many characters, each time that it is read."""
+SPLIT: Final = "Split it into several calls"
+
+_budget: Final[ContextVar[StepBudget | None]] = ContextVar("budget", default=None)
+_PATH: Final = "_trex_path"
+"""The attribute in which an error has the way to the value that caused it."""
+
+
+class TooManyStepsError(Exception):
+    """The budget is used up. It is no ``ValueError``, after which a union would try on."""
+
+
+class StepBudget:
+    """A ``with`` block in which at most ``steps`` are spent. An outer budget stays in force."""
+
+    def __init__(self, steps: float = STEPS_MAX) -> None:
+        self.left = steps
+        self.failures: Final[dict[tuple[ValueKind, int], tuple[Exception, Any, object]]] = {}
+        """By a union's member and the id of a value that it did not take: the error, its path, and
+        the value, which keeps the id in use."""
+
+    def __enter__(self) -> None:
+        self._token = _budget.set(_budget.get() or self)
+
+    def __exit__(self, *_: object) -> None:
+        _budget.reset(self._token)
+
+
+def spend(steps: int, advice: str = SPLIT) -> None:
+    """Raise :class:`TooManyStepsError` if the budget does not have these ``steps`` left."""
+    if (budget := _budget.get()) is None:
+        return
+    budget.left -= steps
+    if budget.left < 0:
+        raise TooManyStepsError(f"the call takes over {STEPS_MAX:,} steps to read. {advice}")
+
+
+def steps_for(loose: object) -> int:
+    """The steps for looking at one value, without the values inside it."""
+    if isinstance(loose, str):
+        return 1 + len(loose) // CHARS_PER_STEP
+    if isinstance(loose, int):  # its digits take quadratic time
+        return 1 + (loose.bit_length() // 512) ** 2
+    return 1 + len(loose) // 8 if isinstance(loose, dict) else 1
+
+
+# --- making values
+
+
+def made_at(step: object, kind: ValueKind, loose: object, *, is_json: bool) -> object:
+    """``kind.made`` for the field, key or index ``step`` of a larger value."""
+    if is_json:
+        spend(steps_for(loose))
+    try:
+        return kind.made(loose, is_json=is_json)
+    except Exception as error:
+        vars(error)[_PATH] = (step, *path_of(error))
+        raise
+
+
+def made_by_first(members: Sequence[ValueKind], loose: object, *, is_json: bool) -> object:
+    """What the first member of a union that takes ``loose`` makes of it. If none does, the error
+    is that of the member which got furthest. No member is tried twice on the same value."""
+    failures = (_budget.get() or StepBudget()).failures
+    errors = []
+    for member in members:
+        if (member, id(loose)) not in failures:
+            if is_json:
+                spend(steps_for(loose))
+            try:
+                return member.made(loose, is_json=is_json)
+            except (ValueError, TypeError) as failure:
+                failures[member, id(loose)] = failure, path_of(failure), loose
+        error, path, _ = failures[member, id(loose)]
+        vars(error)[_PATH] = path  # an earlier try has added the way to this union
+        errors.append(error)
+    raise max(reversed(errors), key=lambda each: len(path_of(each))).with_traceback(None)
+
+
+def path_of(error: BaseException) -> tuple[object, ...]:
+    """The fields, keys and indexes that lead to the value at which :func:`made_at` failed."""
+    path: tuple[object, ...] = vars(error).get(_PATH, ())
+    return path
+
+
+# --- counting values before a decoder builds them
+
+
+def loose_json(text: str | bytes, value_steps: int = 1) -> Any:  # noqa: ANN401
+    """Decode a caller's JSON, without types. Each value takes ``value_steps``."""
+    data = text.encode() if isinstance(text, str) else text
+    spend(value_steps * values_in_json(data))
+    return msgspec.json.decode(data)
+
+
+def values_in_json(data: bytes) -> int:
+    """The number of values in ``data``, if it is JSON and the budget allows so many."""
+    unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    between_texts = unescaped.split(b'"', 4 * STEPS_MAX)[::2]
+    marks = b'"'.join(between_texts).translate(None, b" \t\r\n")
+    empty = marks.count(b"[]") + marks.count(b"{}")
+    return 1 + marks.count(b",") + marks.count(b"[") + marks.count(b"{") - empty
+
+
+def _token_sizes() -> list[int]:
+    """By its first byte, the size of a MessagePack value, or of the header of an array or map."""
+    sizes = [1] * 256
+    sizes[0xA0:0xC0] = range(1, 33)  # short texts
+    sizes[0xCA:0xD9] = 5, 9, 2, 3, 5, 9, 2, 3, 5, 9, 3, 4, 6, 10, 18  # numbers, short extensions
+    sizes[0xDC:0xE0] = 3, 5, 3, 5
+    sizes[0xC4:0xCA] = 2, 3, 5, 3, 4, 6  # these and the next are followed by their content
+    sizes[0xD9:0xDC] = 2, 3, 5
+    return sizes
+
+
+_SIZES: Final = _token_sizes()
+_LENGTH_BYTES: Final = dict(
+    zip(b"\xc4\xc5\xc6\xc7\xc8\xc9\xd9\xda\xdb", (1, 2, 4) * 3, strict=True)
+)
+_LONG_MAPS: Final = (0xDE, 0xDF)
+_LONG_EXTENSIONS: Final = (0xC8, 0xC9)
+_CONTAINERS: Final = frozenset((*range(0x80, 0xA0), 0xDC, 0xDD, *_LONG_MAPS))
+
+
+class PackedCounts:
+    """What the MessagePack ``data`` holds. Counting ends after ``values_max`` values."""
+
+    def __init__(self, data: bytes, values_max: int) -> None:
+        self.containers = 0
+        """The arrays and maps."""
+        self.decimal_steps = 0
+        """The steps for making decimals of its large integers, which takes quadratic time."""
+        self.has_long_map = False
+        at = values = 0
+        end = len(data)
+        while at < end and values < values_max:
+            first = data[at]
+            if first in _CONTAINERS:
+                self.containers += 1
+                self.has_long_map |= first in _LONG_MAPS
+            elif first in _LENGTH_BYTES:
+                length = int.from_bytes(data[at + 1 : at + 1 + _LENGTH_BYTES[first]])
+                if first in _LONG_EXTENSIONS:
+                    self.decimal_steps += (length // 17) ** 2
+                at += length
+            at += _SIZES[first]
+            values += 1
+        self.values: Final = values
