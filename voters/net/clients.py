@@ -292,6 +292,9 @@ class ClientServer(FrameServer):
         """Called with each client whose connection has ended."""
         self.voters: Callable[[], tuple[int, ...]] = tuple
         """Returns the voters that have a seat now. Their certificates may write."""
+        self.divert: Callable[[ClientConnection, ClientRequest], bool | None] | None = None
+        """May keep a request back, to :meth:`enqueue` it later. It returns None if it does not,
+        and False if too many are waiting."""
         self.machine = MachineCheck()
         """The voter's check of its state machine."""
         self._revoked_before: frozenset[str] = frozenset()
@@ -362,28 +365,40 @@ class ClientServer(FrameServer):
             if (may_stray or type(request) is not Submit) and self._is_misdirected(client, request):
                 continue
             if type(request) is not Submit:
-                is_queued = self.others.add(client, request, bytes_of(request))
+                is_queued = self.divert(client, request) if self.divert else None
+                if is_queued is None:
+                    is_queued = self.others.add(client, request, bytes_of(request))
             elif (size := len(request.command)) <= COMMAND_BYTES_MAX or size <= self._limit(
                 request
             ):
                 submit = request if request.caller is None else self._proven(client, request)
-                is_queued = self.submits.add(client, submit, size)
-                commands += is_queued
+                is_queued = self.divert(client, submit) if self.divert else None
+                if is_queued is None:
+                    is_queued = self.submits.add(client, submit, size)
+                    commands += is_queued
             else:
                 self.count("client.too_large")
                 detail = f"the command has {size} bytes; the limit is {self._limit(request)}"
                 client.reply(Refusal(request.id, RefusalReason.TOO_LARGE, 0, detail))
                 continue
             if not is_queued:
-                self.count("client.busy")
-                detail = "too many requests are waiting"
-                client.reply(Refusal(request.id, RefusalReason.BUSY, 0, detail))
+                self._refuse_as_busy(client, request)
         if commands:
             self.batcher.came(client, time.monotonic())
         if commands == arrived and self.batcher.is_alone(client):
             self.on_alone()
         elif commands < arrived or not self._batch_is_open():
             self._on_input()
+
+    def enqueue(self, client: ClientConnection, request: ClientRequest) -> None:
+        """Queue a request that ``divert`` has kept back."""
+        inbox: Inbox[Any] = self.submits if type(request) is Submit else self.others
+        if not inbox.add(client, request, bytes_of(request)):
+            self._refuse_as_busy(client, request)
+
+    def _refuse_as_busy(self, client: ClientConnection, request: ClientRequest) -> None:
+        self.count("client.busy")
+        client.reply(Refusal(request.id, RefusalReason.BUSY, 0, "too many requests are waiting"))
 
     def _within_limit(
         self, client: ClientConnection, requests: list[ClientRequest]

@@ -226,7 +226,7 @@ class Leadership:
                 submit.session,
                 submit.sequence,
                 submit.unanswered,
-                command,
+                bytes(command),  # msgspec takes no subclass, which a long call is
             )
             if submit.caller is not None and self._replica.level >= NAMES_LEVEL:  # it is proven
                 value = ValueWithCaller(**msgspec.structs.asdict(value), caller=submit.caller.name)

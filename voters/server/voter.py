@@ -82,6 +82,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id
+from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
@@ -106,6 +107,7 @@ from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
 from trex_paxos.voters.server.sliced.applier import Applier
+from trex_paxos.voters.server.sliced.long_calls import LongCalls
 from trex_paxos.voters.server.sliced.state_hasher import StateHasher
 from trex_paxos.voters.server.snapshot_writer import SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
@@ -309,6 +311,8 @@ class Voter(OwnClients):
         self._clients.on_gone = self._forget
         self._clients.machine = self._seats.machine
         self._clients.voters = lambda: voters_now(self.config, self.state)
+        if isinstance(machine := self.replica.machine, ServiceMachine):
+            self._clients.divert = LongCalls(self._clients, machine, self._schedule).take
         self._requests = RequestDispatcher(
             self._clients,
             self.replica,

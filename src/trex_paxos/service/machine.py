@@ -54,6 +54,7 @@ from trex_paxos.service.definition import service_of
 from trex_paxos.service.instances import as_query, new_instance
 from trex_paxos.service.methods import Method
 from trex_paxos.service.outcomes import is_listed, raised_of
+from trex_paxos.service.parsing.long_requests import RequestReader
 from trex_paxos.service.schemas import ServiceSchemas
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.service.watching.notices import Notices
@@ -89,6 +90,7 @@ class ServiceMachine(MetadataMachine):
         super().__init__()
         self.service: Final = service_of(cls)
         self.name = service_machine(self.service.name)
+        self.reader: Final = RequestReader(self.service)
         self.shape: Final = self.service.shape
         if self.service.has_own_snapshot:
             object_versions(cls)  # it reads the source now, before a deployment can replace it
@@ -127,10 +129,8 @@ class ServiceMachine(MetadataMachine):
                 return "the request has fields or an encoding that this voter does not know"
             if not isinstance(call, ServiceCall):
                 return self._why_not_proposed(call)
-            method = self._method(call, is_command=True)
-            method.decode_call(call)
-            if self.level < SERVICES_LEVEL:  # the level may rise before the call is applied
-                method.decode_call(call, is_below_6=True)
+            self._method(call, is_command=True)
+            self.reader.read(command, call, self.level)
         except (CommandError, TypeError) as error:
             return str(error)
         return ""
@@ -139,10 +139,7 @@ class ServiceMachine(MetadataMachine):
         """Why a call that :meth:`why_no_call` has accepted would stop another voter; "" if it would
         not. ``lacking`` has, by voter, what its class lacks of :attr:`interface`."""
         call = decode_request(command)
-        if isinstance(call, ServiceCall):
-            names = self.service.methods[call.method].names_in(call)
-        else:
-            names = [SHARDS]
+        names = self.reader.names_in(command, call) if isinstance(call, ServiceCall) else [SHARDS]
         for name in names:
             for voter, hashes in lacking.items():
                 if crc32(name.encode()) in hashes:
@@ -181,8 +178,7 @@ class ServiceMachine(MetadataMachine):
             return encode_call_result(Declined("this is no command of the service's level"))
         try:
             method = self._method(request, is_command=True)
-            is_below_6 = self.level < SERVICES_LEVEL
-            args, kwargs = method.decode_call(request, is_logged=True, is_below_6=is_below_6)
+            args, kwargs = self.reader.logged(slot, request, self.level)
         except TypeError as error:  # the leader's class took it, so to go on would be to differ
             raise ClassTooOld(f"the call in slot {slot} does not fit: {error}") from error
         if isinstance(instance := self._instance_for(request), Moved):
@@ -207,8 +203,10 @@ class ServiceMachine(MetadataMachine):
             ) from error
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """As for the metadata. A service's command has none."""
-        return None if is_service(command) else super().preparation(slot, command)
+        """As for the metadata. The arguments of a large call are decoded in a thread."""
+        if is_service(command):
+            return self.reader.preparation(slot, command, self.level)
+        return super().preparation(slot, command)
 
     def awaited(self, command: bytes) -> Callable[[], None] | None:
         """A function that encodes, in any thread, what snapshots still need of the instance that
@@ -342,7 +340,7 @@ class ServiceMachine(MetadataMachine):
         match decode_request(query):
             case ServiceCall() as call:
                 method = self._method(call, is_command=False)
-                args, kwargs = method.decode_call(call)
+                args, kwargs = self.reader.read(query, call, self.level)
                 if isinstance(instance := self._instance_for(call), Moved):
                     return instance
                 count = self.counts[method.name]
@@ -350,10 +348,11 @@ class ServiceMachine(MetadataMachine):
             case ServiceDescribe():
                 summaries = [method.summary for method in self.service.methods.values()]
                 return Returned(encode_unsorted(summaries))
-            case ServiceParse(name, texts, named):
-                return Returned(self._named(name).parse_call(texts, named))
-            case ServiceParseJson(name, body):
-                return Returned(encode_unsorted(self._parsed(name, body)))
+            case ServiceParse(name) as words:
+                self._named(name)
+                return Returned(self.reader.read(query, words, self.level))
+            case ServiceParseJson() as request:
+                return Returned(encode_unsorted(self._parsed(query, request)))
             case ServiceSchema():
                 return Returned(encode_unsorted(ServiceSchemas(self.service).report))
             case ServiceRaise():
@@ -361,7 +360,8 @@ class ServiceMachine(MetadataMachine):
             case request:
                 return self._answer_of_shards(request)
 
-    def _parsed(self, name: str, body: bytes) -> ParsedCall:
+    def _parsed(self, query: bytes, request: ServiceParseJson) -> ParsedCall:
+        name = request.method
         if (method := self.service.methods.get(name)) is None:
             known = ", ".join(self.service.methods)
             why = f"{self.service.name} has no method {name[:100]!r}. It has {known}"
@@ -369,7 +369,7 @@ class ServiceMachine(MetadataMachine):
         if why := self.why_not_reached(name, method.level):
             return ParsedCall(fault="level", why=why)
         try:
-            call = ServiceSchemas(self.service).call_of(method, body)
+            call = self.reader.read(query, request, self.level)
         except TypeError as error:  # it may quote much of the body
             return ParsedCall(fault="invalid", why=message_of(error))
         return self._placed(ParsedCall(call, method.is_command))

@@ -25,6 +25,7 @@ from trex_paxos.service.values.kinds import ScalarKind, ValueKind, shown
 from trex_paxos.service.values.models import ValidatedKind
 from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import CONTENT, DEPTH_MAX
+from trex_paxos.service.values.steps import TooManyStepsError, loose_json, spend, steps_for
 from trex_paxos.service.values.unions import ClassUnionKind, UnionKind
 
 VALUES_MAX: Final = 20_000
@@ -61,9 +62,9 @@ class ServiceSchemas:
     def call_of(self, method: Method, body: bytes) -> bytes:
         """The request for a call whose arguments are a JSON object. Raises ``TypeError``."""
         try:
-            given = msgspec.json.decode(body.strip() or b"{}")
+            given = loose_json(body.strip() or b"{}")
             _JsonCheck(self._components).check(self.report.methods[method.name].arguments, given)
-        except (ValueError, RecursionError) as error:
+        except (ValueError, RecursionError, TooManyStepsError) as error:
             raise TypeError(f"{method.title}{method.summary.signature}: {error}") from error
         return method.call_from_json(given)
 
@@ -200,10 +201,13 @@ class _JsonCheck:
     def __init__(self, components: dict[str, Schema]) -> None:
         self._components = components
         self._left = VALUES_MAX
+        self._faults: dict[tuple[str, tuple[object, ...]], _MisfitError] = {}
+        """By a class and a path at which it does not fit. A tree would try it there very often."""
 
     def check(self, schema: Schema, value: Any, path: tuple[object, ...] = ()) -> None:  # noqa: ANN401
         """Raise ``ValueError`` unless ``value`` fits."""
         self._left -= 1
+        spend(steps_for(value) - 1)
         if self._left < 0 or len(path) > 2 * DEPTH_MAX:
             raise ValueError(f"it has over {VALUES_MAX:,} values, or is nested too deep. Split it")
         while "$ref" in schema:
@@ -240,8 +244,11 @@ class _JsonCheck:
     def _check_any(self, members: list[Schema], value: object, path: tuple[object, ...]) -> None:
         faults = []
         for member in members:
-            try:
-                return self.check(member, value, path)
-            except _MisfitError as fault:
-                faults.append(fault)
+            tried = member.get("$ref") or str(id(member)), path
+            if tried not in self._faults:
+                try:
+                    return self.check(member, value, path)
+                except _MisfitError as fault:
+                    self._faults[tried] = fault
+            faults.append(self._faults[tried])
         raise max(faults, key=lambda each: each.depth)

@@ -235,9 +235,9 @@ _ROWS = (
     (
         "hooks-end-below-level-6",
         "a logged call keeps its result",
-        "machine.py",
-        "is_below_6 = self.level < SERVICES_LEVEL",
-        "is_below_6 = False",
+        "parsing/long_requests.py",
+        "is_below_6=level < SERVICES_LEVEL",
+        "is_below_6=False",
         _FAITHFUL + "below_level_6_a_call_runs_its_hooks_as_it_did",
     ),
     (

@@ -104,7 +104,7 @@ class Applier:
         awaited = self._replica.awaited
         for slot, value in enumerate(decoded, run.first):
             if prepare := preparation(slot, value.command):
-                yield partial(_without_collections, prepare)
+                yield partial(without_collections, prepare)
             while awaited and (work := awaited(value.command)):  # a snapshot may begin meanwhile
                 yield work
             yield next(slots)
@@ -119,7 +119,7 @@ class Applier:
         self._wake()
 
 
-def _without_collections(work: Callable[[], None]) -> None:
+def without_collections(work: Callable[[], None]) -> None:
     """A garbage collection stops all threads. During the largest deletion it would search the lists
     of all keys, for most of an election timeout. They are freed when ``work`` ends."""
     if not gc.isenabled():  # whoever turned it off turns it on: perhaps another voter's thread

@@ -16,6 +16,7 @@ from trex_paxos.service.values.kinds import Column, Walk
 from trex_paxos.service.values.objects import FieldSpec, ObjectKind, set_stored
 from trex_paxos.service.values.packing import CONTENT, IS_STATE, encode_unsorted
 from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
+from trex_paxos.service.values.validation import spend_for_validation
 
 _of_model: Final = msgspec.msgpack.Decoder(
     tuple[list[str], dict[str, bytes], dict[str, bytes], dict[str, bytes]]
@@ -59,6 +60,7 @@ class ValidatedKind(ObjectKind):
         if not isinstance(loose, self.cls):
             validator = self.cls.__pydantic_validator__
             if is_json:
+                spend_for_validation(self.cls, loose)
                 loose = validator.validate_json(msgspec.json.encode(loose))
             else:
                 loose = validator.validate_python(loose)

@@ -39,6 +39,7 @@ from trex_paxos.service.values.packing import (
     field_of,
     is_model_field,
 )
+from trex_paxos.service.values.steps import made_at
 from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
 
 _CACHED_HASH: Final = "_attrs_cached_hash"
@@ -180,7 +181,7 @@ class ObjectKind(ValueKind):
         if unknown := given.keys() - {field.key for field in self.fields}:
             raise ValueError(f"there is no field {shown(min(unknown, key=str))}")
         made = {
-            at: part.made(given[it.key], is_json=is_json)
+            at: made_at(it.key, part, given[it.key], is_json=is_json)
             for at, (it, part) in enumerate(pairs)
             if it.key in given
         }
