@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from collections import Counter, deque
 from dataclasses import dataclass
 from datetime import date
@@ -11,8 +12,6 @@ from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from pydantic import BaseModel, Field, Json
 
 from tests.service.local import Local
@@ -208,21 +207,24 @@ def counted(value):
     return with_keys + (len(value) if isinstance(value, dict) else 0), without_keys, containers
 
 
-TEXTS = st.text('"\\,[]{} é') | st.sampled_from(["é" * 20, "é" * 200, "é" * 40_000])
-SINGLE = st.none() | st.booleans() | st.floats() | TEXTS | st.integers()
-VALUES = st.recursive(
-    SINGLE | st.sampled_from([1 << 100, 1 << 3000]),
-    lambda inner: st.lists(inner, max_size=20) | st.dictionaries(TEXTS, inner),
-    max_leaves=30,
-)
+TEXTS = ["", '"', "\\", '\\"', "[],{ }", "é" * 20, "é" * 200, "é" * 40_000]
+NUMBERS = [sign << bits for sign in (1, -1) for bits in (0, 7, 15, 31, 62, 100, 3000)]
 
 
-@pytest.mark.slow
-@settings(max_examples=40, deadline=None, derandomize=True)
-@given(VALUES)
-def test_values_are_counted_without_decoding_them(value):
-    with_keys, without_keys, containers = counted(value)
-    data = encode_unsorted([value, b"\x90" * 300])
-    counts = PackedCounts(data, len(data))
-    assert (counts.values, counts.containers) == (with_keys + 2, containers + 1)
-    assert values_in_json(json.dumps(value, indent=1).encode()) == without_keys
+def drawn(chance, depth=3):
+    count = chance.choice((0, 1, 2, 16))
+    sort = chance.choice(("single", "list", "dict")) if depth else "single"
+    if sort == "single":
+        return chance.choice([None, True, 0.5, *TEXTS, *NUMBERS])
+    items = [drawn(chance, depth - 1) for _ in range(count)]
+    return items if sort == "list" else {f"{at}:,": each for at, each in enumerate(items)}
+
+
+def test_values_are_counted_without_decoding_them():
+    for seed in range(40):
+        value = drawn(random.Random(seed))
+        with_keys, without_keys, containers = counted(value)
+        data = encode_unsorted([value, b"\x90" * 300])
+        counts = PackedCounts(data, len(data))
+        assert (counts.values, counts.containers) == (with_keys + 2, containers + 1)
+        assert values_in_json(json.dumps(value, indent=1).encode()) == without_keys

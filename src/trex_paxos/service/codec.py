@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from trex_paxos.service.values.constraints import ConstrainedKind, bare_of
 from trex_paxos.service.values.containers import DictKind, ItemsKind, TypedDictKind
 from trex_paxos.service.values.hashes import HARMLESS_BYTES, check_keys
 from trex_paxos.service.values.kinds import ScalarKind, Unfaithful, ValueKind, Walk
@@ -45,11 +46,11 @@ _UNCOUNTED_BYTES: Final = 4 << 10
 class Codec:
     """The encoding of one annotation. Raises ``TypeError`` if values of it cannot be replicated."""
 
-    def __init__(self, annotation: Any) -> None:  # noqa: ANN401 - any annotation
+    def __init__(self, annotation: Any, *, is_argument: bool = False) -> None:  # noqa: ANN401
         self.annotation: Final = annotation
         self.name: Final = name_of(annotation)
         """The annotation as its author wrote it."""
-        reader = AnnotationReader(annotation)
+        reader = AnnotationReader(annotation, is_argument=is_argument)
         self.kind: Final = reader.kind
         self._decoder = msgspec.msgpack.Decoder(self.kind.wire)
         self._state_decoder = msgspec.msgpack.Decoder(state_wire(self.kind))
@@ -59,13 +60,16 @@ class Codec:
                 self._native = msgspec.msgpack.Decoder(annotation)
         kinds = self.kind.within()
         self.is_immutable: Final = not any(kind.is_mutable for kind in kinds)
-        self.is_flat: Final = isinstance(self.kind, ScalarKind)
+        self.is_flat: Final = isinstance(bare_of(self.kind), ScalarKind)
         """Whether its values hold no other values."""
         is_recursive = any(kind in part.within() for kind in kinds for part in kind.parts)
         self.may_be_deep: Final = is_recursive or len(kinds) > DEPTH_MAX
         """Whether a value can be nested more than DEPTH_MAX deep."""
         self.fields: Final = tuple(sorted({name for kind in kinds for name in _fields_of(kind)}))
         """The names of the fields of all objects within it."""
+        constrained = [kind for kind in kinds if isinstance(kind, ConstrainedKind)]
+        self.constraints: Final = [each for kind in constrained for each in kind.constraints]
+        """Those within it that :meth:`encode` checks."""
         self._as_is = self.kind.as_is if isinstance(self.kind, ScalarKind) else frozenset()
         self._has_pydantic = any(isinstance(kind, ValidatedKind) for kind in kinds)
         sets = [kind.item for kind in kinds if isinstance(kind, ItemsKind) and kind.is_set]
@@ -124,6 +128,11 @@ class Codec:
         if is_whole and self.fields and self.encode_below_6(value) != data:
             self._check_nothing_dropped(decode_untyped(data), value)
         return value
+
+    def check_constraints(self, value: object) -> None:
+        """Raise ``ValueError`` if a decoded value does not meet :attr:`constraints`."""
+        if self.constraints:
+            self.kind.pack([value], _ALONE)
 
     def check_cost(self, data: bytes) -> None:
         """Spend the steps for decoding a caller's ``data``, and :meth:`check_keys`."""

@@ -7,38 +7,59 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import takewhile
 from typing import Annotated, Any, Final, get_args, get_origin, get_type_hints
 from uuid import UUID
+from zlib import crc32
 
-from trex_paxos.core.metadata.calls import MethodSummary, ServiceCall, encode_request
+from trex_paxos.core.machine import RESULT_BYTES_MAX
+from trex_paxos.core.metadata.calls import (
+    CallResult,
+    Lost,
+    Masked,
+    MethodSummary,
+    Returned,
+    ServiceCall,
+    encode_request,
+)
 from trex_paxos.service.buckets import bucket_of
 from trex_paxos.service.calling.coroutines import as_plain
 from trex_paxos.service.codec import Codec
 from trex_paxos.service.marks import ClassFaults, MethodMark, ServiceError
 from trex_paxos.service.values.hashes import HARMLESS_BYTES
+from trex_paxos.service.values.hiding import ResultMask
 from trex_paxos.service.values.kinds import shown
 from trex_paxos.service.values.locks import LocalKind
+from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import check_depth, decode_untyped, keys_in
 from trex_paxos.service.values.steps import StepBudget, path_of
 from trex_paxos.service.values.validation import fault_in
+
+VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
+"""Largest encoded result of a method, in bytes."""
 
 _Parameter: Final = inspect.Parameter
 _KEY_TYPES: Final = (str, bytes, int, UUID)
 
 
-def codec_for(what: str, annotation: object) -> Codec:
+def codec_for(what: str, annotation: object, *, is_argument: bool = False) -> Codec:
     """The codec of ``what``, an attribute or argument. Raises :class:`ServiceError`."""
     try:
-        return Codec(annotation)
+        return Codec(annotation, is_argument=is_argument)
     except (TypeError, NameError, RecursionError) as error:
         raise ServiceError(f"{what} has a type that cannot be replicated: {error}") from error
 
 
-def _sent_codec(what: str, annotation: object) -> Codec:
+def _sent_codec(what: str, annotation: object, *, is_argument: bool = False) -> Codec:
     """As :func:`codec_for`, for an argument or a result."""
-    codec = codec_for(what, annotation)
+    codec = codec_for(what, annotation, is_argument=is_argument)
     for kind in codec.kind.within():
         if isinstance(kind, LocalKind):
             raise ServiceError(
                 f"{what} holds a {kind.name}, which a call cannot carry. Use a type without it"
+            )
+        if isinstance(kind, ObjectKind) and hasattr(kind.cls, "_sa_class_manager"):
+            raise ServiceError(
+                f"{what} holds a {kind.name}, which is a table of SQLModel or SQLAlchemy. Its "
+                "objects belong to a session, so a call cannot carry them. Use a class with the "
+                "same fields that is no table, such as a SQLModel without table=True"
             )
     return codec
 
@@ -89,9 +110,11 @@ class Method:
                 f"{self.title} has no annotation for its result. Add one, such as `-> None`"
             )
         self.result: Final = _sent_codec(f"the result of {self.title}", hints["return"])
+        self.mask: Final = ResultMask(self.result.kind)
         codecs = self.parameters.values()
         self.takes_objects: Final = any(codec.fields for codec in codecs)
-        self.has_validators: Final = False
+        self.has_validators: Final = any(it.runs_code for each in codecs for it in each.constraints)
+        """Whether checking its arguments runs code that may take long."""
         self.required: Final = {each.name for each in parameters if each.default is each.empty}
         self._positional = [each.name for each in parameters if each.kind != each.KEYWORD_ONLY]
         self._unnamed = [each.name for each in parameters if each.kind == each.POSITIONAL_ONLY]
@@ -117,7 +140,7 @@ class Method:
             raise ServiceError(f"{what} takes any number of values. Use a list or a dict")
         if parameter.name not in hints:
             raise ServiceError(f"{what} has no annotation. Give its type")
-        return _sent_codec(what, hints[parameter.name])
+        return _sent_codec(what, hints[parameter.name], is_argument=True)
 
     @property
     def summary(self) -> MethodSummary:
@@ -211,6 +234,8 @@ class Method:
                 values[name] = value = decode(data, is_whole=True)
                 if codec.may_be_deep:
                     check_depth(value)
+                if not is_logged and not is_below_6:
+                    codec.check_constraints(value)
             except MemoryError:
                 raise
             except Exception as error:
@@ -220,6 +245,20 @@ class Method:
         if self.key:
             self._check_bucket(call, self.key, values[self.key])
         return self._split(values) if self._unnamed else ([], values)
+
+    def masked(self, result: CallResult) -> CallResult:
+        """The result of a call that ``is_masked``."""
+        if not isinstance(result, Returned):
+            return result
+        try:
+            shown = self.mask.encode(self.result.decode(result.value))
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - its message may quote what is to be hidden
+            return Lost(f"writing its result as pydantic does raised {type(error).__name__}")
+        if len(shown) > VALUE_BYTES_MAX:
+            return Lost(f"its result has {len(shown)} bytes, and the limit is {VALUE_BYTES_MAX}")
+        return Masked(shown, crc32(result.value).to_bytes(4))
 
     def _check_bucket(self, call: ServiceCall, key: str, value: Any) -> None:  # noqa: ANN401
         try:

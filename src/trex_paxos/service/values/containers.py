@@ -302,9 +302,10 @@ class DictKind(ValueKind):
 class TypedDictKind(ValueKind):
     """A ``TypedDict``. Its keys keep their order. Call :meth:`complete` before use."""
 
-    def __init__(self, cls: type, keys: Iterable[str], required: frozenset[str]) -> None:
+    def __init__(self, cls: type, annotations: dict[str, Any], required: frozenset[str]) -> None:
         self.name, self.classes, self.is_mutable = cls.__name__, (dict,), True
-        self.keys: Final = tuple(keys)
+        self.annotations: Final = annotations
+        self.keys: Final = tuple(annotations)
         self.required = required
         typed_dict: Any = TypedDict
         self.wire = typed_dict(self.name, dict.fromkeys(self.keys, bytes), total=False)

@@ -9,6 +9,7 @@ import collections
 import dataclasses
 import datetime as dt
 import enum
+import inspect
 import pathlib
 import re
 import types
@@ -22,6 +23,12 @@ from uuid import UUID
 import msgspec
 
 from trex_paxos.service.values import objects
+from trex_paxos.service.values.constraints import (
+    ConstrainedKind,
+    bare_of,
+    constrained,
+    constraints_of,
+)
 from trex_paxos.service.values.containers import (
     DequeKind,
     DictKind,
@@ -56,15 +63,20 @@ _VALIDATED_AS: Final = {
 
 class AnnotationReader:
     """Reads one annotation into :attr:`kind`. Raises ``TypeError`` with all its faults. The kinds
-    have the names of :func:`stable_name_of`, unless they are named ``as_written``."""
+    have the names of :func:`stable_name_of`, unless they are named ``as_written``. Only the kind of
+    an argument gets the constraints of pydantic and annotated_types."""
 
-    def __init__(self, annotation: object, *, as_written: bool = False) -> None:
+    def __init__(
+        self, annotation: object, *, as_written: bool = False, is_argument: bool = False
+    ) -> None:
         self._name_of = name_of if as_written else stable_name_of
         self.is_native = True
         """Whether msgspec knows all its types, so that TRex took it before feature level 6."""
         self._objects: dict[object, ValueKind] = {}
         self._faults: list[str] = []
         self._place, self._has_enum_values = "", False
+        self._is_checked = is_argument
+        """Whether constraints count here. Within a class of pydantic, that class checks them."""
         self.kind: Final = self._read(annotation)
         if self._faults:
             raise TypeError("; ".join(dict.fromkeys(self._faults)))
@@ -80,7 +92,7 @@ class AnnotationReader:
         origin, args = get_origin(annotation) or annotation, get_args(annotation)
         name = self._name_of(annotation)
         if origin is Annotated:
-            return _constrained(self._read(args[0]), args[1:])
+            return self._annotated(self._read(args[0]), args[1:])
         if args and origin in (Final, typing.Required, typing.NotRequired):
             return self._read(args[0])
         if isinstance(annotation, TypeVar):
@@ -110,6 +122,13 @@ class AnnotationReader:
             )
         )
 
+    def _annotated(self, kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
+        kind.wire = _limited(bare_of(kind), metadata).wire
+        try:
+            return constrained(kind, metadata) if self._is_checked else kind
+        except TypeError as error:
+            return self._refuse(str(error))
+
     def _single(self, cls: type, name: str) -> ValueKind | None:
         if issubclass(cls, enum.Enum) and self._has_enum_values:
             return self._literal(tuple(each.value for each in cls), name)
@@ -117,7 +136,7 @@ class AnnotationReader:
             return ScalarKind(cls, [cls], name)
         package, found = cls.__module__.partition(".")[0], None
         if package == "pydantic" and (plain := _VALIDATED_AS.get(cls.__name__)):
-            found = self._read(plain)
+            found = self._annotated(self._read(plain), [cls])
         elif package == "pydantic" and cls.__name__ == "SecretStr":
             found = TextKind(cls, lambda secret: secret.get_secret_value())
         elif issubclass(cls, pathlib.PurePath):
@@ -157,6 +176,12 @@ class AnnotationReader:
 
     def _union(self, members: list[Any], args: tuple[Any, ...], name: str) -> ValueKind:
         kinds = [self._read(each) for each in members]
+        union = self._bare_union(list(map(bare_of, kinds)), name, is_unset=len(members) < len(args))
+        if not any(isinstance(each, ConstrainedKind) for each in kinds):
+            return union
+        return ConstrainedKind(union, [it for each in kinds for it in constraints_of(each)])
+
+    def _bare_union(self, kinds: list[ValueKind], name: str, *, is_unset: bool) -> ValueKind:
         kinds = [it for each in kinds for it in (each.parts if _is_union(each) else [each])]
         untagged = [
             each
@@ -167,7 +192,7 @@ class AnnotationReader:
             self.is_native = False
             kinds = [ClassUnionKind(untagged), *(each for each in kinds if each not in untagged)]
         scalars: list[ValueKind] = [each for each in kinds if isinstance(each, ScalarKind)]
-        if len(members) < len(args):  # msgspec leaves out a field that is UNSET
+        if is_unset:  # msgspec leaves out a field that is UNSET
             scalars.append(ScalarKind(msgspec.UnsetType, [msgspec.UnsetType], name))
         others = [each for each in kinds if not isinstance(each, ScalarKind)]
         kinds = others + ([_merged(scalars, name)] if scalars else [])
@@ -180,21 +205,23 @@ class AnnotationReader:
     def _object(
         self, annotation: object, cls: type[Any], args: tuple[Any, ...]
     ) -> ValueKind | None:
-        if annotation in self._objects:
-            return self._objects[annotation]
+        is_checked = self._is_checked and not hasattr(cls, "__pydantic_validator__")
+        if (annotation, is_checked) in self._objects:
+            return self._objects[annotation, is_checked]
         if (found := _described(cls, args)) is None:
             return None
         kind, fields = found
-        self._objects[annotation] = kind
+        self._objects[annotation, is_checked] = kind
         is_hidden = hasattr(cls, "__attrs_attrs__") and any(name[0] == "_" for name in fields)
         self.is_native &= not is_hidden and not isinstance(kind, ModelKind)
-        outer, parts = (self._place, self._has_enum_values), []
+        outer, parts = (self._place, self._has_enum_values, self._is_checked), []
+        self._is_checked = is_checked
         config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
         for name, hint in fields.items():
             self._place = f"{cls.__name__}.{name}"
             self._has_enum_values = bool(config.get("use_enum_values"))
             parts.append(self._read(hint))
-        self._place, self._has_enum_values = outer
+        self._place, self._has_enum_values, self._is_checked = outer
         kind.complete(parts)
         return kind
 
@@ -215,7 +242,7 @@ def _merged(scalars: list[ValueKind], name: str) -> ValueKind:
     return ScalarKind(_any_wire(scalars), (cls for each in scalars for cls in each.classes), name)
 
 
-def _constrained(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
+def _limited(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
     limits = [each for each in metadata if isinstance(each, msgspec.Meta)]
     if limits and not isinstance(
         kind, ObjectKind | TypedDictKind
@@ -306,13 +333,14 @@ def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
     """The annotations of a class, with its type variables and those of its bases filled in."""
     hints = typing.get_type_hints(cls, include_extras=True)
     given = dict(zip(getattr(cls, "__parameters__", ()), args))  # noqa: B905 - there may be none
-    for name in vars(cls).get("__annotations__", ()):
+    names = inspect.get_annotations(cls)  # its own. Since Python 3.14, vars() lacks them
+    for name in names:
         hints[name] = _filled(hints[name], given)
     for base in vars(cls).get("__orig_bases__", cls.__bases__):
         origin = get_origin(base) or base
         if isinstance(origin, type) and issubclass(origin, typing.Generic):
             inherited = _hints(origin, tuple(_filled(each, given) for each in get_args(base)))
-            own = () if issubclass(cls, dict) else vars(cls).get("__annotations__", ())
+            own = () if issubclass(cls, dict) else names
             hints |= {name: hint for name, hint in inherited.items() if name not in own}
     return hints
 

@@ -1,0 +1,213 @@
+"""Constraints and validators in ``Annotated``, as in ``PositiveInt``, outside pydantic's classes.
+
+Only the kinds of arguments have them. They run when a value is packed: by its caller, whose
+validators may change it, and again by the leader, which only accepts or refuses. Unpacking ignores
+them, so a call in the log keeps its result. Neither pydantic nor annotated_types is imported.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Annotated, Any, Final, NamedTuple, Union
+
+from trex_paxos.service.values.kinds import (
+    Column,
+    ScalarKind,
+    TextKind,
+    Unfaithful,
+    ValueKind,
+    Walk,
+)
+from trex_paxos.service.values.unions import UnionKind
+from trex_paxos.service.values.validation import fault_in
+
+
+def _is_in_zone(value: dt.datetime | dt.time, zone: object) -> bool:
+    """An argument arrives in UTC, so it only counts whether it has a zone."""
+    return (value.tzinfo is None) == (zone is None)
+
+
+_TESTS: Final[dict[str, tuple[Callable[[Any, Any], object], str]]] = {
+    "gt": (lambda value, bound: value > bound, "must be greater than {}"),
+    "ge": (lambda value, bound: value >= bound, "must be at least {}"),
+    "lt": (lambda value, bound: value < bound, "must be less than {}"),
+    "le": (lambda value, bound: value <= bound, "must be at most {}"),
+    "multiple_of": (lambda value, factor: value % factor == 0, "must be a multiple of {}"),
+    "min_length": (lambda value, least: len(value) >= least, "must have a length of at least {}"),
+    "max_length": (lambda value, most: len(value) <= most, "must have a length of at most {}"),
+    "tz": (_is_in_zone, "does not fit Timezone({})"),
+    "func": (lambda value, predicate: predicate(value), "does not pass {}"),
+}
+"""By the attribute in which a class of annotated_types has its limit: the test, and its fault."""
+_NO_CHECKS: Final = frozenset(
+    (
+        *("Strict", "FailFast", "Discriminator", "Tag", "SkipValidation", "InstanceOf"),
+        *("Json", "EncodedStr", "EncodedBytes"),
+        *("PlainSerializer", "WrapSerializer", "SerializeAsAny"),
+    )
+)
+"""pydantic's marks that say how to parse or write a value. An argument has its exact type."""
+
+
+class Constraint(NamedTuple):
+    """``apply`` gives a value of one of the ``classes`` back, perhaps changed, or raises."""
+
+    classes: tuple[type, ...]
+    apply: Callable[[Any], object]
+    runs_code: bool = False
+    """Whether it runs a validator, which may take long."""
+
+
+class ConstrainedKind(UnionKind):
+    """The kind ``bare`` with constraints, of which a value must meet one if any is for its class.
+    It is a union of one, because the kind of a class is shared by all its uses."""
+
+    def __init__(self, bare: ValueKind, constraints: Sequence[Constraint]) -> None:
+        super().__init__([bare], bare.wire, bare.name)
+        self.bare: Final = bare
+        self.constraints: Final = constraints
+
+    def pack(self, column: Column, walk: Walk) -> Column:
+        """As its constraints leave the values."""
+        met = []
+        for at, value in enumerate(column):
+            try:
+                met.append(self._sent(value))
+            except MemoryError:
+                raise
+            except Exception as error:
+                raise Unfaithful(at, f"is refused: {fault_in(error)[1]}") from error
+        return self.bare.pack(met, walk)
+
+    def _sent(self, value: object) -> object:
+        sent = _met(self.constraints, value)
+        if sent is not value and sent != value:
+            try:
+                _met(self.constraints, sent)
+            except Exception as error:
+                raise ValueError(
+                    "a validator changes it to a value that its annotation does not take, so the "
+                    "leader would not. Make it a field of a pydantic model, or change it in the "
+                    "method"
+                ) from error
+        return sent
+
+    def unpack(self, column: Column) -> Column:
+        """Without any check."""
+        return self.bare.unpack(column)
+
+    def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
+        """Without any check."""
+        return self.bare.made(loose, is_json=is_json)
+
+
+def bare_of(kind: ValueKind) -> ValueKind:
+    """``kind`` without its constraints."""
+    return kind.bare if isinstance(kind, ConstrainedKind) else kind
+
+
+def constraints_of(kind: ValueKind) -> Sequence[Constraint]:
+    """What a value of ``kind`` must meet as the member of a union."""
+    if isinstance(kind, ConstrainedKind):
+        return kind.constraints
+    return [Constraint(kind.classes, lambda value: value)]
+
+
+def constrained(kind: ValueKind, metadata: Iterable[object]) -> ValueKind:
+    """``kind`` with the constraints among the ``metadata`` of an ``Annotated``. Raises
+    ``TypeError`` if pydantic cannot check them."""
+    marks = [each for each in _ungrouped(metadata) if _is_constraint(each)]
+    if not marks:
+        return kind
+    bare, before = bare_of(kind), constraints_of(kind)
+    check: Callable[[Any], object] = partial(_tested, marks)
+    if not all(map(_limit_name, marks)):
+        check = _by_pydantic(bare, marks)
+    runs_code = any(each.runs_code for each in before) or any(map(_runs_code, marks))
+    both = Constraint(bare.classes, lambda value: check(_met(before, value)), runs_code)
+    return ConstrainedKind(bare, [both])
+
+
+def _met(constraints: Sequence[Constraint], value: object) -> object:
+    """``value`` after the first constraint for its class that it meets. Packing refuses a value
+    that is of none of their classes."""
+    cls: type = type(value)
+    if cls is int and not any(int in each.classes for each in constraints):
+        cls = float
+    faults = []
+    for each in constraints:
+        if cls in each.classes:
+            try:
+                return each.apply(value)
+            except ValueError as fault:
+                faults.append(fault)
+    if faults:
+        raise faults[0]
+    return value
+
+
+def _ungrouped(metadata: Iterable[Any]) -> Iterator[Any]:
+    for each in metadata:
+        if hasattr(each, "is_required"):  # pydantic's Field()
+            yield from _ungrouped(each.metadata)
+        elif getattr(each, "__is_annotated_types_grouped_metadata__", False):
+            yield from _ungrouped(each)
+        else:
+            yield each
+
+
+def _limit_name(mark: object) -> str | None:
+    """The key in ``_TESTS`` for a class of annotated_types."""
+    if not any(cls.__module__ == "annotated_types" for cls in type(mark).__mro__):
+        return None
+    if type(mark).__module__.startswith("pydantic"):
+        return None
+    return next((name for name in _TESTS if hasattr(mark, name)), None)
+
+
+def _is_constraint(mark: object) -> bool:
+    name = mark.__name__ if isinstance(mark, type) else type(mark).__name__
+    if name in _NO_CHECKS:
+        return False
+    if name == "_PydanticGeneralMetadata":  # such as a pattern, or max_digits
+        given = {key for key, value in vars(mark).items() if value is not None}
+        return not given <= {"union_mode", "fail_fast", "coerce_numbers_to_str"}
+    if _runs_code(mark) and not _limit_name(mark):
+        return "pydantic" in sys.modules
+    return name == "AllowInfNan" or _limit_name(mark) is not None
+
+
+def _runs_code(mark: object) -> bool:
+    return hasattr(mark, "__get_pydantic_core_schema__") or _limit_name(mark) == "func"
+
+
+def _tested(marks: list[object], value: object) -> object:
+    for mark in marks if value is not None else ():
+        name = _limit_name(mark) or ""
+        (test, fault), limit = _TESTS[name], getattr(mark, name)
+        if not test(value, limit):
+            raise ValueError(f"it {fault.format(getattr(limit, '__qualname__', limit))}")
+    return value
+
+
+def _by_pydantic(kind: ValueKind, marks: list[object]) -> Callable[[Any], object]:
+    """Pydantic gets the classes only of single values: it would build the others again."""
+    union: Any = Union
+    members = kind.parts if isinstance(kind, UnionKind) else [kind]
+    classes = [
+        cls if isinstance(each, ScalarKind | TextKind) else Any
+        for each in members
+        for cls in each.classes
+    ]
+    try:
+        adapter = sys.modules["pydantic"].TypeAdapter(Annotated[(union[tuple(classes)], *marks)])
+    except Exception as error:
+        raise TypeError(
+            f"the constraints of {kind.name} cannot be checked: {error}. Make the value a field of "
+            "a pydantic model, or check it in the method"
+        ) from error
+    validate: Callable[[Any], object] = adapter.validate_python
+    return validate
