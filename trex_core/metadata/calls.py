@@ -26,6 +26,10 @@ SERVICES_LEVEL: Final = 6
 again, SQLite is rolled back after a command that raises, and an exception carries its listed base
 classes and all its fields."""
 
+MASKED_LEVEL: Final = 7
+"""From this feature level on, a command may be ``is_masked``. An older voter would ignore that, and
+so keep another result."""
+
 BUCKETS: Final = 256
 """The number of instances of a sharded class."""
 
@@ -40,12 +44,14 @@ _T = TypeVar("_T")
 class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A call of a command or a query that needs the service level ``level``. ``arguments`` are
     those that the caller gave, by name, each encoded by its annotation. Only a call of a sharded
-    class has a ``bucket``."""
+    class has a ``bucket``. A call ``is_masked`` if its caller has no class, and its result has
+    parts to hide from such a caller."""
 
     method: str
     level: Number
     arguments: dict[str, bytes]
     bucket: Bucket | None = None
+    is_masked: bool = False
 
 
 class ServiceRaise(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -185,6 +191,13 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     value: bytes
 
 
+class Masked(Returned, frozen=True, array_like=True, tag=70, gc=False):
+    """The result of a call that ``is_masked``. It is decoded as :class:`Returned`. Replicas compare
+    only ``digest``, four bytes for the whole value: a serializer may write a set in any order."""
+
+    digest: bytes
+
+
 class Raised(msgspec.Struct, frozen=True, array_like=True, tag=71, gc=False):
     """The method raised an exception of the class ``name``. ``arguments`` are empty unless that
     class is built in or listed by the service."""
@@ -242,6 +255,7 @@ _result: Final = msgspec.msgpack.Decoder(CallResult)
 _head: Final = msgspec.msgpack.Decoder(StateHead)
 _STATE_MARK: Final = piece_of(_encoder.encode((_MARK[1], 0)))
 _MOVED: Final = _encoder.encode(Moved(BucketPlace()))[:2]
+_MASKED: Final = _encoder.encode(Masked(b"", b""))[:2]
 _WITH_TEXTS: Final = frozenset(
     _encoder.encode(each)[:2] for each in (Raised(""), Lost(), Declined())
 )
@@ -264,8 +278,9 @@ def is_for_admins(data: bytes) -> bool:
 
 def encode_request(request: ServiceRequest) -> bytes:
     """Encode a command or query of a service."""
-    if type(request) is ServiceCall and request.bucket is None:  # it has no such field then
-        return _MARK + _encoder.encode((1, request.method, request.level, request.arguments))
+    if type(request) is ServiceCall and not request.is_masked:  # it ends before unused fields
+        fields = (1, request.method, request.level, request.arguments, request.bucket)
+        return _MARK + _encoder.encode(fields[:-1] if request.bucket is None else fields)
     return _MARK + _encoder.encode(request)
 
 
@@ -295,6 +310,8 @@ def moved_to(result: bytes) -> BucketPlace | None:
 def without_texts(result: bytes) -> bytes:
     """A result of the service or the metadata, without the texts that may differ between versions
     of Python. Equal replicas have equal results in this form."""
+    if result[:2] == _MASKED:
+        return result[-4:]
     if result[:2] not in _WITH_TEXTS:
         return result
     decoded = decode_call_result(result)

@@ -15,7 +15,7 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
-from trex_paxos.core.machine import RESULT_BYTES_MAX, TooOld, message_of, service_machine
+from trex_paxos.core.machine import TooOld, message_of, service_machine
 from trex_paxos.core.metadata.calls import (
     SERVICES_LEVEL,
     CallResult,
@@ -52,15 +52,12 @@ from trex_paxos.service.databases import begun, ended
 from trex_paxos.service.deferred import UnreadStates
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.instances import as_query, new_instance
-from trex_paxos.service.methods import Method
+from trex_paxos.service.methods import VALUE_BYTES_MAX, Method
 from trex_paxos.service.outcomes import is_listed, raised_of
 from trex_paxos.service.parsing.long_requests import RequestReader
 from trex_paxos.service.schemas import ServiceSchemas
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.service.watching.notices import Notices
-
-VALUE_BYTES_MAX: Final = RESULT_BYTES_MAX - 16
-"""Largest encoded result of a method, in bytes."""
 
 SHARDS: Final = "any keys"
 """In the ``interface`` of a sharded class. No other class can apply the steps of a move."""
@@ -194,6 +191,8 @@ class ServiceMachine(MetadataMachine):
             self.counts[method.name].add(began_ns, result)
             if self.after_command is not None:
                 self.after_command(method, slot, instance)
+            if request.is_masked:
+                result = with_room(Context().run, method.masked, result)
             return encode_call_result(result)
         except MemoryError as error:
             raise MemoryError(
@@ -344,7 +343,8 @@ class ServiceMachine(MetadataMachine):
                 if isinstance(instance := self._instance_for(call), Moved):
                     return instance
                 count = self.counts[method.name]
-                return count.add(perf_counter_ns(), self._run(0, instance, method, args, kwargs))
+                result = count.add(perf_counter_ns(), self._run(0, instance, method, args, kwargs))
+                return method.masked(result) if call.is_masked else result
             case ServiceDescribe():
                 summaries = [method.summary for method in self.service.methods.values()]
                 return Returned(encode_unsorted(summaries))

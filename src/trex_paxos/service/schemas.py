@@ -20,7 +20,9 @@ import msgspec
 from trex_paxos.core.metadata.calls import MethodSchema, SchemaReport
 from trex_paxos.service.definition import Service
 from trex_paxos.service.methods import Method
+from trex_paxos.service.values.constraints import bare_of
 from trex_paxos.service.values.containers import DictKind, ItemsKind, TupleKind, TypedDictKind
+from trex_paxos.service.values.hiding import MASK, field_rules, is_secret, is_serialized
 from trex_paxos.service.values.kinds import ScalarKind, ValueKind, shown
 from trex_paxos.service.values.models import ValidatedKind
 from trex_paxos.service.values.objects import ObjectKind
@@ -34,6 +36,8 @@ VALUES_MAX: Final = 20_000
 Schema: TypeAlias = dict[str, Any]
 
 _PLACE: Final = "#/components/schemas/"
+_SECRET: Final = {"type": "string", "format": "password", "description": f"Hidden, as {MASK}."}
+_SERIALIZED: Final = {"description": "As a serializer of the class writes it."}
 _TYPES: Final = {
     type(None): "null",
     bool: "boolean",
@@ -98,6 +102,9 @@ class ServiceSchemas:
         return {cls: schema for (cls, _), schema in found.items()}
 
     def _of(self, kind: ValueKind, *, is_input: bool) -> Schema:
+        kind = bare_of(kind)
+        if not is_input and (is_secret(kind) or is_serialized(kind)):
+            return _SECRET if is_secret(kind) else _SERIALIZED
         if isinstance(kind, ScalarKind):
             return _of_scalar(kind, is_input=is_input)
         if is_input and isinstance(kind, ValidatedKind):
@@ -129,6 +136,8 @@ class ServiceSchemas:
                 name += f"_{len(self._components)}"
             self._names[same], self._components[name] = name, {}  # a field may hold the class
             self._components[name] = {"title": kind.name} | self._fields(kind, is_input=is_input)
+            if not is_input:
+                _hide_fields(self._components[name], kind)
         return {"$ref": _PLACE + self._names[same]}
 
     def _fields(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
@@ -152,6 +161,16 @@ class ServiceSchemas:
         if kind.is_array and (kind.tag is None or not is_input):
             return _row([{"title": key} | it for key, it in fields.items()], len(required))
         return _object(fields, required, is_closed=is_input)
+
+
+def _hide_fields(schema: Schema, kind: ValueKind) -> None:
+    """Make the schema of a class in a result say what ``values.hiding`` does with its fields."""
+    for key, rule in field_rules(kind).items() if "properties" in schema else ():
+        if rule == "excluded":
+            del schema["properties"][key]
+        elif rule == "serialized":
+            schema["properties"][key] = _SERIALIZED
+        schema["required"] = [each for each in schema["required"] if each != key]
 
 
 def _plain(name: str) -> str:

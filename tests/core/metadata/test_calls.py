@@ -18,6 +18,20 @@ def test_the_bytes_of_a_call_never_change():
     assert calls.encode_request(CALL) == b"\xc1\xff\x94\x01\xa4push\x02\x81\xa4item\xc4\x01\x01"
 
 
+def test_a_call_has_only_the_fields_that_it_uses():
+    for fields, header in (((0,), b"\x95"), ((None, True), b"\x96"), ((0, True), b"\x96")):
+        call = calls.ServiceCall("push", 2, {}, *fields)
+        data = calls.encode_request(call)
+        assert (data[2:3], calls.decode_request(data)) == (header, call)
+        assert not calls.is_for_admins(data)
+
+
+def test_a_masked_result_is_read_as_any_other_and_compared_by_its_digest():
+    data = calls.encode_call_result(calls.Masked(b"shown", b"1234"))
+    assert calls.decode_call_result(data) == Returned(b"shown")
+    assert calls.without_texts(data) == b"1234"
+
+
 def test_the_head_of_a_snapshot_says_only_of_a_sharded_class_whether_it_is():
     assert next(calls.joined_state(HEAD, [], [])).endswith(b"\0\x0a\x94\xa5Stack\x01\x02\x03")
     sharded = calls.StateHead("Stack", 1, 2, 3, is_sharded=True)

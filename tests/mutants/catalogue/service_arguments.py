@@ -21,4 +21,28 @@ MUTANTS = (
         "not is_long",
         "voters/server/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",
     ),
+    one(
+        "constraints-in-the-log",
+        "a call in the log is never refused",
+        _SERVICE + "methods.py",
+        "if not is_logged and not is_below_6:",
+        "if not is_below_6:",
+        "service/test_constraints.py::test_a_constraint_is_checked_by_each_way_in_but_not_in_the_log",
+    ),
+    one(
+        "result-of-a-command-unmasked",
+        "a caller without the class sees no secret",
+        _SERVICE + "machine.py",
+        "if request.is_masked:",
+        "if False:",
+        "service/test_hiding.py::test_it_sees_what_pydantic_shows_and_a_proxy_gets_all",
+    ),
+    one(
+        "masked-command-below-level-7",
+        "older voters keep the same results",
+        _SERVICE + "parsing/long_requests.py",
+        "if call.is_masked and not _may_mask(method, level):",
+        "if False:",
+        "service/test_hiding.py::test_below_level_7_no_command_is_masked_since_an_older_voter_would_keep_another_result",
+    ),
 )

@@ -10,12 +10,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
+import msgspec
+
 from trex_paxos.core.metadata.calls import (
+    MASKED_LEVEL,
     SERVICES_LEVEL,
     ServiceCall,
     ServiceParse,
     ServiceParseJson,
     decode_request,
+    encode_request,
     is_service,
 )
 from trex_paxos.core.metadata.commands import CommandError
@@ -66,9 +70,13 @@ class RequestReader:
             return _arguments_of(method, request, level)
         with StepBudget():
             if isinstance(request, ServiceParse):
-                return method.parse_call(request.texts, request.named)
-            self._schemas = self._schemas or ServiceSchemas(self._service)
-            return self._schemas.call_of(method, request.body)
+                call = method.parse_call(request.texts, request.named)
+            else:
+                self._schemas = self._schemas or ServiceSchemas(self._service)
+                call = self._schemas.call_of(method, request.body)
+        if method.mask and _may_mask(method, level):
+            return encode_request(msgspec.structs.replace(decode_request(call), is_masked=True))
+        return call
 
     def names_in(self, data: bytes, call: ServiceCall) -> list[str]:
         """``Method.names_in``, for a call that :meth:`read` has accepted."""
@@ -144,7 +152,13 @@ def _is_large(call: ServiceCall) -> bool:
     return PackedCounts(packed, QUICK_VALUES + 1).values > QUICK_VALUES
 
 
+def _may_mask(method: Method, level: int) -> bool:
+    return not method.is_command or level >= MASKED_LEVEL
+
+
 def _arguments_of(method: Method, call: ServiceCall, level: int) -> object:
+    if call.is_masked and not _may_mask(method, level):
+        raise TypeError(f"this call needs feature level {MASKED_LEVEL}: run `trex upgrade raise`")
     arguments = method.decode_call(call)
     if method.is_command and level < SERVICES_LEVEL:  # the level may rise before it is applied
         method.decode_call(call, is_below_6=True)
