@@ -279,6 +279,8 @@ class Method:
         if not kwargs and len(args) == len(self._positional) == len(self.parameters):
             return zip(self._positional, args)  # noqa: B905 - over ten times as fast as bind
         try:
+            if by_name := kwargs.keys() & self._unnamed:  # bind() of Python 3.14 may drop it
+                raise TypeError(f"{min(by_name)!r} can only be given by position")
             return self._signature.bind(*args, **kwargs).arguments.items()
         except TypeError as error:
             raise TypeError(f"{self.title}{self.summary.signature}: {error}") from None
