@@ -124,7 +124,8 @@ def test_a_request_with_a_surplus_field_is_never_proposed():
     """It may nest just so deep that a leader can decode it, and a replica cannot."""
     group = LocalGroup(name="a")
     call = group.machine.service.methods["write"].encode_call((KEY, "x"), {})
-    for data in (call, calls.encode_request(group.request("freeze", 1))):
+    with_all_fields = msgspec.structs.replace(calls.decode_request(call), is_masked=True)
+    for data in map(calls.encode_request, (with_all_fields, group.request("freeze", 1))):
         longer = data[:2] + bytes((data[2] + 1,)) + data[3:]
         assert calls.decode_request(longer + b"\x91\x01") == calls.decode_request(data)
         assert "does not know" in group.machine.why_no_call(longer + b"\x91\x01")
