@@ -1,0 +1,186 @@
+"""A fingerprint of a user's code, so that a replay can tell whether it has been edited.
+
+It covers the modules of the class and of its bases, and the user's own modules that these import.
+Comments, docstrings, layout, and the order of functions, classes and imports do not count. Nor do
+installed libraries.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import importlib.util
+import sys
+from bisect import bisect_right
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from typing import Final, NamedTuple, TypeAlias
+from zlib import crc32
+
+import msgspec
+
+MODULES_MAX: Final = 100
+"""Only this many modules are read, the nearest first, because a start waits for it."""
+PARTS_NAMED: Final = 5
+"""Maximum number of changed parts that a message names."""
+
+Code: TypeAlias = dict[str, int]
+"""A checksum of each module, class and function, by a name such as ``shop.Shop.pay``."""
+_Run: TypeAlias = tuple[int, Code]
+
+_FOREIGN: Final = sys.stdlib_module_names | {"trex_paxos"}
+_LIBRARY_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
+
+
+def code_of(cls: type) -> Code:
+    """The fingerprint of ``cls``, from its files as they are now. A module without one has none."""
+    bases = list(dict.fromkeys(base.__module__ for base in cls.__mro__))
+    own_package = cls.__module__.partition(".")[0]
+    code: Code = {}
+    names, read = bases.copy(), 0
+    for name in names:  # it grows meanwhile
+        package = name.partition(".")[0]
+        file = None if package in _FOREIGN else _file_of(name)
+        if file is None:
+            continue
+        is_own = package == own_package or _LIBRARY_FOLDERS.isdisjoint(file.parts)
+        if is_own or name in bases:
+            with suppress(OSError):
+                module = _parsed(name, file, file.read_bytes())
+                code |= module.code
+                names += [each for each in module.imports if is_own and each not in names]
+            read += 1
+        if read == MODULES_MAX:
+            break
+    return code
+
+
+def changed_parts(old: Code, new: Code) -> set[str]:
+    """The names of the parts that were edited, added or removed."""
+    return {name for name, _ in old.items() ^ new.items()}
+
+
+def parts_in_words(parts: set[str]) -> str:
+    """Some of ``parts``, for a message."""
+    more = len(parts) - PARTS_NAMED
+    return ", ".join(sorted(parts)[:PARTS_NAMED]) + (f" and {more:,} more" if more > 0 else "")
+
+
+class CodeHistory:
+    """The code under which a voter first ran each slot. ``data`` is from :meth:`continued` of its
+    last start, and ``cls`` is the class of this one. Damaged data counts as none."""
+
+    def __init__(self, cls: type, data: bytes) -> None:
+        self._mine = code_of(cls)
+        self._runs: list[_Run] = [(0, self._mine)]
+        """Each code with its first slot, ascending."""
+        with suppress(ValueError):
+            self._runs = msgspec.msgpack.decode(data, type=list[_Run]) or self._runs
+        self._replayed: set[int] = set()
+        """The indexes of the runs whose calls have been replayed."""
+
+    def replayed(self, slot: int) -> None:
+        """Note that the call in ``slot`` has run again."""
+        self._replayed.add(self._index_of(slot))
+
+    @property
+    def changes(self) -> set[str]:
+        """The parts of the code that differ from those under which the replayed calls first ran."""
+        olds = (self._runs[index][1] for index in self._replayed)
+        return {part for old in olds for part in changed_parts(old, self._mine)}
+
+    def forget(self) -> None:
+        """Let all calls count as first run under this code."""
+        self._runs, self._replayed = [(0, self._mine)], set()
+
+    def continued(self, snapshot_slot: int, applied: int) -> bytes:
+        """The bytes to keep, if this code runs the slots after ``applied``."""
+        needed = self._runs[self._index_of(snapshot_slot + 1) :]
+        runs = [run for run in needed if run[0] <= applied]
+        if not runs or runs[-1][1] != self._mine:
+            runs.append((applied + 1, self._mine))
+        return msgspec.msgpack.encode(runs)
+
+    def _index_of(self, slot: int) -> int:
+        return max(0, bisect_right(self._runs, slot, key=lambda run: run[0]) - 1)
+
+
+# --- reading a module -----------------------------------------------------------------------
+
+
+class _Module(NamedTuple):
+    code: Code
+    imports: list[str]
+    """The names that it imports. Not all of them are modules."""
+
+
+def _file_of(name: str) -> Path | None:
+    """The file of the module ``name``. It imports nothing: a command may import a module later."""
+    file = getattr(sys.modules.get(name), "__file__", None)
+    if file is None and (spec := _spec_of(name)) is not None and spec.has_location:
+        file = spec.origin
+    return Path(file) if isinstance(file, str) else None
+
+
+def _spec_of(name: str) -> ModuleSpec | None:
+    parent = name.rpartition(".")[0]
+    with suppress(ImportError, ValueError, KeyError):
+        if not parent:
+            return importlib.util.find_spec(name)
+        outer = _spec_of(parent)
+        if outer is not None and outer.submodule_search_locations:
+            return PathFinder.find_spec(name, outer.submodule_search_locations)
+    return None
+
+
+@functools.lru_cache(maxsize=2 * MODULES_MAX)
+def _parsed(name: str, file: Path, source: bytes) -> _Module:
+    title = file.stem if name == "__main__" else name  # as `--service` names a script
+    package = name if file.stem == "__init__" else name.rpartition(".")[0]
+    code: Code = {}
+    try:
+        tree = _WithoutTexts().visit(ast.parse(source))
+        for part, text in _parts(title, tree.body):
+            code[part] = crc32(text.encode(errors="replace"), code.get(part, 0))
+    except (SyntaxError, ValueError, RecursionError):  # such as a compiled module
+        return _Module({title: crc32(source)}, [])
+    return _Module(code, list(dict.fromkeys(_imports(tree, package))))
+
+
+class _WithoutTexts(ast.NodeTransformer):
+    """Removes docstrings, and other statements that are only a constant."""
+
+    def visit_Expr(self, node: ast.Expr) -> ast.Expr | None:
+        return None if isinstance(node.value, ast.Constant) else node
+
+
+def _parts(owner: str, body: list[ast.stmt]) -> Iterator[tuple[str, str]]:
+    """The source of each statement, with the name of the part that it belongs to."""
+    imports = []
+    for node in body:
+        match node:
+            case ast.FunctionDef() | ast.AsyncFunctionDef():
+                yield f"{owner}.{node.name}", ast.unparse(node)
+            case ast.ClassDef():
+                head = [*node.decorator_list, *node.bases, *node.keywords]
+                yield f"{owner}.{node.name}", " ".join(map(ast.unparse, head))
+                yield from _parts(f"{owner}.{node.name}", node.body)
+            case ast.Import() | ast.ImportFrom():
+                imports.append(ast.unparse(node))
+            case _:
+                yield owner, ast.unparse(node)
+    yield owner, "".join(sorted(imports))
+
+
+def _imports(tree: ast.AST, package: str) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            with suppress(ImportError):  # a relative import outside of a package
+                written = "." * node.level + (node.module or "")
+                module = importlib.util.resolve_name(written, package)
+                yield module
+                yield from (f"{module}.{alias.name}" for alias in node.names)
