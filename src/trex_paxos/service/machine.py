@@ -55,6 +55,7 @@ from trex_paxos.service.instances import as_query, new_instance
 from trex_paxos.service.methods import VALUE_BYTES_MAX, Method
 from trex_paxos.service.outcomes import is_listed, raised_of
 from trex_paxos.service.parsing.long_requests import RequestReader
+from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT, KeptCalls, decode_kept
 from trex_paxos.service.schemas import ServiceSchemas
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.service.watching.notices import Notices
@@ -236,6 +237,11 @@ class ServiceMachine(MetadataMachine):
         head = StateHead(**asdict(self._head()), layout=self.service.layout.data)
         return joined_state(head, super().snapshot(), self._captured())
 
+    def snapshot_of_calls(self, kept: KeptCalls) -> Iterator[bytes]:
+        """As :meth:`snapshot`, with the calls that make the service's state in place of it."""
+        head = StateHead(**asdict(self._head()), layout=KEPT_LAYOUT)
+        return joined_state(head, super().snapshot(), [kept.encode()])
+
     def prepare_restore(self, data: bytes | None) -> None:
         """As for the metadata."""
         self._loaded = None if data is None else self._load(data)
@@ -246,7 +252,8 @@ class ServiceMachine(MetadataMachine):
         ready, self._loaded = self._loaded, None
         _, head, metadata, loaded = ready if ready and ready[0] is data else self._load(data)
         try:
-            instance = self._restored(loaded)
+            is_kept = isinstance(loaded, KeptCalls)
+            instance = self._rerun(loaded) if is_kept else self._restored(loaded)
         except MemoryError:
             raise
         except Exception as error:
@@ -306,9 +313,19 @@ class ServiceMachine(MetadataMachine):
                 "A cluster cannot change that: start it with that class"
             )
         self._check_level(head.level)
+        if head.layout == KEPT_LAYOUT:
+            return data, head, metadata, decode_kept(own)
         is_newer = head.level_known > self.service.level_known
         state.check_layout(self.service, head.layout, is_newer=is_newer)
         return data, head, metadata, self._state_from(own, is_newer=is_newer)
+
+    def _rerun(self, kept: KeptCalls) -> object:
+        """The instance that ``kept`` makes. A spare machine runs the calls, which may fail."""
+        spare = type(self)(self.service.cls)
+        warning = kept.run(spare, self.service.cls)
+        for text in filter(None, (warning, *spare.notices.texts)):
+            self.notices.add(text, text)
+        return spare.instance
 
     def _check_level(self, level: int) -> None:
         if level > self.service.level_known:

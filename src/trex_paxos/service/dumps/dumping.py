@@ -21,6 +21,7 @@ from trex_paxos.core.seed import Seed, commands_in, encode_seed, merge
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.service.buckets import GroupTable, bucket_of
 from trex_paxos.service.dumps.showing import JsonView, Place, decode_stored
+from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT
 from trex_paxos.service.sharded import split_holdings
 from trex_paxos.service.values.packing import encode_unsorted
 
@@ -57,6 +58,11 @@ class SavedService:
             raise DumpError(f"{seed.name} has commands that no snapshot holds yet. Run {restore}")
         if head is None:
             raise DumpError(f"{seed.name} holds no service. `trex config list` shows keys")
+        if head.layout == KEPT_LAYOUT:
+            raise DumpError(
+                f"{seed.name} holds a state that cannot be written, as the calls that make it. "
+                "Start its cluster, and repair the state as `trex status` says. Then dump that"
+            )
         if not head.layout:
             raise DumpError(
                 f"{seed.name} is of an older TRex, whose snapshots do not name their types. "
