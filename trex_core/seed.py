@@ -47,6 +47,7 @@ class SeedTail(msgspec.Struct, frozen=True, array_like=True):
     ``machine`` names the state machine (``core.machine``); "" leaves that to :func:`machine_of`.
     ``fixed`` are the values right after the snapshot that are fixed, but were not applied because
     the machine was not at hand. A snapshot at slot 0 then stands for a machine as it is made.
+    ``results`` are the voter's files on how it ran these values, by name (``storage.results``).
     """
 
     cluster_id: bytes = b""
@@ -58,6 +59,7 @@ class SeedTail(msgspec.Struct, frozen=True, array_like=True):
     chains: tuple[tuple[Number, bytes], ...] = ()
     machine: str = ""
     fixed: tuple[bytes, ...] = ()
+    results: dict[str, bytes] = {}
 
 
 _tail: Final = msgspec.msgpack.Decoder(SeedTail)
@@ -112,6 +114,8 @@ class SeedError(ValueError):
 def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
     """The bytes of a seed, given those of its snapshot, in pieces."""
     fields = msgspec.structs.astuple(tail)
+    if not tail.results:
+        fields = fields[:-1]
     data = _encoder.encode(fields if tail.machine or tail.fixed else fields[:_FIRST_FIELDS])
     return framed(snapshot, data, 2 if tail.fixed else 1)
 

@@ -36,6 +36,7 @@ from trex_paxos.dashboard.local import LOGS_FOLDER, TERMINATE_S, Child, LocalClu
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.logs import TextLines, event_of, fields_of, log_line
 from trex_paxos.runtime.net.sockets import server_socket
+from trex_paxos.runtime.process import BROKEN
 
 if TYPE_CHECKING:
     from trex_paxos.service.definition import Service
@@ -220,6 +221,7 @@ def run_dev(
 ) -> None:
     """Run the cluster until Ctrl-C, SIGTERM or SIGHUP. ``service`` is ``MODULE:CLASS``. Raises
     :class:`ConfigError`, :class:`DevFailedError` and ``OSError``."""
+    voters_run: list[Child] = []
     with _until_signal() as signals, ExitStack() as stack:
         definition = _load(service) if service else None
         if directory is None:
@@ -238,7 +240,14 @@ def run_dev(
             accept_new_results=accept_new_results,
         )
         print(_greeting(cluster, definition, is_kept=directory is not None), flush=True)
+        voters_run += map(cluster.voter, cluster.voter_ids)
         cluster.watch(until=lambda: bool(signals))
+    if directory is not None and any(each.process.returncode == BROKEN for each in voters_run):
+        raise DevFailedError(
+            "A voter has stopped without its snapshot. Nothing is lost, but the next start runs "
+            "the calls again, so do not change what the commands do yet. The reason is in "
+            f"{directory / LOGS_FOLDER}"
+        )
 
 
 @contextmanager

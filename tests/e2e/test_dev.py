@@ -213,6 +213,20 @@ def test_a_state_that_cannot_be_restored_is_shown_once(dev, place, monkeypatch, 
 
 
 @pytest.mark.slow
+def test_a_kept_cluster_that_stops_without_a_snapshot_says_so(dev, place, monkeypatch):
+    faulty = COUNTER.replace("self.total += amount", "self.total = (n for n in ())")
+    faulty = faulty.replace("return self.total", "return 7")
+    (place / "counter.py").write_text(faulty.format(level=1))
+    monkeypatch.chdir(place)
+    child = dev("--service", "counter:Counter", "--dir", "kept", "--no-check-state")
+    run_block(f"{ready(child)[0]}\n{TREX} call add 1 --deadline 60", place)
+    child.send(signal.SIGINT)
+    child.wait_for_line("has stopped without its snapshot", SOON_S)
+    assert child.wait(SOON_S) == 1
+    assert '"code": 3' in (place / "kept" / "logs" / "voter-1.log").read_text()
+
+
+@pytest.mark.slow
 def test_a_sharded_service_gets_all_buckets(dev, place, monkeypatch):
     monkeypatch.chdir(README.parent / "examples")
     child = dev("--service", "sharded_accounts:Accounts")

@@ -25,8 +25,16 @@ UNCOMPARED_ADVICE: Final = (
 )
 SNAPSHOT_ADVICE: Final = (
     "Nothing is lost: its journal stays, and grows until a snapshot succeeds. Never delete it, for "
-    "it may be the only copy. If the state is the cause, repair it with a command, or correct the "
-    "class and restart the voters one by one. Then try again: `trex snapshot --voter {}`."
+    "it may be the only copy. If the state is the cause, repair it with a command, which you may "
+    "add to the class. Until a snapshot succeeds, do not change what the other commands do: each "
+    "start runs their calls again. Then try again: `trex snapshot --voter {}`. See "
+    "docs/troubleshooting.md, A snapshot cannot be written."
+)
+STOP_ADVICE: Final = (
+    "Nothing is lost, but the next start runs the calls since the last snapshot again, so do not "
+    "change what its commands do yet. For a backup, run `trex-voter salvage --id {0} --out FILE` "
+    "now. Then start the voter, and run `trex snapshot --voter {0}`. If that fails too, `trex "
+    "status` says what to repair"
 )
 _BACKUP: Final = (
     "First back up every side, before you restart or replace any voter: `trex snapshot save FILE "

@@ -3,20 +3,23 @@
 The snapshot holds the old cluster's state and sessions, so a retried command is still applied only
 once. Its slot is above every slot that the old cluster can have reported. Its chain is computed
 from the new cluster's id, that slot and the data, so voters that start with different data cannot
-form a cluster.
+form a cluster. A service's state that cannot be written is kept as the calls that make it
+(``service.replays.kept_calls``).
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine
+from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machine, StateUnwritable
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -39,11 +42,16 @@ from trex_paxos.core.snapshot import (
     decode_snapshot,
     snapshot_digest,
 )
+from trex_paxos.core.wire.messages import Kind
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.replays.code import code_of
+from trex_paxos.service.replays.kept_calls import KEPT_LEVEL, KeptCall, KeptCalls, checksum_of
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.machines import in_words, is_named
 from trex_paxos.voters.recovery.seed_file import read_seed_file
-from trex_paxos.voters.server.admin.replay_check import ReplayCheck
+from trex_paxos.voters.server.admin.replay_check import ReplayCheck, has_run
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.server.snapshot_writer import why_unwritable
 from trex_paxos.voters.storage.journal import format_journal
 from trex_paxos.voters.storage.machine_file import write_machine
 from trex_paxos.voters.storage.results import ResultFiles
@@ -86,10 +94,13 @@ class _Unopened:
         self._data = data
 
 
-def first_life(merged: Merged, machine: Machine | None = None) -> Replica:
+def first_life(
+    merged: Merged, machine: Machine | None = None, warn: Callable[[str], None] = lambda _: None
+) -> Replica:
     """A replica with the snapshot and the values of ``merged`` applied. A service or a user's
-    ``Machine`` must be given only if there are commands to apply. Raises :class:`MachineNeeded`,
-    ``TooOld``, and whatever the state machine raises."""
+    ``Machine`` must be given only if there are commands to apply. ``warn`` gets each reason why
+    the state may differ from the old cluster's. Raises :class:`MachineNeeded`, ``TooOld``, and
+    whatever the state machine raises."""
     snapshot, values = merged.newest.snapshot, merged.values
     name = merged.machine or machine_of(snapshot, values)
     if machine is not None:
@@ -100,7 +111,21 @@ def first_life(merged: Merged, machine: Machine | None = None) -> Replica:
         raise MachineNeeded(_how_to_apply(name, len(commands), is_sure=bool(merged.machine)))
     else:
         machine = _Unopened(name)
-    return replayed(snapshot, values, machine)
+    base = snapshot.machine
+    if isinstance(machine, ServiceMachine) and not snapshot.slot:
+        base = b"".join(machine.snapshot())
+    tail = merged.newest.tail
+    recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
+    done = replayed(snapshot, values, machine, recorded)
+    if doubt := done.check.doubt:
+        warn(f"{doubt}. Unless you want that, restore again with the code that the voters ran.")
+    if isinstance(machine, ServiceMachine):
+        for text in machine.notices.texts:
+            warn(text)
+        return _writable(machine, base, done)
+    if name_of(machine) == OWN_MACHINE:
+        _require_snapshot(done.replica)
+    return done.replica
 
 
 def check_machine(machine: Machine, recorded: str, judged: str) -> None:
@@ -112,28 +137,75 @@ def check_machine(machine: Machine, recorded: str, judged: str) -> None:
         raise MachineNeeded(f"the data is of {in_words(name)}, not of {in_words(given)}")
 
 
+class Replayed(NamedTuple):
+    """A replica, the commands that its machine has run since its snapshot, and how their results
+    compare with those of the first time."""
+
+    replica: Replica
+    calls: list[KeptCall]
+    check: ReplayCheck
+
+
 def replayed(
-    snapshot: Snapshot,
-    values: tuple[bytes, ...],
-    machine: Machine,
-    recorded: ResultFiles | None = None,
-) -> Replica:
-    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it. Raises
-    ``ResultsDifferError`` if their results are not those that were ``recorded``."""
+    snapshot: Snapshot, values: tuple[bytes, ...], machine: Machine, recorded: ResultFiles
+) -> Replayed:
+    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow it."""
     replica = Replica(machine, snapshot.chain)
-    check = None if recorded is None else ReplayCheck(replica, recorded)
+    check, calls = ReplayCheck(replica, recorded), []
     if snapshot.slot:
         replica.restore(snapshot)
     if values:
         chains = chain_run(snapshot.chain, snapshot.slot + 1, values)
         run = FixedRun(snapshot.slot + 1, snapshot.chain, values, chains)
         for slot, _, delivered in replica.apply(run):
-            if check is not None:
-                check.replayed(slot, delivered)
-    if check is not None:
-        check.check_meaning(is_from_start=not snapshot.slot)
-        check.require_same()
-    return replica
+            check.replayed(slot, delivered)
+            value = replica.value
+            is_command = value.kind in (Kind.COMMAND, Kind.ENGINE)
+            if is_command and delivered is not None and has_run(slot, delivered):
+                checksum = checksum_of(value.command, delivered.body)
+                calls.append(KeptCall(slot, value.time_ms, value.command, checksum))
+    check.check_meaning(is_from_start=not snapshot.slot)
+    return Replayed(replica, calls, check)
+
+
+def _writable(machine: ServiceMachine, base: bytes, done: Replayed) -> Replica:
+    """The replica of ``done``. If the state of its ``machine`` cannot be written, one that keeps it
+    as the state ``base`` and the calls after it."""
+    replica = done.replica
+    if _can_be_written(machine):
+        return replica
+    # At this level more states can be written. It also keeps older programs from the kept calls.
+    machine.apply(replica.applied + 1, machine.level_command(KEPT_LEVEL))
+    if _can_be_written(machine):
+        return replica
+    kept = KeptCalls(base, done.calls, code_of(machine.service.cls))
+    state = machine.snapshot_of_calls(kept)
+    unopened = Replica(_Unopened(machine.name), replica.chain)
+    genesis = replica.genesis or NOT_FORMED
+    unopened.restore(
+        Snapshot(
+            replica.applied, replica.chain, genesis, replica.sessions, b"".join(state), replica.eras
+        )
+    )
+    return unopened
+
+
+def _require_snapshot(replica: Replica) -> None:
+    try:
+        deque(replica.capture().machine, 0)
+    except Exception as error:
+        raise MachineNeeded(
+            f"{why_unwritable(error)}. Give a version of the machine whose `snapshot` works, and "
+            "whose `apply` is unchanged"
+        ) from error
+
+
+def _can_be_written(machine: Machine) -> bool:
+    try:
+        deque(machine.snapshot(), 0)
+    except StateUnwritable:
+        return False
+    return True
 
 
 def _how_to_apply(name: str, commands: int, *, is_sure: bool) -> str:

@@ -3,7 +3,8 @@
 The voter must be stopped. Its folders are not changed, so a read-only copy is enough. The seed
 includes the values accepted above the newest fixed slot. ``trex_core.seed`` merges them with those
 that other voters accepted. Without the class of a service or of a user's ``Machine``, it also
-includes the fixed values above the newest snapshot, which the restore then applies.
+includes the fixed values above the newest snapshot, which the restore then applies. So it does
+with the class, if their state cannot be written.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from __future__ import annotations
 import fcntl
 import os
 from collections import deque
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +21,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.machine import METADATA, Machine
+from trex_paxos.core.machine import METADATA, Machine, StateUnwritable
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import State, first_state, replay
 from trex_paxos.core.replica import name_of
@@ -50,11 +51,13 @@ CHAINS_MAX: Final = SNAPSHOT_SLOTS
 
 class Salvaged(msgspec.Struct, frozen=True):
     """The result of salvaging: the newest fixed slot, the number of accepted slots above it, and
-    the damage of each newer snapshot that could not be used."""
+    the damage of each newer snapshot that could not be used. ``doubt`` says why the saved state may
+    differ from the voter's; "" if nothing suggests that."""
 
     fixed: int
     accepted: int
     damaged: tuple[str, ...]
+    doubt: str = ""
 
 
 def salvage(
@@ -111,14 +114,18 @@ def salvage(
     judged = name or _machine_of_data(base, fixed + accepted)
     if machine is None and judged == METADATA:
         machine = MetadataMachine()
-    if machine is None:
-        pieces = encode_snapshot(
-            base.slot, base.chain, base.genesis, base.sessions, [base.machine], base.eras
-        )
-    else:
+    pieces: Iterable[bytes] = encode_snapshot(
+        base.slot, base.chain, base.genesis, base.sessions, [base.machine], base.eras
+    )
+    results, doubt = recorded.copy(), ""
+    if machine is not None:
         check_machine(machine, name, judged)
-        replica = replayed(base, tuple(fixed), machine, None if accept_new_results else recorded)
-        pieces, fixed = replica.capture().encode(), []
+        replica, _, check = replayed(base, tuple(fixed), machine, recorded)
+        if not accept_new_results:
+            check.require_same()
+            doubt = check.doubt
+        with suppress(StateUnwritable):
+            pieces, fixed, results = list(replica.capture().encode()), [], {}
     tail = SeedTail(
         cluster.cluster_id_bytes,
         cluster.name,
@@ -129,9 +136,10 @@ def salvage(
         tuple(chains),
         name if machine is None else name_of(machine),
         tuple(fixed),
+        results,
     )
     write_file(out, encode_seed(pieces, tail), write_whole)
-    return Salvaged(state.fixed, len(accepted), damaged)
+    return Salvaged(state.fixed, len(accepted), damaged, doubt)
 
 
 def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:

@@ -50,6 +50,8 @@ STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
 WHY_BYTES_MAX: Final = 2000
 """Maximum length of the reason why a snapshot failed, in bytes."""
+LATE: Final = "it took too long"
+"""The reason why a stopping voter has given up its snapshot."""
 _GOLDEN: Final = 0x9E3779B97F4A7C15
 """The fractional part of the golden ratio, times 2 ** 64."""
 
@@ -205,9 +207,9 @@ class SnapshotWriter:
         self._task = asyncio.get_running_loop().create_task(self._write())
         return self._task
 
-    async def write_last(self, replica: Replica, until_s: float) -> None:
+    async def write_last(self, replica: Replica, until_s: float) -> str:
         """Write the state of a voter that stops, without pauses. At the time ``until_s`` it gives
-        up, and leaves no file."""
+        up, and leaves no file. Returns why there is no snapshot of that state; "" if there is."""
         self._captures.clear()
         self._deferred, self._may_pause = None, False
         if await self._ends(until_s):
@@ -225,6 +227,9 @@ class SnapshotWriter:
                 "journal",
                 advice="Before you change a command, write one with `trex snapshot`",
             )
+            return LATE
+        is_written = replica.genesis is None or replica.applied == self._report.snapshot_slot
+        return "" if is_written else self._report.snapshot_error
 
     async def _ends(self, until_s: float) -> bool:
         """Wait until nothing is being written. Returns False if that is not so at ``until_s``."""

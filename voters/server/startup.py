@@ -89,6 +89,7 @@ async def recover(
             genesis=snapshot.formed,
             eras=snapshot.eras,
         )
+    snapshot_slot = snapshot.slot if snapshot is not None else 0
     results = None
     if has_user_code(machine):
         directory, incarnation = snapshots.directory.parent, journal.identity.incarnation
@@ -116,14 +117,16 @@ async def recover(
             state, runs = replay(state, record)
             apply(runs)
         results.check_meaning(is_from_start=snapshot is None)
+        if not accept_new_results:
+            results.require_same()
+        results.warn_of_changed_code()
         if accept_new_results:
             results.accept()
-        results.require_same()
-        results.record_meaning()
+        results.record_meaning(snapshot_slot)
     journal.start(in_journal)
     journal.append(lost)
     journal.submit(state)
-    return state, replica, results, snapshot.slot if snapshot is not None else 0
+    return state, replica, results, snapshot_slot
 
 
 def _machine_of_data(journal: Journal, state: State, snapshot: Snapshot | None) -> str | None:
@@ -276,7 +279,8 @@ async def open_voter(
     process is starting. On exit a leader first hands over leadership, for up to HAND_OVER_S
     seconds. A service or ``machine`` then gets up to STOP_SNAPSHOT_S seconds for a snapshot, so
     that nothing is left to replay. A cancelled block does neither. Then the journal is closed
-    cleanly. Needs an asyncio event loop.
+    cleanly. If that snapshot has failed, the exit raises ``VoterFailedError``, but no data is
+    lost. Needs an asyncio event loop.
 
     Raises ``ConfigError`` (no such voter, or unusable credentials), ``ServiceError`` (the class
     cannot work), ``StartError`` (a port is in use, or results differ) or ``JournalError`` (the

@@ -39,6 +39,7 @@ from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
 from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step, window_left
@@ -109,7 +110,7 @@ from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
 from trex_paxos.voters.server.sliced.applier import Applier
 from trex_paxos.voters.server.sliced.long_calls import LongCalls
 from trex_paxos.voters.server.sliced.state_hasher import StateHasher
-from trex_paxos.voters.server.snapshot_writer import SnapshotSchedule, SnapshotWriter
+from trex_paxos.voters.server.snapshot_writer import LATE, SnapshotSchedule, SnapshotWriter
 from trex_paxos.voters.server.status import RoleChange, StatusReporter, difference
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -356,7 +357,8 @@ class Voter(OwnClients):
 
     async def aclose(self, *, is_clean: bool = False) -> None:
         """Stop the voter: flush replies, close all sockets, and write the journal's stop record.
-        With ``is_clean``, a user's machine also gets a snapshot of all fixed slots."""
+        With ``is_clean``, a user's machine also gets a snapshot of all fixed slots, or else
+        ``failure`` says why not."""
         until_s = time.monotonic() + STOP_SNAPSHOT_S
         self._running = False
         if self._tick_timer is not None:
@@ -373,8 +375,11 @@ class Voter(OwnClients):
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._ports.aclose()
         self._loop.remove_reader(self._journal.wakeup_fd)
+        why_unsaved = ""
         if saves and self.failure is None:
-            await self._writer.write_last(self.replica, until_s)
+            why_unsaved = await self._writer.write_last(self.replica, until_s)
+            if self.replica.applied < self.state.fixed:
+                why_unsaved = LATE
         await self._writer.aclose()
         if self._results is not None:
             self._results.files.close()
@@ -386,6 +391,11 @@ class Voter(OwnClients):
         except JournalFailedError as error:
             if self.failure is None:
                 self.failure = VoterFailedError(str(error))
+        if why_unsaved and self.failure is None:
+            self.failure = VoterFailedError(
+                f"Voter {self._me} has stopped without its snapshot: {why_unsaved.rstrip('.')}. "
+                + STOP_ADVICE.format(self._me)
+            )
 
     async def _apply_rest(self, until_s: float) -> None:
         """Apply the fixed slots that a stopping voter has left, until the time ``until_s``."""

@@ -10,7 +10,8 @@ The files are never synced. They survive the end of the process, but a power fai
 tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
 So a failed read or write is only logged.
 
-The file ``meaning`` describes the class of the last run (``service.meaning``).
+Two *notes* lie beside them: ``meaning`` describes the class of the last run (``service.meaning``),
+and ``code`` the code that ran each slot (``service.replays.code``).
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from __future__ import annotations
 import logging
 import os
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -29,6 +31,7 @@ from trex_paxos.voters.storage.snapshots import write_whole
 
 RESULTS_FOLDER: Final = "results"
 MEANING_FILE: Final = "meaning"
+CODE_FILE: Final = "code"
 FILE_SLOTS: Final = 1 << 14
 ENTRY_BYTES: Final = 16
 _BODY: Final = struct.Struct(">8sI")
@@ -36,10 +39,15 @@ _BODY: Final = struct.Struct(">8sI")
 
 class ResultFiles:
     """The recorded results of the voter in ``directory``. Files are deleted once all their slots
-    are below ``oldest_snapshot()``. Making one changes no file."""
+    are below ``oldest_snapshot()``. Making one changes no file. With a ``copy`` from
+    :meth:`copy`, it reads that instead of the files."""
 
     def __init__(
-        self, directory: Path, incarnation: int, oldest_snapshot: Callable[[], int] = int
+        self,
+        directory: Path,
+        incarnation: int,
+        oldest_snapshot: Callable[[], int] = int,
+        copy: Mapping[str, bytes] | None = None,
     ) -> None:
         self._folder = directory / RESULTS_FOLDER
         self._seed = crc32(incarnation.to_bytes(8))
@@ -49,15 +57,26 @@ class ResultFiles:
         self._fd, self._fd_first = -1, -1
         self._pending = bytearray()
         self._pending_first = 0
-        self._earlier: dict[int, bytes] = {}
+        found = self.copy() if copy is None else copy
+        self._earlier = {int(name): data for name, data in found.items() if name.isdecimal()}
         """The files as earlier runs left them, by first slot."""
-        try:
-            self._earlier = {first: path.read_bytes() for first, path in self._files()}
-        except OSError as error:
-            self._failed(error)
+        self.notes: Final = {name: found.get(name, b"") for name in (MEANING_FILE, CODE_FILE)}
+        """The notes as the last run left them; empty if they are unknown."""
+        self._unwritten: dict[str, bytes] = {}
         ends = (first + len(data) // ENTRY_BYTES for first, data in self._earlier.items())
         self.earlier_end: Final = max(ends, default=0)
         """Earlier runs recorded nothing for this slot or a later one."""
+
+    def copy(self) -> dict[str, bytes]:
+        """The files that can be read, by name."""
+        found = {}
+        try:
+            for name in self._names():
+                if name.isdecimal() or name in (MEANING_FILE, CODE_FILE):
+                    found[name] = (self._folder / name).read_bytes()
+        except OSError as error:
+            self._failed(error)
+        return found
 
     def earlier(self, slot: int, chain: bytes) -> int | None:
         """The checksum that an earlier run recorded for ``slot``; None if it is unknown."""
@@ -80,6 +99,9 @@ class ResultFiles:
         """Hand the collected entries to the kernel."""
         slot, data = self._pending_first, bytes(self._pending)
         self._pending.clear()
+        if self._unwritten and slot + len(data) // ENTRY_BYTES > self.earlier_end:
+            self._write_notes()
+            self._delete_outdated_notes()
         try:
             while data:
                 index = slot % FILE_SLOTS
@@ -91,21 +113,11 @@ class ResultFiles:
         except OSError as error:
             self._failed(error)
 
-    def meaning(self) -> bytes:
-        """What :meth:`keep_meaning` has written; empty if that is unknown."""
-        try:
-            return (self._folder / MEANING_FILE).read_bytes()
-        except OSError:
-            return b""
-
-    def keep_meaning(self, data: bytes) -> None:
-        """Write the file durably, if its content is new."""
-        try:
-            if data != self.meaning():
-                self._folder.mkdir(exist_ok=True)
-                write_whole(self._folder / MEANING_FILE, [data])
-        except OSError as error:
-            self._failed(error)
+    def keep_notes(self, notes: Mapping[str, bytes]) -> None:
+        """Write the notes of this run durably. If that fails, as on a full disk, the old ones are
+        right until this run applies a new slot. So each :meth:`flush` of one tries again."""
+        self._unwritten = {name: data for name, data in notes.items() if data != self.notes[name]}
+        self._write_notes()
 
     def forget(self) -> None:
         """Delete what earlier runs recorded, durably. Raises ``OSError``."""
@@ -129,8 +141,24 @@ class ResultFiles:
         return body + crc32(body, self._seed).to_bytes(4)
 
     def _files(self) -> list[tuple[int, Path]]:
-        names = self._disk.names(self._folder) if self._folder.is_dir() else []
-        return [(int(name), self._folder / name) for name in names if name.isdecimal()]
+        return [(int(name), self._folder / name) for name in self._names() if name.isdecimal()]
+
+    def _names(self) -> list[str]:
+        return self._disk.names(self._folder) if self._folder.is_dir() else []
+
+    def _write_notes(self) -> None:
+        try:
+            for name, data in list(self._unwritten.items()):
+                self._folder.mkdir(exist_ok=True)
+                write_whole(self._folder / name, [data])
+                del self._unwritten[name]
+        except OSError as error:
+            self._failed(error)
+
+    def _delete_outdated_notes(self) -> None:
+        for name in self._unwritten:
+            with suppress(OSError):
+                self._disk.unlink(self._folder / name)
 
     def _open(self, first: int) -> None:
         self.close()

@@ -307,7 +307,7 @@ def _seed_encoder(
             yield from encode_life(replica, merged.first_slot, cluster)
 
     with refusing():
-        replica = first_life(merged, machine)
+        replica = first_life(merged, machine, lambda text: say(f"Warning: {text}"))
         witnesses = [] if old is None else [witness_of(replica)]
     if old is not None and merged.newest.tail.cluster_id not in (b"", old.config.cluster_id_bytes):
         say(f"The data is of another cluster than that in {old.base}.")

@@ -309,7 +309,7 @@ async def test_a_state_that_gives_no_snapshot_is_named_until_one_succeeds(tmp_pa
         assert "Shop.stock" in logged(caplog, "voter.snapshot.failed")[0]["why"]
         assert monitored(voter)[1]["trex_snapshot_failed"]
         assert not list((here.path(1) / "snapshots").iterdir())
-        await here.stop(1)
+        await here.crash(1)
         await here.start(1)  # from the whole journal
         assert here.running[1].replica.machine.instance.stock == {"a": None}
         with pytest.raises(TrexError):

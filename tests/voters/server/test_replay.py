@@ -267,7 +267,9 @@ async def test_a_machine_and_its_salvage_are_checked(tmp_path):
 
 
 @pytest.mark.parametrize("event", ["voter.snapshot.failed", "voter.snapshot.late"])
-async def test_a_stop_ends_without_its_snapshot(tmp_path, monkeypatch, caplog, event):
+async def test_a_stop_without_its_snapshot_fails_and_loses_nothing(
+    tmp_path, monkeypatch, caplog, event
+):
     released = threading.Event()
 
     class Chunks:
@@ -281,7 +283,8 @@ async def test_a_stop_ends_without_its_snapshot(tmp_path, monkeypatch, caplog, e
         here.running[1].replica.machine.snapshot = Chunks
         if event.endswith("late"):
             monkeypatch.setattr(server, "STOP_SNAPSHOT_S", 0.05)
-        await here.stop(1)
+        with pytest.raises(VoterFailedError, match="has stopped without its snapshot"):
+            await here.stop(1)
         released.set()
         assert event in caplog.text
         assert not list(here.path(1).glob("snapshots/*.snapshot"))

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 from hashlib import blake2b
+from unittest.mock import Mock
 
+from trex_paxos.voters.storage import results
 from trex_paxos.voters.storage.results import ENTRY_BYTES, FILE_SLOTS, RESULTS_FOLDER, ResultFiles
 
 INCARNATION = 7
@@ -55,6 +58,24 @@ def test_a_file_is_deleted_only_below_the_oldest_snapshot(tmp_path):
         record(tmp_path, [first])
     record(tmp_path, firsts[3:], oldest_snapshot=FILE_SLOTS + 1)
     assert known(tmp_path, firsts) == firsts[1:]
+
+
+def test_notes_that_a_full_disk_refused_are_never_left_outdated(tmp_path, monkeypatch):
+    def note_after(slot):
+        files.add(slot, chain(slot), 0)
+        files.flush()
+        return ResultFiles(tmp_path, INCARNATION).notes["meaning"]
+
+    record(tmp_path, [1])
+    ResultFiles(tmp_path, INCARNATION).keep_notes({"meaning": b"old"})
+    files = ResultFiles(tmp_path, INCARNATION)
+    with monkeypatch.context() as full:
+        full.setattr(results, "write_whole", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        files.keep_notes({"meaning": b"new"})
+        assert note_after(1) == b"old", "only the old code has run new slots so far"
+        assert note_after(2) == b""
+    assert note_after(3) == b"new"
+    files.close()
 
 
 def test_a_folder_that_cannot_be_written_is_only_logged(tmp_path, caplog):

@@ -1,6 +1,7 @@
 """Checking that a command gives the same result when it is applied again after a restart.
 
-Only results that come from a user's code are compared, and without the texts of exceptions.
+Only results that come from a user's code are compared, and without the texts of exceptions. Equal
+results do not prove an equal state, so a replay under changed code gives a warning in any case.
 """
 
 from __future__ import annotations
@@ -25,16 +26,21 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import FixedRecord, State, contiguous
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import Delivered
-from trex_paxos.core.wire.messages import OutcomeStatus
+from trex_paxos.core.wire.messages import Kind, OutcomeStatus
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.service.meaning import CallMeaning
+from trex_paxos.service.replays.code import CodeHistory, parts_in_words
 from trex_paxos.voters.config import ResultsDifferError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.storage.results import ResultFiles
+from trex_paxos.voters.storage.results import CODE_FILE, MEANING_FILE, ResultFiles
 
 SLOTS_NAMED: Final = 5
 """Maximum number of slots that a message names for each method."""
+CHANGED_CODE_ADVICE: Final = (
+    "Check the data. To get the old state back, end this voter with SIGKILL before it writes a "
+    "snapshot, which a clean stop does, and start the old code."
+)
 
 _FAILED: Final = OutcomeStatus.FAILED
 
@@ -58,6 +64,11 @@ def lost_record(state: State, files: ResultFiles) -> FixedRecord | None:
         if files.earlier(slot, chain) is not None:
             found = FixedRecord(slot, chain)
     return found
+
+
+def has_run(slot: int, delivered: Delivered | None) -> bool:
+    """Whether the machine was given the value of ``slot``, whose outcome is ``delivered``."""
+    return delivered is not None and delivered.slot == slot and delivered.status <= _FAILED
 
 
 def _call_in(command: bytes) -> ServiceCall | None:
@@ -84,12 +95,15 @@ class ReplayCheck:
         self._meaning = b""
         self._changes: list[str] = []
         """How the class gives the replayed calls another meaning."""
+        machine = replica.machine
+        cls = machine.service.cls if isinstance(machine, ServiceMachine) else type(machine)
+        self._code = CodeHistory(cls, files.notes[CODE_FILE])
 
     def applied(self, slot: int, delivered: Delivered | None) -> bool:
         """Take the slot that the replica has just applied. Returns False if its result differs."""
         chain, command = self._replica.chain, self._replica.value.command
         checksum = 0  # if no command has run
-        if delivered is not None and delivered.slot == slot and delivered.status <= _FAILED:
+        if delivered is not None and has_run(slot, delivered):
             body = delivered.body
             if delivered.status:  # the message of the exception follows its class name
                 body = body.partition(b"\n")[0]
@@ -115,20 +129,51 @@ class ReplayCheck:
     def replayed(self, slot: int, delivered: Delivered | None) -> None:
         """As :meth:`applied`, before the voter starts."""
         self.applied(slot, delivered)
-        has_run = delivered is not None and delivered.slot == slot and not delivered.status
-        if self._is_service and has_run and (call := _call_in(self._replica.value.command)):
+        value = self._replica.value
+        if value.kind != Kind.COMMAND or not has_run(slot, delivered):
+            return
+        if not self._is_service:
+            self._code.replayed(slot)
+        elif call := _call_in(value.command):
+            self._code.replayed(slot)
             self._calls[call.method, tuple(call.arguments)] = None
 
     def check_meaning(self, *, is_from_start: bool) -> None:
         """Compare what the replayed calls mean to this class and to that of the last run."""
         if isinstance(machine := self._replica.machine, ServiceMachine):
             meaning = CallMeaning(machine.service)
-            recorded, self._meaning = self.files.meaning(), meaning.data
+            recorded, self._meaning = self.files.notes[MEANING_FILE], meaning.data
             self._changes = meaning.changes(recorded, self._calls, is_from_start=is_from_start)
 
-    def record_meaning(self) -> None:
-        """Keep the meaning of this run for the next, once the voter starts."""
-        self.files.keep_meaning(self._meaning)
+    def record_meaning(self, snapshot_slot: int) -> None:
+        """Keep the meaning and the code of this run for the next, once the voter starts."""
+        code = self._code.continued(snapshot_slot, self._replica.applied)
+        self.files.keep_notes({MEANING_FILE: self._meaning, CODE_FILE: code})
+
+    @property
+    def doubt(self) -> str:
+        """Why the replay may have made another state than the first run; "" if nothing says so."""
+        found = []
+        if changes := self._code.changes:
+            found.append(f"under changed code ({parts_in_words(changes)})")
+        if self._counts or self._changes:
+            found.append(f"with other results ({self._differences()})")
+        if not found:
+            return ""
+        return (
+            f"Logged calls have been replayed {' and '.join(found)}. So the state may differ from "
+            "the one that they made the first time, also where their results are the same"
+        )
+
+    def warn_of_changed_code(self) -> None:
+        """Tell the operator of a voter that starts, if it has replayed calls under changed code."""
+        if not self._code.changes:
+            return
+        text = f"{self.doubt}. {CHANGED_CODE_ADVICE}"
+        if isinstance(machine := self._replica.machine, ServiceMachine):
+            machine.notices.add("replay", text)
+        else:
+            log(logging.WARNING, "voter.code.changed", why=text)
 
     def require_same(self) -> None:
         """Raise :class:`ResultsDifferError` if any result or meaning has differed."""
@@ -143,6 +188,7 @@ class ReplayCheck:
         self._counts.clear()
         self._slots.clear()
         self._changes.clear()
+        self._code.forget()
 
     def _differences(self) -> str:
         parts = []

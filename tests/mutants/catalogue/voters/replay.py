@@ -7,6 +7,7 @@ FILES = "voters/storage/results.py"
 STARTUP = "voters/server/startup.py"
 VOTER = "voters/server/voter.py"
 LIVE = "voters/server/test_replay.py::test_"
+WAYS = "voters/recovery/test_ways_out.py::test_"
 CRASH = LIVE + "other_results_after_a_crash_are_refused_until_the_old_code_ran"
 
 MUTANTS = (
@@ -14,7 +15,7 @@ MUTANTS = (
         "replay-meaning-is-not-checked",
         "logged calls keep their meaning, also where no result shows it",
         STARTUP,
-        "        results.record_meaning()\n",
+        "        results.record_meaning(snapshot_slot)\n",
         "",
         LIVE + "an_edit_that_changes_no_result_but_the_state_is_refused",
     ),
@@ -38,8 +39,8 @@ MUTANTS = (
         "replay-with-other-results-starts",
         "a replay with other results is refused",
         STARTUP,
-        "        results.require_same()\n",
-        "",
+        "            results.require_same()\n",
+        "            pass\n",
         CRASH + "[True]",
     ),
     one(
@@ -62,8 +63,40 @@ MUTANTS = (
         "replay-of-salvage-is-not-checked",
         "a salvage with other results is refused",
         "voters/recovery/salvage.py",
-        "None if accept_new_results else recorded",
-        "None",
+        "            check.require_same()\n",
+        "",
         LIVE + "a_machine_and_its_salvage_are_checked",
+    ),
+    one(
+        "replay-failed-stop-ends-well",
+        "a stop whose snapshot has failed says so",
+        VOTER,
+        "if why_unsaved and self.failure is None:",
+        "if False:",
+        LIVE + "a_stop_without_its_snapshot_fails_and_loses_nothing",
+    ),
+    one(
+        "replay-under-changed-code-is-silent",
+        "a replay under changed code says so, also where the results agree",
+        STARTUP,
+        "        results.warn_of_changed_code()\n",
+        "",
+        WAYS + "an_edit_is_named_at_each_replay_until_the_old_code_is_back",
+    ),
+    one(
+        "replay-notes-stay-outdated",
+        "the notes of an earlier run never describe the slots of a later one",
+        FILES,
+        "            self._delete_outdated_notes()\n",
+        "",
+        "voters/storage/test_results.py::test_notes_that_a_full_disk_refused_are_never_left_outdated",
+    ),
+    one(
+        "replay-kept-calls-lose-their-time",
+        "the calls in a restored state see the time that they first saw",
+        "src/trex_paxos/service/replays/kept_calls.py",
+        "partial(int, call.time_ms)",
+        "int",
+        WAYS + "a_state_that_cannot_be_written_is_restored",
     ),
 )
