@@ -91,15 +91,16 @@ class BasisChunk(bytes):
 
 
 class LazyChunks(bytes):
-    """An empty chunk of a snapshot, in place of empty ``chunks`` that take long to compute. Only a
-    :class:`StateHash` reads them, so other readers of the snapshot do not wait."""
+    """An empty chunk of a snapshot, in place of empty chunks that take long to compute. Only a
+    :class:`StateHash` asks for them, so other readers of the snapshot do not wait."""
 
-    chunks: Iterable[bytes]
+    compute: Callable[[int], Iterable[bytes]]
 
-    def __new__(cls, chunks: Iterable[bytes]) -> Self:
-        """``chunks`` is usually a generator."""
+    def __new__(cls, compute: Callable[[int], Iterable[bytes]]) -> Self:
+        """``compute`` gets the size of the earlier chunks that have a ``content``. So it can bound
+        the work for a whole state that has many such parts."""
         chunk = super().__new__(cls)
-        chunk.chunks = chunks
+        chunk.compute = compute
         return chunk
 
 
@@ -224,6 +225,7 @@ class StateHash:
         self._content: hashlib.blake2b | None = None
         """The same hash, but with the ``content`` of some chunks in place of their bytes."""
         self._is_replaced = False
+        self._replaced_bytes = 0
         self.basis = EXACT
         """What the chunks that have been read say about comparing."""
         self.size_bytes = 0
@@ -236,14 +238,23 @@ class StateHash:
             each = opened[name]
             fields = (name, each.next, each.unanswered, each.used_slot, each.owner)
             self._hash.update(_encoder.encode(fields))
-        for chunk in _unfolded(self._machine):
+        for chunk in self._unfolded():
             if isinstance(chunk, BasisChunk):
                 self._note(chunk)
-            elif self._content is not None and not self._is_replaced:
+            elif self._is_replaced:
+                self._replaced_bytes += len(chunk)
+            elif self._content is not None:
                 self._content.update(chunk)
             self._hash.update(chunk)
             self.size_bytes += len(chunk)
             yield chunk
+
+    def _unfolded(self) -> Iterator[bytes]:
+        for chunk in self._machine:
+            if isinstance(chunk, LazyChunks):
+                yield from chunk.compute(self._replaced_bytes)
+            else:
+                yield chunk
 
     def _note(self, chunk: BasisChunk) -> None:
         self.basis = self.basis.joined(chunk.basis)
@@ -265,14 +276,6 @@ class StateHash:
         """Read all chunks at once. It takes about as long as encoding a snapshot."""
         deque(self.chunks(), 0)
         return self
-
-
-def _unfolded(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    for chunk in chunks:
-        if isinstance(chunk, LazyChunks):
-            yield from chunk.chunks
-        else:
-            yield chunk
 
 
 def state_hash(sessions: Sessions, machine: Iterable[bytes]) -> int:

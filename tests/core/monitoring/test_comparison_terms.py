@@ -167,7 +167,10 @@ def test_states_with_a_content_are_equal_if_that_is_or_their_bytes_are(third, is
 
 
 def test_the_basis_of_a_state_is_that_of_all_its_parts():
-    chunks = [BasisChunk(["b", "a"], is_loose=True, content=b""), LazyChunks([BasisChunk("ca")])]
+    chunks = [
+        BasisChunk(["b", "a"], is_loose=True, content=b""),
+        LazyChunks(lambda _: [BasisChunk("ca")]),
+    ]
     assert StateHash(NO_SESSIONS, chunks).read().basis == StateBasis(tuple("abc"), "", True, True)
 
 

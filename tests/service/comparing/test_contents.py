@@ -138,6 +138,15 @@ def test_a_cycle_or_a_large_snapshot_proves_no_difference(monkeypatch):
     assert of_values(in_order(0, 8), in_order(8, 0)) == "unsure"
 
 
+def test_the_bound_on_the_work_is_for_all_buckets_together(monkeypatch):
+    def buckets(*values):
+        return [chunk for each in values for chunk in own_chunks(Pickled, pickle.dumps(each))]
+
+    monkeypatch.setattr(own_snapshots, "CONTENT_BYTES_MAX", 2 * len(pickle.dumps(1)))
+    assert verdict(buckets(1, 1), buckets(1, 2)) == "different"
+    assert verdict(buckets(1, 1, 1), buckets(1, 1, 2)) == "unsure"
+
+
 def test_a_database_that_restore_fills_counts_by_its_rows():
     class Scripted:
         def __init__(self):
@@ -184,7 +193,7 @@ def test_the_hash_of_pickled_texts_does_not_depend_on_the_process():
     program = (
         f"from {__name__} import *\n"
         "data = pickle.dumps(Item(set('abcdefghijkl')))\n"
-        "print(data.hex(), next(own_chunks(Pickled, data)[0].chunks).content.hex())"
+        "print(data.hex(), own_chunks(Pickled, data)[0].compute(0)[0].content.hex())"
     )
     ones, others = (
         subprocess.check_output(

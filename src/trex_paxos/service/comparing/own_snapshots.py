@@ -12,7 +12,7 @@ import logging
 import sys
 import threading
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
@@ -23,10 +23,12 @@ from trex_paxos.service.comparing.rows import batches_in
 from trex_paxos.service.comparing.versions import object_versions
 from trex_paxos.service.databases import size_of
 
-CONTENT_BYTES_MAX: Final = 2 << 20
-"""The size of the largest snapshot whose objects are hashed. That takes about a second."""
+CONTENT_BYTES_MAX: Final = 1 << 20
+"""The objects of at most this many bytes are hashed, for all buckets together. That may take a
+second or two, by which it delays a snapshot."""
 
 _SINGLE: Final = frozenset((type(None), bool, float, complex, str, bytes))
+_SETS: Final = (set, frozenset)
 _NAMED: Final = (type, FunctionType, BuiltinFunctionType, ModuleType)
 _WITHOUT_DATA: Final = (
     *(type(threading.Lock()), type(threading.RLock()), threading.Condition),
@@ -37,16 +39,12 @@ _WITHOUT_DATA: Final = (
 def own_chunks(cls: type, data: bytes) -> tuple[bytes, ...]:
     """``data``, which ``snapshot`` of the class ``cls`` gave, between the empty chunks by which
     replicas compare it."""
-
-    def basis() -> Iterator[bytes]:
-        yield _basis(cls, data)
-
-    return LazyChunks(basis()), data, BasisChunk()
+    return LazyChunks(lambda earlier_bytes: [_basis(cls, data, earlier_bytes)]), data, BasisChunk()
 
 
-def _basis(cls: type, data: bytes) -> BasisChunk:
+def _basis(cls: type, data: bytes, earlier_bytes: int) -> BasisChunk:
     """If the objects cannot be hashed, only equal bytes prove anything."""
-    if len(data) <= CONTENT_BYTES_MAX:
+    if earlier_bytes + len(data) <= CONTENT_BYTES_MAX:
         try:
             first, second = _RestoredObjects(cls, data), _RestoredObjects(cls, data)
         except Exception:  # noqa: BLE001, S110 - an object without a copy protocol, or too deep
@@ -111,7 +109,7 @@ class _RestoredObjects:
             return list(map(self._of, value))
         if cls is dict:
             return sorted(self._pairs(value.items()))
-        if isinstance(value, set | frozenset):
+        if isinstance(value, _SETS):
             return sorted(map(self._of, value)), self._of(value.__getstate__())
         if isinstance(value, _NAMED):
             self.modules.add(getattr(value, "__module__", None) or "builtins")

@@ -24,7 +24,7 @@ _BATCH_ROWS: Final = 200
 def database_chunks(image: bytes, piece: bytes) -> tuple[bytes, ...]:
     """``piece``, which holds the serialised database ``image``, between the empty chunks by which
     replicas compare it."""
-    return LazyChunks(_basis(image)), piece, BasisChunk()
+    return LazyChunks(lambda _: _basis(image)), piece, BasisChunk()
 
 
 def _basis(image: bytes) -> Iterator[bytes]:
