@@ -3,6 +3,7 @@
 import sqlite3
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
