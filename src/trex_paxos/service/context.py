@@ -115,6 +115,12 @@ def with_room(work: Callable[..., _T], *args: object) -> _T:
         left.value += taken  # the program may have set another limit meanwhile
 
 
+def calls_left() -> c_int:
+    """The count that :func:`with_room` sets in this thread."""
+    left: c_int = with_room(getattr, _thread, "calls_left")
+    return left
+
+
 def _calls_left() -> c_int:
     """CPython's count of the nested calls that this thread may still make. Its place differs by
     version, so it is found by its behaviour: it precedes the limit, and each call takes one."""

@@ -1,0 +1,93 @@
+"""Whether a command's use of a clock or chance matters, for ``trex dev`` and the test clusters.
+
+If the watch sees such a use, the command runs on two copies of the state as it was before. If they
+end differently, the caller gets an error. Only its reply is changed: the result in the log stays,
+so a voter without this check replays the same.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata.calls import Raised, encode_call_result, without_texts
+from trex_paxos.service.machine import ServiceMachine
+from trex_paxos.service.methods import Method
+
+CALLS_MAX: Final = 100
+"""A method is no longer checked after this many calls in a row without a clock or chance."""
+REPLIES_MAX: Final = 1024
+"""The number of replies that are kept for a leader that applies their slots later."""
+
+
+class _Before(NamedTuple):
+    """A command, the replica that is about to run it, and the snapshot of its instance."""
+
+    command: bytes
+    machine: ServiceMachine
+    snapshot: bytes
+
+
+class CopyCheck:
+    """Checks replicas that run in one thread. The first that applies a slot checks it for all."""
+
+    def __init__(self) -> None:
+        self.replies: Final[dict[int, bytes]] = {}
+        """For ``ServiceMachine.replies``."""
+        self._slot = 0
+        self._before: _Before | None = None
+        self._calls: Counter[str] = Counter()
+        self._spare: ServiceMachine | None = None
+
+    def before(
+        self, machine: ServiceMachine, method: Method, slot: int, instance: object, command: bytes
+    ) -> None:
+        """Keep the state of ``instance``, on which ``machine`` is about to run ``command``."""
+        if slot <= self._slot or self._calls[method.name] >= CALLS_MAX:
+            return
+        self._slot = slot
+        with suppress(Exception):  # the check of the state reports it
+            spare = self._spare_for(machine)
+            spare.instance = instance
+            self._before = _Before(command, machine, b"".join(spare.snapshot()))
+            machine.watch.due_ns[method.name] = 0
+
+    def after(self, method: Method, slot: int) -> None:
+        """Judge the command that has just run."""
+        before, self._before = self._before, None
+        if before is None:
+            return
+        uses = before.machine.watch.newest
+        self._calls[method.name] = 0 if uses else self._calls[method.name] + 1
+        with suppress(Exception):  # whatever the user's objects raise
+            if uses and (part := self._differing_part(slot, before)):
+                why = (
+                    f"{'; '.join(uses[:3])}. Two runs of this call from the same state gave "
+                    f"different {part}, so replicas would differ. The call has run. Use "
+                    "current.time, current.random or an argument. To run the class as it is, use "
+                    "check_state=False, or trex dev --no-check-state"
+                )
+                self.replies[slot] = encode_call_result(Raised("NotDeterministic", why))
+        if len(self.replies) > REPLIES_MAX:
+            del self.replies[next(iter(self.replies))]
+
+    def _differing_part(self, slot: int, before: _Before) -> str:
+        spare, results, starts, ends = self._spare_for(before.machine), [], [], []
+        for _ in range(2):
+            spare.restore(before.snapshot)
+            starts.append(b"".join(spare.snapshot()))
+            results.append(without_texts(spare.apply(slot, before.command)))
+            ends.append(b"".join(spare.snapshot()))
+        if results[0] != results[1]:
+            return "results"
+        # A class's own snapshot may write equal states as different bytes.
+        return "states" if starts[0] == starts[1] and ends[0] != ends[1] else ""
+
+    def _spare_for(self, machine: ServiceMachine) -> ServiceMachine:
+        """A replica without buckets, with the levels and the time of ``machine``."""
+        spare = self._spare = self._spare or ServiceMachine(machine.service.cls)
+        if spare.level < machine.level:
+            spare.apply(1, spare.level_command(machine.level))
+        spare.service_level, spare.slot_time_ms = machine.service_level, machine.slot_time_ms
+        return spare

@@ -1,0 +1,76 @@
+"""Ending the watch of a long call from another thread.
+
+While a profile function is set, Python 3.11 runs all code at half its speed. A loop that calls
+nothing gives that function no chance to remove itself, and a voter that is silent for twice as long
+may lose its leadership. Later versions of Python slow only calls down.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from contextlib import suppress
+from functools import cache
+from typing import Any, Final
+
+WATCHED_S_MAX: Final = 0.04
+"""The processor time after which a watch is ended, in seconds."""
+
+
+class WatchCutoff:
+    """Ends the watches of all threads. Its own thread runs only while there are any."""
+
+    def __init__(self) -> None:
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self._lock = threading.Lock()
+        self._ends_s: dict[int, float] = {}
+        """By the address of the state of each watched thread."""
+        self._is_running = False
+
+    def begin(self) -> None:
+        """Note that this thread is about to set its profile function."""
+        if sys.version_info >= (3, 12):
+            return
+        with self._lock:
+            self._ends_s[_api().PyThreadState_Get()] = time.process_time() + WATCHED_S_MAX
+            if not self._is_running:
+                with suppress(RuntimeError):  # no thread can start: the call is only slower
+                    threading.Thread(target=self._run, name="trex-watch", daemon=True).start()
+                    self._is_running = True
+
+    def end(self) -> None:
+        """Note that this thread has removed its profile function."""
+        if sys.version_info < (3, 12):
+            with self._lock:
+                self._ends_s.pop(_api().PyThreadState_Get(), None)
+
+    def _run(self) -> None:
+        while True:
+            time.sleep(WATCHED_S_MAX)
+            with self._lock:  # so the watched threads still exist
+                for thread, end_s in list(self._ends_s.items()):
+                    if time.process_time() > end_s:
+                        del self._ends_s[thread]
+                        with suppress(Exception):  # an audit hook may refuse it
+                            _api()._PyEval_SetProfile(thread, None, None)  # noqa: SLF001
+                if not self._ends_s:
+                    self._is_running = False
+                    return
+
+
+@cache
+def _api() -> Any:  # noqa: ANN401 - functions of C
+    import ctypes
+
+    api = ctypes.PyDLL(None, handle=ctypes.pythonapi._handle)  # noqa: SLF001 - with its own types
+    api.PyThreadState_Get.restype = ctypes.c_void_p
+    api._PyEval_SetProfile.argtypes = [ctypes.c_void_p] * 3  # noqa: SLF001
+    return api
+
+
+CUTOFF: Final = WatchCutoff()
