@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
+from trex_paxos.dashboard.dev.copy_check import CopyCheck
 from trex_paxos.service import state
 from trex_paxos.service.definition import service_of
 from trex_paxos.service.machine import ServiceMachine
@@ -33,6 +35,7 @@ class StateCheck:
         self._small_bytes = SMALL_DATABASE_BYTES if has_database else SMALL_BYTES
         self._bytes_left = CHECKS_MAX * self._small_bytes
         self._slot = 0
+        self._copies = CopyCheck()
         self._has_reported = False
         self._unchecked: dict[int, tuple[object, int]] = {}
         """The instances that are no longer checked, by id, each with its last checked slot."""
@@ -40,7 +43,9 @@ class StateCheck:
     def machine(self) -> ServiceMachine:
         """A new replica that is checked."""
         machine = machine_for(self._service.cls)
+        machine.before_command = partial(self._before_command, machine)
         machine.after_command = self._after_command
+        machine.replies = self._copies.replies
         return machine
 
     def check_rest(self) -> None:
@@ -51,7 +56,14 @@ class StateCheck:
             )
         self._unchecked.clear()
 
+    def _before_command(
+        self, machine: ServiceMachine, method: Method, slot: int, instance: object, command: bytes
+    ) -> None:
+        if not self._has_reported and id(instance) not in self._unchecked:
+            self._copies.before(machine, method, slot, instance, command)
+
     def _after_command(self, method: Method, slot: int, instance: object) -> None:
+        self._copies.after(method, slot)
         if self._has_reported or id(instance) in self._unchecked:
             return
         if is_first := slot > self._slot:  # else another replica has checked it

@@ -254,7 +254,8 @@ class Leadership:
             return
         caller, request_id, mine = waiting
         if delivered is not None and mine == value:
-            caller.reply(Outcome(request_id, delivered.slot, delivered.status, delivered.body))
+            body = self._replica.replies.get(delivered.slot, delivered.body)
+            caller.reply(Outcome(request_id, delivered.slot, delivered.status, body))
         else:
             self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
 

@@ -84,6 +84,8 @@ class Replica(MachineReplica[Machine]):
         """As ``MetadataMachine.preparation``. A user's machine has none."""
         self.awaited = machine.awaited if isinstance(machine, ServiceMachine) else None
         """``ServiceMachine.awaited``; None for any other machine."""
+        self.replies: Final = machine.replies if isinstance(machine, ServiceMachine) else {}
+        """As ``ServiceMachine.replies``."""
         self.interface: Final = (
             machine.interface if isinstance(machine, ServiceMachine) else frozenset()
         )

@@ -299,7 +299,7 @@ def dev(
             "--check-state/--no-check-state",
             envvar="TREX_DEV_CHECK_STATE",
             help="While the service's state is small, check after each command that a snapshot "
-            "can bring it back.",
+            "can bring it back, and fail a call whose outcome depends on a clock or chance.",
         ),
     ] = True,
     accept_new_results: Annotated[

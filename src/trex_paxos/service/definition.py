@@ -19,7 +19,7 @@ from trex_paxos.service.values.layout import StateLayout
 from trex_paxos.service.values.reading import AnnotationReader
 
 NAME_CHARS_MAX: Final = 100
-_SETTINGS: Final = ("service_name", "raises", "level_known")
+_SETTINGS: Final = ("service_name", "raises", "level_known", "harmless_uses")
 """The attributes by which a class describes itself. They are no part of its state."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import compress
-from operator import gt
+from operator import call, gt
 from typing import Any, TypeVar
 
 from trex_paxos.service.databases import file_of
@@ -17,12 +17,12 @@ from trex_paxos.service.values.containers import defaultdicts_in
 _T = TypeVar("_T")
 
 
-def new_instance(service: Service) -> Any:  # noqa: ANN401 - of the user's class
+def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  # noqa: ANN401
     """An instance with the state before the first command. Raises :class:`ServiceError` with all
     the reasons why its state cannot be kept."""
     title = service.cls.__name__
     try:
-        instance = service.cls()
+        instance = run(service.cls)
         service.pristine  # noqa: B018 - the kinds learn from it
     except Exception as error:
         raise ServiceError(

@@ -59,6 +59,7 @@ from trex_paxos.service.replays.kept_calls import KEPT_LAYOUT, KeptCalls, decode
 from trex_paxos.service.schemas import ServiceSchemas
 from trex_paxos.service.values.packing import encode_unsorted
 from trex_paxos.service.watching.notices import Notices
+from trex_paxos.service.watching.watch import INIT, CommandWatch
 
 SHARDS: Final = "any keys"
 """In the ``interface`` of a sharded class. No other class can apply the steps of a move."""
@@ -101,12 +102,17 @@ class ServiceMachine(MetadataMachine):
         """Hashes of the commands, arguments and fields that the class knows, for other voters."""
         self.notices: Final = Notices()
         """Warnings about the class, for the log, ``trex status`` and ``trex doctor``."""
-        self.instance: Any = new_instance(self.service)
+        self.watch: Final = CommandWatch(self.service, self.notices)
+        self.instance: Any = new_instance(self.service, partial(self.watch.run, INIT))
         """The user's object. A restore replaces it."""
         self.service_level = 1
         self.request_slot = 0
         """The newest slot with a request for the service that this object has applied."""
         self.counts: Final = counts_for(self.service.methods.values())
+        self.replies: dict[int, bytes] = {}
+        """By slot, what a leader sends to the caller in place of the result."""
+        self.before_command: Callable[[Method, int, object, bytes], None] | None = None
+        """As ``after_command``, before it runs, and with the encoded command."""
         self.after_command: Callable[[Method, int, object], None] | None = None
         """Gets the method, slot and instance of each command that has run. It must not raise."""
         self._time_ms = 0
@@ -187,8 +193,12 @@ class ServiceMachine(MetadataMachine):
         context = Context()  # without the program's variables, such as the precision of decimals
         context.run(MOMENT.set, CommandMoment(slot, self.service_level, self._time_ms))
         try:
-            began_ns = perf_counter_ns()
-            result = with_room(context.run, self._run, slot, instance, method, args, kwargs)
+            if self.before_command is not None:
+                self.before_command(method, slot, instance, command)
+            began_ns, run = perf_counter_ns(), with_room
+            if began_ns >= self.watch.due_ns[method.name]:
+                run = partial(self.watch.run, method.name, with_room)
+            result = run(context.run, self._run, slot, instance, method, args, kwargs)
             self.counts[method.name].add(began_ns, result)
             if self.after_command is not None:
                 self.after_command(method, slot, instance)

@@ -86,6 +86,9 @@ class ReplayCheck:
         self.files: Final = files
         self._replica = replica
         self._is_service = isinstance(replica.machine, MetadataMachine)
+        self._watch = replica.machine.watch if isinstance(replica.machine, ServiceMachine) else None
+        if self._watch is not None:
+            self._watch.begin_replay()
         self._counts: Counter[str] = Counter()
         """The number of results that differ, by method."""
         self._slots: dict[str, list[int]] = {}
@@ -141,6 +144,7 @@ class ReplayCheck:
     def check_meaning(self, *, is_from_start: bool) -> None:
         """Compare what the replayed calls mean to this class and to that of the last run."""
         if isinstance(machine := self._replica.machine, ServiceMachine):
+            machine.watch.end_replay()
             meaning = CallMeaning(machine.service)
             recorded, self._meaning = self.files.notes[MEANING_FILE], meaning.data
             self._changes = meaning.changes(recorded, self._calls, is_from_start=is_from_start)
@@ -196,4 +200,6 @@ class ReplayCheck:
             more = self._counts[method] - len(slots)
             named = ", ".join(map(str, slots)) + (f" and {more:,} more" if more else "")
             parts.append(f"`{method}` in slot{'s' if slots[1:] else ''} {named}")
+        if parts and self._watch is not None:
+            parts += self._watch.found.values()
         return "; ".join([*parts, *self._changes])
