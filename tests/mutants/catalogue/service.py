@@ -153,6 +153,22 @@ _ROWS = (
         _MACHINE + "every_replica_has_the_same_room_on_its_stack",
     ),
     (
+        "watch-takes-room",
+        "a watched command has the same room on its stack",
+        "watching/observation.py",
+        " or left.value < 2 * _OWN_ROOM",
+        "",
+        "service/watching/test_watch.py::test_a_recursion_ends_at_the_same_depth",
+    ),
+    (
+        "watch-raises",
+        "no exception of the watch reaches a command",
+        "watching/observation.py",
+        "except Exception:  # noqa: BLE001 - it would",
+        "except MemoryError:  # it would",
+        "service/watching/test_watch.py::test_a_fault_of_the_watch_does_not_reach_the_command",
+    ),
+    (
         "sets-stay-unsorted",
         "equal states give equal bytes",
         "values/containers.py",
