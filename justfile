@@ -39,6 +39,10 @@ test-lowest-duckdb *args="tests/listeners/sql/test_allowed.py tests/listeners/sq
     varies=tests/listeners/sql/test_sql.py::test_queries_that_wanted_much_leave_address_space_to_others
     .venv/bin/python -m pytest -n 4 --dist worksteal --deselect "$varies" {{args}}
 
+# the tests of services on the image's Python and on the newest one; or the tests named
+test-other-pythons *args="tests/service":
+    .venv/bin/python -m tests.pythons -n 2 --dist worksteal {{args}}
+
 # what must hold before anything lands (the tests apart)
 check:
     .venv/bin/ruff check .

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests import pythons
 from tests.versions import REQUIRED
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.version import VERSION
@@ -75,6 +76,23 @@ def test_the_image_installs_an_allowed_version_of_each_dependency():
     pinned = dict(line.split("==") for line in lines if not line.startswith("#"))
     assert [name for name, each in REQUIRED.items() if pinned[name] not in each.specifier] == []
     assert "--constraint /wheel/constraints.txt" in (DEPLOY / "Containerfile").read_text()
+
+
+def test_ci_tests_services_on_the_python_of_the_image_or_says_that_it_cannot(
+    tmp_path, monkeypatch, capsys
+):
+    assert "just test-other-pythons" in (DEPLOY.parent / ".ci" / "run").read_text()
+    micromamba = tmp_path / "micromamba"  # it has no Python, and notes what it is asked for
+    micromamba.write_text('#!/bin/sh\necho "$@" >> "$0.asked"; exit 1')
+    micromamba.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert pythons.main([]) == 0
+    asked = (tmp_path / "micromamba.asked").read_text().split()
+    stages = re.findall(
+        r"^FROM (\w+):([\d.]+)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE
+    )
+    assert stages and all(f"{name}={version}" in asked for name, version in stages)
+    assert capsys.readouterr().out.count("SKIPPED") == 2
 
 
 def test_images_have_the_version_of_the_source():
