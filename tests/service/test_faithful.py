@@ -428,7 +428,8 @@ def test_all_faults_of_a_class_are_in_one_message():
         def first(self, a, b: object) -> None: ...
 
         @query
-        async def second(self) -> None: ...
+        async def second(self) -> list[int]:
+            yield 1
 
     with pytest.raises(ServiceError, match="Poor has 4 faults") as caught:
         service_of(Poor)
