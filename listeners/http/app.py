@@ -25,6 +25,7 @@ from starlette.types import ASGIApp
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.events import EVENTS, events
+from trex_paxos.listeners.http.generators import for_generators
 from trex_paxos.listeners.http.history import StoredChanges
 from trex_paxos.listeners.http.key_nodes import KEY_NODES, key_nodes
 from trex_paxos.listeners.http.openapi import Operation, document
@@ -195,7 +196,8 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
     async def openapi(request: Request) -> Response:
         servers = [{"url": quote(request.scope.get("root_path") or "/")}]  # where it is mounted
         whole = await writes.described(request, described) if writes.described else described
-        return Response(responses.encode({**whole, "servers": servers}), 200, PLAIN, JSON)
+        whole = for_generators({**whole, "servers": servers})
+        return Response(responses.encode(whole), 200, PLAIN, JSON)
 
     def route(path: str) -> Route:
         answers = {each.method: answer for each, answer in served if each.path == path}

@@ -1,0 +1,112 @@
+"""The OpenAPI document in the form that generators of clients can read.
+
+Each schema allows the same values as before. The listener does this to the whole document, because
+the schemas of a service may come from older voters, and their titles must differ from its own.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+_HOLD_ONE: Final = ("items", "additionalProperties", "propertyNames", "contentSchema", "not")
+_HOLD_LISTS: Final = ("prefixItems", "anyOf", "oneOf", "allOf")
+_HOLD_NAMED: Final = ("properties", "patternProperties")
+"""The keywords of JSON Schema that hold further schemas."""
+_SIMPLE: Final = ("boolean", "integer", "number", "string")
+
+
+def for_generators(document: dict[str, Any]) -> dict[str, Any]:
+    """A copy of ``document``. A generator names its classes by titles, so only the schemas with a
+    name have one, and no two are alike."""
+    schemas: dict[str, Any] = {}
+    named = document["components"]["schemas"]
+    taken = {  # a field's own enum or object gets a class too, named after both
+        _letters(name + key)
+        for name, schema in named.items()
+        for key, field in schema.get("properties", {}).items()
+        if "enum" in field or field.get("type") == "object"
+    }
+    for name, schema in named.items():
+        title, number = name, 1
+        while _letters(title) in taken:
+            number += 1
+            title = f"{name}_{number}"
+        taken.add(_letters(title))
+        schemas[name] = {"title": title} | _plain(schema)
+    components = document["components"] | {"schemas": schemas}
+    return document | {"paths": _with_plain_schemas(document["paths"]), "components": components}
+
+
+def _letters(title: str) -> str:
+    """What is left of a title in the name of a class."""
+    return re.sub(r"[\W_]", "", title).lower()
+
+
+def _with_plain_schemas(part: Any) -> Any:  # noqa: ANN401 - JSON
+    if isinstance(part, list):
+        return [_with_plain_schemas(each) for each in part]
+    if not isinstance(part, dict):
+        return part
+    return {
+        key: _plain(each) if key == "schema" else _with_plain_schemas(each)
+        for key, each in part.items()
+    }
+
+
+def _plain(schema: Any) -> Any:  # noqa: ANN401 - JSON
+    if not isinstance(schema, dict):
+        return schema
+    plain = {key: each for key, each in schema.items() if key != "title"}
+    for key in plain.keys() & _HOLD_ONE:
+        plain[key] = _plain(plain[key])
+    for key in plain.keys() & _HOLD_LISTS:
+        plain[key] = [_plain(each) for each in plain[key]]
+    for key in plain.keys() & _HOLD_NAMED:
+        plain[key] = {name: _plain(each) for name, each in plain[key].items()}
+    if not _has_simple_default(plain):
+        plain.pop("default", None)
+    if "const" in plain:
+        plain["enum"] = [plain.pop("const")]
+    if "enum" in plain:
+        return _plain_enum(plain)
+    if plain.get("items") is False:
+        del plain["items"]
+        plain["maxItems"] = len(plain.get("prefixItems", ()))
+    if plain.get("type") == "array" and not plain.get("prefixItems"):
+        plain.setdefault("items", {})
+    return plain
+
+
+def _has_simple_default(schema: dict[str, Any]) -> bool:
+    """A generator writes each default as code, and leaves out a class for which it cannot."""
+    if schema.get("default") in (None, []):
+        return True
+    return schema.get("type") in _SIMPLE and "format" not in schema
+
+
+def _plain_enum(schema: dict[str, Any]) -> dict[str, Any]:
+    """An enum becomes a class. So its values must be all texts or all integers, and their names
+    must differ in more than case and punctuation."""
+    values = schema["enum"]
+    texts = [each for each in values if isinstance(each, str)]
+    integers = [each for each in values if type(each) is int]
+    if texts == values:
+        names = [_letters(each) for each in texts if each[:1].isalpha()]
+        if len(set(names)) == len(names):
+            return schema
+        return schema | {"x-enum-varnames": [f"value_{at}" for at in range(len(texts))]}
+    if integers == values:
+        return schema
+    members = [_plain_enum({"enum": some}) for some in (texts, integers) if some]
+    for each in values:
+        if each is None:
+            members.append({"type": "null"})
+        elif isinstance(each, bool):
+            members.append({"type": "boolean", "enum": [each]})
+        elif isinstance(each, float):
+            members.append({"type": "number", "minimum": each, "maximum": each})
+        elif isinstance(each, list | dict):
+            return schema
+    rest = {key: each for key, each in schema.items() if key not in ("enum", "type", "default")}
+    return rest | {"anyOf": members}
