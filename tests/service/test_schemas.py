@@ -4,12 +4,13 @@ import datetime as dt
 import json
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Generic, NamedTuple, TypeVar
+from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 
 import msgspec
+import pydantic
 import pytest
 from jsonschema_rs import Draft202012Validator
-from pydantic import BaseModel, Field
+from pydantic import AliasPath, BaseModel, Field, RootModel
 
 from tests.service.groups import BUCKET, KEY, LocalGroup
 from tests.service.local import Local
@@ -169,6 +170,80 @@ def test_what_its_schema_refuses_is_refused(given, why):
 )
 def test_a_body_that_is_damaged_or_would_hold_up_the_leader_is_refused(body, why):
     assert why in parsed(Local(Desk, 6), "echo", body).why
+
+
+class Cat(BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(BaseModel):
+    kind: Literal["dog"] = "dog"
+
+
+class Order(BaseModel):
+    paid: Cash | Card
+    pet: Annotated[Cat | Dog, Field(discriminator="kind")] = Cat()
+    stays: list[Stay] = []
+    data: bytes = b""
+
+
+class Open(BaseModel, extra="allow"):
+    room: int = Field(1, alias="roomNumber")
+
+
+class Inside(BaseModel):
+    room: int = Field(validation_alias=AliasPath("rooms", 0))
+
+
+@pydantic.dataclasses.dataclass(config={"strict": True})
+class Strict:
+    night: dt.date = Field(alias="theNight")
+
+
+STAY = Stay(roomNumber=5, night=dt.date(2030, 5, 1))
+SENT_BACK = [
+    (Stay | None, STAY),
+    (Box[dict[int, Stay]], Box({7: STAY})),
+    (Cat | Stay, STAY),
+    (Order, Order(paid=Card(5))),
+    (Order, Order(paid=Cash(5), pet=Dog(), stays=[STAY], data=b"\xff")),
+    (RootModel[list[Stay]], RootModel[list[Stay]]([STAY])),
+    (Open, Open(roomNumber=5)),
+    (Inside, Inside(rooms=[5])),
+    (Strict, Strict(theNight=dt.date(2030, 5, 1))),
+]
+
+
+def mirror(annotation):
+    class Mirror:
+        @query
+        def echo(self, value: annotation) -> annotation:
+            return value
+
+    return Local(Mirror, 6)
+
+
+@pytest.mark.parametrize(("annotation", "value"), SENT_BACK)
+def test_a_result_with_aliases_or_a_union_can_be_sent_back(annotation, value):
+    local = mirror(annotation)
+    given = {"value": json.loads(json_of_result(local.result("echo", value).value))}
+    call = parsed(local, "echo", given)
+    assert not call.fault and fits(local, "echo", "arguments", given), call.why
+    method = local.machine.service.methods["echo"]
+    assert method.decode_call(calls.decode_request(call.call)) == ([], {"value": value})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "given", "why"),
+    [
+        (Stay, {"room": 0, "night": None}, "greater than or equal to 1"),
+        (Stay, {"room": "5", "night": None}, "room must be of the type integer"),
+        (Stay, {"room": 5, "night": None, "nigth": None}, "unknown field"),
+        (Stay | Cat, {"room": 0, "night": None}, "greater than or equal to 1"),
+    ],
+)
+def test_a_result_that_is_sent_back_is_checked_as_any_argument(annotation, given, why):
+    assert why in parsed(mirror(annotation), "echo", {"value": given}).why
 
 
 class Undescribed(BaseModel):

@@ -12,7 +12,8 @@ import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, reduce
+from operator import getitem
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -24,7 +25,7 @@ from trex_paxos.service.values.constraints import bare_of
 from trex_paxos.service.values.containers import DictKind, ItemsKind, TupleKind, TypedDictKind
 from trex_paxos.service.values.hiding import MASK, field_rules, is_secret, is_serialized
 from trex_paxos.service.values.kinds import ScalarKind, ValueKind, shown
-from trex_paxos.service.values.models import ValidatedKind
+from trex_paxos.service.values.models import ShownModel, ValidatedKind, alias_of
 from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.packing import CONTENT, DEPTH_MAX
 from trex_paxos.service.values.steps import TooManyStepsError, loose_json, spend, steps_for
@@ -49,6 +50,11 @@ _TYPES: Final = {
 }
 
 
+class _ReadLastFirst(list[Schema]):
+    """The members of an ``anyOf``, in the order for generated clients: these take the first that
+    has its required fields, and drop all others. A voter tries the last one first."""
+
+
 @lru_cache(maxsize=64)
 class ServiceSchemas:
     """The schemas of ``service``. That of a class is in ``components``, as ``Hotel.Stay`` in a
@@ -58,18 +64,25 @@ class ServiceSchemas:
         self._prefix = f"{_plain(service.name)}."
         self._components: dict[str, Schema] = {}
         self._names: dict[object, str] = {}
+        self._result_models: set[str] = set()
+        """The references to the schemas that pydantic's classes have in a result."""
         methods = service.methods.values()
         self._models = self._of_models(it.kind for m in methods for it in m.parameters.values())
         described = {each.name: self._of_method(each, service) for each in methods}
         self.report: Final = SchemaReport(described, self._components)
+        self._closed = {name: _closed(each) for name, each in self._components.items()}
 
     def call_of(self, method: Method, body: bytes) -> bytes:
         """The request for a call whose arguments are a JSON object. Raises ``TypeError``."""
         try:
             given = loose_json(body.strip() or b"{}")
-            _JsonCheck(self._components).check(self.report.methods[method.name].arguments, given)
+            check = _JsonCheck(self._closed, self._result_models)
+            check.check(self.report.methods[method.name].arguments, given)
         except (ValueError, RecursionError, TooManyStepsError) as error:
             raise TypeError(f"{method.title}{method.summary.signature}: {error}") from error
+        for *way, last in reversed(check.sent_back):
+            holder = reduce(getitem, way, given)
+            holder[last] = ShownModel(holder[last])
         return method.call_from_json(given)
 
     def _of_method(self, method: Method, service: Service) -> MethodSchema:
@@ -97,8 +110,7 @@ class ServiceSchemas:
             models, ref_template=template
         )
         for name, schema in inner.get("$defs", {}).items():
-            closed = {"additionalProperties": False} if "properties" in schema else {}
-            self._components[f"{self._prefix}{name}Input"] = closed | schema
+            self._components[f"{self._prefix}{name}Input"] = _closed(schema)
         return {cls: schema for (cls, _), schema in found.items()}
 
     def _of(self, kind: ValueKind, *, is_input: bool) -> Schema:
@@ -108,7 +120,7 @@ class ServiceSchemas:
         if isinstance(kind, ScalarKind):
             return _of_scalar(kind, is_input=is_input)
         if is_input and isinstance(kind, ValidatedKind):
-            return self._models.get(kind.cls, {})
+            return self._of_model(kind)
         if isinstance(kind, ObjectKind | TypedDictKind):
             return self._named(kind, is_input=is_input)
         parts = [self._of(each, is_input=is_input) for each in kind.parts]
@@ -123,9 +135,19 @@ class ServiceSchemas:
             case ClassUnionKind():
                 others = zip(kind.keys.values(), parts[1:], strict=True)
                 wrapped = (_object({key: it}, [key], is_closed=True) for key, it in others)
-                return {"anyOf": [parts[0], *wrapped]}
+                return {"anyOf": _ReadLastFirst([*wrapped, parts[0]])}
             case _:
                 return {"anyOf": parts} if isinstance(kind, UnionKind) else {"type": "string"}
+
+    def _of_model(self, kind: ValidatedKind) -> Schema:
+        """An argument is what pydantic takes, or a result that is sent back."""
+        schema = self._models.get(kind.cls, {})
+        if not any(map(_is_shown_otherwise, kind.within())):
+            return schema
+        members = [self._named(kind, is_input=False), schema]
+        if not schema or any(map(_would_be_misread, kind.within())):
+            return {"anyOf": members}
+        return {"anyOf": _ReadLastFirst(members)}
 
     def _named(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
         """A reference to the schema of a class. Each codec has a kind of its own for it."""
@@ -135,9 +157,11 @@ class ServiceSchemas:
             if name in self._components:
                 name += f"_{len(self._components)}"
             self._names[same], self._components[name] = name, {}  # a field may hold the class
-            self._components[name] = {"title": kind.name} | self._fields(kind, is_input=is_input)
+            self._components[name] = self._fields(kind, is_input=is_input)
             if not is_input:
                 _hide_fields(self._components[name], kind)
+            if isinstance(kind, ValidatedKind):
+                self._result_models.add(_PLACE + name)
         return {"$ref": _PLACE + self._names[same]}
 
     def _fields(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
@@ -159,7 +183,7 @@ class ServiceSchemas:
             tag_field = kind.wire.__struct_config__.tag_field
             fields, required = {tag_field: {"enum": [kind.tag]}} | fields, [tag_field, *required]
         if kind.is_array and (kind.tag is None or not is_input):
-            return _row([{"title": key} | it for key, it in fields.items()], len(required))
+            return _row([{"description": key} | it for key, it in fields.items()], len(required))
         return _object(fields, required, is_closed=is_input)
 
 
@@ -171,6 +195,27 @@ def _hide_fields(schema: Schema, kind: ValueKind) -> None:
         elif rule == "serialized":
             schema["properties"][key] = _SERIALIZED
         schema["required"] = [each for each in schema["required"] if each != key]
+
+
+def _is_shown_otherwise(kind: ValueKind) -> bool:
+    """Whether a result has this part of a model in another form than pydantic reads."""
+    if isinstance(kind, ValidatedKind):
+        return any(alias_of(kind.cls, each.name) != each.name for each in kind.fields)
+    return isinstance(kind, ClassUnionKind)
+
+
+def _would_be_misread(kind: ValueKind) -> bool:
+    """Whether pydantic's own schema may admit a result whose fields pydantic then misses: it takes
+    them for extra ones, or looks for them at a path, which no schema shows."""
+    if not isinstance(kind, ValidatedKind):
+        return False
+    has_paths = any(not isinstance(alias_of(kind.cls, each.name), str) for each in kind.fields)
+    return has_paths or getattr(kind.cls, "model_config", {}).get("extra") == "allow"
+
+
+def _closed(schema: Schema) -> Schema:
+    """``schema``, so that it refuses unknown fields, unless it has a rule for them."""
+    return {"additionalProperties": False} | schema if "properties" in schema else schema
 
 
 def _plain(name: str) -> str:
@@ -217,7 +262,10 @@ class _MisfitError(ValueError):
 class _JsonCheck:
     """Checks the types and fields of one JSON value. Limits and formats are left to the classes."""
 
-    def __init__(self, components: dict[str, Schema]) -> None:
+    def __init__(self, components: dict[str, Schema], result_models: set[str]) -> None:
+        self.sent_back: Final[list[tuple[object, ...]]] = []
+        """The path of each model that is written as a result, the outer ones first."""
+        self._result_models = result_models
         self._components = components
         self._left = VALUES_MAX
         self._faults: dict[tuple[str, tuple[object, ...]], _MisfitError] = {}
@@ -230,6 +278,8 @@ class _JsonCheck:
         if self._left < 0 or len(path) > 2 * DEPTH_MAX:
             raise ValueError(f"it has over {VALUES_MAX:,} values, or is nested too deep. Split it")
         while "$ref" in schema:
+            if schema["$ref"] in self._result_models:
+                self.sent_back.append(path)
             schema = self._components.get(schema["$ref"].removeprefix(_PLACE), {})
         if members := schema.get("anyOf") or schema.get("oneOf"):
             self._check_any(members, value, path)
@@ -261,7 +311,9 @@ class _JsonCheck:
             self.check(fields.get(key, {} if others is True else others), item, (*path, key))
 
     def _check_any(self, members: list[Schema], value: object, path: tuple[object, ...]) -> None:
-        faults = []
+        if isinstance(members, _ReadLastFirst):
+            members = [members[-1], *members[:-1]]
+        faults, found = [], len(self.sent_back)
         for member in members:
             tried = member.get("$ref") or str(id(member)), path
             if tried not in self._faults:
@@ -269,5 +321,6 @@ class _JsonCheck:
                     return self.check(member, value, path)
                 except _MisfitError as fault:
                     self._faults[tried] = fault
+                    del self.sent_back[found:]
             faults.append(self._faults[tried])
         raise max(faults, key=lambda each: each.depth)

@@ -15,6 +15,7 @@ from msgspec import UNSET
 from trex_paxos.service.values.kinds import Column, Walk
 from trex_paxos.service.values.objects import FieldSpec, ObjectKind, set_stored
 from trex_paxos.service.values.packing import CONTENT, IS_STATE, encode_unsorted
+from trex_paxos.service.values.steps import made_at
 from trex_paxos.service.values.untyped import decode_attributes, encode_attributes
 from trex_paxos.service.values.validation import spend_for_validation
 
@@ -52,11 +53,28 @@ def pydantic_kind(cls: type[Any]) -> ObjectKind:
     return ValidatedKind(cls, fields, is_frozen=cls.__dataclass_params__.frozen)
 
 
+class ShownModel:
+    """The JSON ``content`` of a model in an argument, which is written as in a result: without
+    aliases, and with the members of unions wrapped. pydantic cannot read that."""
+
+    def __init__(self, content: object) -> None:
+        self.content: Final[Any] = content
+
+
+def alias_of(cls: Any, field: str) -> object:  # noqa: ANN401
+    """Under what pydantic looks for a field: a text, which may be its name, or a path."""
+    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
+    alias = cls.__pydantic_fields__[field].validation_alias
+    return alias if alias and config.get("validate_by_alias", True) else field
+
+
 class ValidatedKind(ObjectKind):
     """One of pydantic's dataclasses."""
 
     def made(self, loose: Any, *, is_json: bool) -> object:  # noqa: ANN401
         """By pydantic's validation."""
+        if isinstance(loose, ShownModel):
+            return super().made(self._validated(loose), is_json=False)
         if not isinstance(loose, self.cls):
             validator = self.cls.__pydantic_validator__
             if is_json:
@@ -65,6 +83,20 @@ class ValidatedKind(ObjectKind):
             else:
                 loose = validator.validate_python(loose)
         return super().made(loose, is_json=False)
+
+    def _validated(self, shown: ShownModel) -> object:
+        """Each field is made first, so that a member of a union keeps its class."""
+        validate = self.cls.__pydantic_validator__.validate_python
+        if getattr(self.cls, "__pydantic_root_model__", False):
+            return validate(self.parts[0].made(shown.content, is_json=True))
+        values, options = {}, {"strict": False}  # a strict dataclass takes no dict
+        for field, part in zip(self.fields, self.parts, strict=True):
+            key = alias_of(self.cls, field.name)
+            if not isinstance(key, str):
+                key, options["by_name"] = field.name, True
+            if field.key in shown.content:
+                values[key] = made_at(field.key, part, shown.content[field.key], is_json=True)
+        return validate(values, **options)
 
 
 class ModelKind(ValidatedKind):

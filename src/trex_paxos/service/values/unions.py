@@ -17,6 +17,7 @@ from trex_paxos.service.values.kinds import (
     ValueKind,
     Walk,
 )
+from trex_paxos.service.values.models import ShownModel
 from trex_paxos.service.values.objects import ObjectKind
 from trex_paxos.service.values.steps import made_at, made_by_first
 
@@ -124,6 +125,8 @@ class ClassUnionKind(ValueKind):
         for member, key in self.keys.items():
             if isinstance(loose, Mapping) and loose.keys() == {key}:
                 return made_at(key, member, loose[key], is_json=is_json)
+        if isinstance(loose, ShownModel):  # any other class would be wrapped
+            return self._first.made(loose, is_json=is_json)
         if isinstance(loose, self.classes) and type(loose) not in self.classes:
             raise self.misfit(0, loose)
         fitting = [each for each in self.parts if type(loose) in each.classes]
