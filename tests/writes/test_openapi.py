@@ -7,7 +7,7 @@ import pytest
 import schemathesis
 from hypothesis import HealthCheck, Phase, given, settings
 from schemathesis import GenerationMode
-from schemathesis.specs.openapi.checks import positive_data_acceptance
+from schemathesis.specs.openapi.checks import negative_data_rejection, positive_data_acceptance
 
 from tests.writes.served import PATIENT_S
 
@@ -30,7 +30,10 @@ def ask(operation, mode: GenerationMode) -> list[int]:
     )
     @given(case=operation.as_strategy(mode, query={"wait": f"{PATIENT_S}s"}))
     def one(case):
-        answer = case.call_and_validate(excluded_checks=[positive_data_acceptance])
+        answer, excluded = case.call(), [positive_data_acceptance]
+        if answer.status_code == 412 and "If-Match has no ETag" in answer.text:
+            excluded.append(negative_data_rejection)  # it was refused before its body was read
+        case.validate_response(answer, excluded_checks=excluded)
         # The document cannot say which bodies, and which settings of a ring, make sense.
         has_rules = case.body or "txn" in case.path or "config/ring" in answer.request.url
         if mode is GenerationMode.POSITIVE and not has_rules:
