@@ -118,7 +118,7 @@ groups:
           severity: warning
         annotations:
           summary: Voter {{ $labels.instance }} writes other snapshots than another voter
-          description: Either your `Machine` writes equal states as different bytes, or the states differ. Run `trex status`.
+          description: Either your `snapshot` method writes equal states as different bytes, or the states differ. Run `trex status`.
       - alert: TrexSnapshotFails
         expr: trex_snapshot_failed == 1
         for: 1m

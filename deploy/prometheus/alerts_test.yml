@@ -195,7 +195,7 @@ tests:
           - exp_labels: {severity: warning, job: trex-voters, instance: v1}
             exp_annotations:
               summary: Voter v1 writes other snapshots than another voter
-              description: Either your `Machine` writes equal states as different bytes, or the states differ. Run `trex status`.
+              description: Either your `snapshot` method writes equal states as different bytes, or the states differ. Run `trex status`.
       - eval_time: 2m
         alertname: TrexSnapshotFails
         exp_alerts:
